@@ -16,6 +16,7 @@ use peerage_api::guests::GetTree;
 use peerage_api::images::catalog::CATALOG;
 use peerage_api::images::{ImageName, ListImageStorages, ListImages};
 use peerage_api::members::ListMembers;
+use peerage_api::pools::ListPools;
 use peerage_api::schema::ListSections;
 use peerage_api::settings::{GetDocument, ListDocuments};
 use peerage_api::{FiniteResponse, Operation, Output};
@@ -48,6 +49,10 @@ pub(super) fn user_completer() -> ArgValueCompleter {
 
 pub(super) fn group_completer() -> ArgValueCompleter {
     name_completer(group_names)
+}
+
+pub(super) fn pool_completer() -> ArgValueCompleter {
+    name_completer(|| Some(query_agent(&ListPools {})?.into_iter().map(|pool| pool.name).collect()))
 }
 
 pub(super) fn role_completer() -> ArgValueCompleter {

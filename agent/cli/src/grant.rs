@@ -4,6 +4,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use peerage_api::Detailed;
 use peerage_api::Span;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants, RemoveGrant};
+use peerage_api::pools::POOLS_PATH;
 
 use super::completion::{grantee_completer, group_completer, role_completer, user_completer};
 use super::confirm::Confirmation;
@@ -54,7 +55,7 @@ pub struct AddArgs {
     /// The role; `peerage role list` shows them
     #[arg(long, value_name = "ROLE", add = role_completer())]
     role: String,
-    /// The path, such as / for everything, /settings/storage or /nodes/pve-1
+    /// The path, such as / for everything, /settings/storage, /nodes/pve-1 or /pools/dev
     #[arg(long, value_name = "PATH", group = "on")]
     path: Option<String>,
     /// The same as --path
@@ -177,11 +178,16 @@ async fn list_grants(client: &Client, console: &mut Console) -> CliResult {
     }
     let mut table = Table::new(&["ID", "TO", "ROLE", "PATH", "EXPIRES", "BY", "COMMENT"]);
     for CheckedGrant { grant, warning } in &grants {
+        let mark = match warning {
+            None => "",
+            Some(_) if grant.path.starts_with(POOLS_PATH) => " (see the warning)",
+            Some(_) => " (matches nothing)",
+        };
         table.add_row([
             short_id(grant),
             &grant.to,
             &format_role(grant),
-            &(format_path(grant) + if warning.is_some() { " (matches nothing)" } else { "" }),
+            &(format_path(grant) + mark),
             or_unknown(grant.until.as_deref()),
             or_unknown(grant.by.as_deref()),
             grant.reason.as_deref().unwrap_or(""),

@@ -11,7 +11,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Cluster", &["create", "invite", "join", "setup", "status", "reconnect", "leave", "import"]),
     (
         "Nodes and guests",
-        &["node", "guest", "image", "archive", "device", "tree", "top", "links", "who-has"],
+        &["node", "guest", "pool", "image", "archive", "device", "tree", "top", "links", "who-has"],
     ),
     ("Settings", &["storage", "network", "notification", "settings"]),
     ("Maintenance", &["updates", "rollout", "backup", "backup-schedule", "restore"]),

@@ -155,6 +155,9 @@ pub enum RootCommand {
     /// Manage where notifications are sent, and which ones
     #[command(subcommand)]
     Notification(objects::NotificationCommand),
+    /// Manage pools of guests, which share permissions and backup jobs
+    #[command(subcommand)]
+    Pool(guests::pool::PoolCommand),
     /// Manage the ISO and disk images from which VMs are created
     #[command(subcommand)]
     Image(images::ImageCommand),
@@ -392,6 +395,9 @@ pub async fn run_command(command: RootCommand, client: Client, console: &mut Con
         }
         RootCommand::Notification(command) => {
             objects::run_notification_command(command, &client, console).await
+        }
+        RootCommand::Pool(command) => {
+            guests::pool::run_pool_command(command, &client, console).await
         }
         RootCommand::Image(command) => images::run_image_command(command, &client, console).await,
         RootCommand::Archive(command) => {

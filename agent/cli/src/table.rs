@@ -33,6 +33,13 @@ impl Table {
         self
     }
 
+    /// Appends a column. The first cell is its heading.
+    pub(super) fn add_column<'c>(&mut self, cells: impl IntoIterator<Item = &'c str>) {
+        for (row, cell) in self.rows.iter_mut().zip(cells) {
+            row.push(to_single_line(cell));
+        }
+    }
+
     /// Adds a row. Line breaks in a cell become spaces.
     pub(super) fn add_row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
         self.rows.push(cells.into_iter().map(|text| to_single_line(text.as_ref())).collect());

@@ -44,6 +44,7 @@ topics![
     "recovery",
     "consoles",
     "permissions",
+    "pools",
     "realms",
     "proxmox",
     "move-from-proxmox",

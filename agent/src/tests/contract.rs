@@ -223,6 +223,7 @@ fn setup_commands(route: &str) -> &'static [&'static str] {
         {
             &["settings set storage/isos type=dir path=/mnt/isos content=iso --wait all"]
         }
+        "DELETE pools/{pool}/guests/{node}/{engine}/{key}" => &["pool add-guest dev pve-2/web"],
         "GET ca" | "POST ca/rotate" => &["ca init"],
         _ if route.contains(" certs") => &["ca init", "cert add pve-7 db.internal --ca internal"],
         _ if route.contains(" acme/") => &[

@@ -49,6 +49,7 @@ impl Examples {
             "links set 127.0.0.1 --for 1h",
             "user add alice",
             "group add ops",
+            "pool add dev",
             "role add reader settings.audit",
             "token create ci --user alice",
         ] {
@@ -105,6 +106,7 @@ impl Examples {
                 json!({"issuer": "https://127.0.0.1:0", "client_id": "peerage"})
             }
             "group" => json!("ops"),
+            "pool" if operation.starts_with("pools") => json!("dev"),
             "section" => json!("network"),
             "role" if operation == "access/grants" => json!("Auditor"),
             "role" => json!("reader"),
@@ -143,7 +145,9 @@ impl Examples {
             "uuid" => json!("00000000-0000-4000-8000-000000000001"),
             "changes" if operation.starts_with("vms") => json!({"cores": 2}),
             "engine" => json!("lxc"),
-            "key" if operation.starts_with("guests/") => json!("web"),
+            "key" if operation.starts_with("guests/") || operation.starts_with("pools/") => {
+                json!("web")
+            }
             "action" => json!("stop"),
             "what" => json!("web"),
             "domain" => json!("127.0.0.1"),

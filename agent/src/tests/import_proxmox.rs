@@ -306,10 +306,8 @@ async fn grants_never_exceed_the_effective_privileges() {
         "group:admins GuestOperator /nodes/pve-1/guests/pve/102",
         "group:watch Auditor /",
         "user:al@pve Administrator /",
-        "user:cy@pve GuestOperator /nodes/pve-1/guests/pve/101",
-        "user:cy@pve GuestOperator /nodes/pve-1/guests/pve/102",
-        "user:di@pve PVEGuestAuditor /nodes/pve-1/guests/pve/101",
-        "user:di@pve PVEGuestAuditor /nodes/pve-1/guests/pve/102",
+        "user:cy@pve GuestOperator /pools/test",
+        "user:di@pve PVEGuestAuditor /pools/test",
         "user:ed@pve PVENodeAuditor /nodes/pve-1",
         "user:ed@pve PVESettingsAuditor /settings/storage/local",
         "user:fay@pve PVEGuestPower /nodes/pve-1/guests/pve/100",
@@ -323,6 +321,8 @@ async fn grants_never_exceed_the_effective_privileges() {
         ("bo@pve guest.power /nodes/pve-1/guests/pve/101", true),
         ("bo@pve guest.audit /nodes/pve-1/guests/pve/100", false),
         ("bo@pve access.modify /", false),
+        ("cy@pve guest.power /nodes/pve-1/guests/pve/101", true),
+        ("cy@pve guest.audit /nodes/pve-1/guests/pve/100", false),
         ("di@pve guest.power /nodes/pve-1/guests/pve/101", false),
         ("ed@pve node.audit /nodes/pve-1", true),
         ("ed@pve guest.audit /nodes/pve-1/guests/pve/100", false),
@@ -336,6 +336,50 @@ async fn grants_never_exceed_the_effective_privileges() {
     }
     let again = pve.import(&agent, "").await;
     assert!(again["changed"] == 0 && !again.to_string().contains("\"kept\""), "{again:#}");
+}
+
+#[tokio::test]
+async fn pools_keep_their_guests_and_only_the_permissions_that_held_on_all_of_them() {
+    let agent = Agent::start_with_cluster().await;
+    agent.run_cli_ok("pool add taken").await;
+    let pve = PveDir::new();
+    pve.write("storage.cfg", "dir: vault\n\tpath /mnt/vault\n\tcontent backup,images\n")
+        .write("jobs.cfg", "vzdump: old\n\tschedule 02:00\n\tpool taken\n\tstorage vault\n")
+        .write("nodes/pve-1/lxc/104.conf", "hostname: box\n")
+        .write(
+            "user.cfg",
+            "user:al@pve:1:0::::::\nuser:bo@pve:1:0::::::\nuser:cy@pve:1:0::::::\n\
+             pool:dev:the team:100,101:vault:\npool:dev/ci::102::\npool:taken::103::\npool:boxes::104::\n\
+             acl:1:/pool/dev:al@pve:PVEVMAdmin,PVEDatastoreUser:\nacl:0:/pool/dev:bo@pve,cy@pve:PVEVMUser:\n\
+             acl:1:/vms/101:cy@pve:NoAccess:\nacl:1:/pool/taken:bo@pve:PVEVMUser:\n\
+             acl:1:/pool/boxes:bo@pve:PVEVMUser:\n",
+        );
+    for id in 100..104 {
+        pve.write(&format!("nodes/pve-1/qemu-server/{id}.conf"), "cores: 1\n");
+    }
+    assert_outcome(&pve.import(&agent, "--dry-run").await, "added", "guest 100 in pool dev");
+    assert_eq!(agent.run_cli_ok("pool list --json").await.json().as_array().unwrap().len(), 1);
+
+    let report = pve.import(&agent, "").await;
+    assert_outcome(&report, "kept", "pool taken");
+    let expected = [
+        "user:al@pve PVESettingsAuditor /settings/storage/vault",
+        "user:al@pve ResourceUser /settings/storage/vault",
+        "user:al@pve VmAdministrator /pools/dev",
+        "user:al@pve VmAdministrator /pools/dev.ci",
+        "user:bo@pve GuestOperator /nodes/pve-1/guests/pve/103",
+        "user:bo@pve GuestOperator /pools/boxes",
+        "user:bo@pve VmUser /pools/dev",
+        "user:cy@pve GuestOperator /nodes/pve-1/guests/pve/100",
+    ];
+    assert_eq!(imported_grants(&agent).await, expected, "{report:#}");
+    assert!(can(&agent, "bo@pve guest.console /nodes/pve-1/guests/pve/101").await);
+    assert!(!can(&agent, "bo@pve guest.audit /nodes/pve-1/guests/pve/102").await);
+    assert!(!can(&agent, "cy@pve guest.audit /nodes/pve-1/guests/pve/101").await);
+
+    let jobs = agent.run_cli_ok("guest backup-job list --json").await.json();
+    assert_eq!(jobs[0]["target"], "tag:vmid-103");
+    assert_eq!(pve.import(&agent, "").await["changed"], 0);
 }
 
 #[tokio::test]
@@ -499,7 +543,7 @@ async fn backup_jobs_are_imported_disabled_with_tags_for_vmids() {
                 "keep-last=2",
                 "all: nightly"
             ],
-            [false, "02:00 UTC", "tag:vmid-102", "", "vault", "keep-last=2", ""],
+            [false, "02:00 UTC", "pool:lab", "", "vault", "keep-last=2", ""],
         ])
     );
     assert_eq!(pve.import(&agent, "").await["changed"], 0);

@@ -50,6 +50,13 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "guests/{node}/{engine}/{key}/power", "guest.power", "/nodes/x/guests/x"),
     ("POST", "guests/{node}/{engine}/{key}/power-task", "guest.power", "/nodes/x/guests/x"),
     ("PATCH", "guests/{node}/{engine}/{key}/tags", "node.modify", "/nodes/x/guests/x"),
+    ("GET", "pools", "guest.audit", "any"),
+    ("GET", "pools/{pool}", "guest.audit", "any"),
+    ("POST", "pools", "pool.modify", "any"),
+    ("PATCH", "pools/{pool}", "pool.modify", "any"),
+    ("DELETE", "pools/{pool}", "pool.modify", "any"),
+    ("POST", "pools/{pool}/guests", "pool.modify", "any"),
+    ("DELETE", "pools/{pool}/guests/{node}/{engine}/{key}", "pool.modify", "any"),
     ("GET", "links", "node.audit", "/nodes/self"),
     ("GET", "links/{node}", "node.audit", "/nodes/x"),
     ("PATCH", "links", "node.modify", "/nodes/self"),
@@ -103,7 +110,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "hosts/{node}/vm-setup", "guest.audit", "any"),
     ("GET", "vms/{node}/{uuid}", "guest.audit", "/nodes/x/guests/x"),
     ("GET", "vms/{node}/{uuid}/ssh", "guest.audit", "/nodes/x/guests/x"),
-    ("POST", "vms", "guest.create", "/nodes/x"),
+    ("POST", "vms", "guest.create", "any"),
     ("PATCH", "vms/{node}/{uuid}", "guest.modify", "/nodes/x/guests/x"),
     ("POST", "vms/{node}/{uuid}/clone", "guest.clone", "/nodes/x/guests/x"),
     ("POST", "vms/{node}/{uuid}/remove", "guest.modify", "/nodes/x/guests/x"),
@@ -314,6 +321,8 @@ fn each_operation_requires_its_documented_privilege() {
             let checks_items = checks_items || path.starts_with("tasks") || path == "migrations" || path == "vm-health";
             // Its handler leaves out the VMs that the caller may not see.
             let checks_items = checks_items || path == "members/{node}/vms";
+            // A pool is no `Resource`, so these handlers check its path, or else the node.
+            let checks_items = checks_items || path.starts_with("pools") || path == "vms";
             // Only its manifest says whose VM a backup has.
             let checks_items = checks_items || path.starts_with("vm-backups");
             // Its handler accepts a privilege on the node, or on any of its VMs.

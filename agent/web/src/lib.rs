@@ -55,6 +55,7 @@ mod own_addresses;
 mod own_links;
 mod page;
 mod permissions;
+mod pool_tree;
 mod preferences;
 mod qr;
 mod reachability;
@@ -232,6 +233,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         )
         .route("/join-information/revoke", post(invitations::revoke_invitation).get(redirect_home))
         .merge(permissions::realm_routes())
+        .merge(permissions::pool_routes())
         .merge(certs::routes())
         .merge(guests::routes())
         .merge(images::routes())

@@ -37,6 +37,7 @@ pub(super) enum Page {
     Summary,
     Cluster,
     Guests,
+    Pools,
     Options,
     Storage,
     Network,
@@ -56,7 +57,12 @@ pub(super) enum Page {
 
 /// The entries of the Data Center's menu, in groups.
 const MENU: [&[(Page, Icon)]; 3] = [
-    &[(Page::Summary, Icon::SUMMARY), (Page::Cluster, Icon::CLUSTER), (Page::Guests, Icon::GUESTS)],
+    &[
+        (Page::Summary, Icon::SUMMARY),
+        (Page::Cluster, Icon::CLUSTER),
+        (Page::Guests, Icon::GUESTS),
+        (Page::Pools, Icon::POOL),
+    ],
     &[
         (Page::Options, Icon::OPTIONS),
         (Page::Storage, Icon::STORAGE),
@@ -87,6 +93,7 @@ impl Page {
             Self::Summary => "/",
             Self::Cluster => "/cluster",
             Self::Guests => "/guests",
+            Self::Pools => "/pools",
             Self::Options => "/options",
             Self::Storage => "/storage",
             Self::Network => "/network",
@@ -111,6 +118,7 @@ impl Page {
             Self::Summary => labels.summary,
             Self::Cluster => labels.cluster,
             Self::Guests => language.messages().guests.guests,
+            Self::Pools => language.messages().pools.pools,
             Self::Options => labels.options,
             Self::Storage => labels.storage,
             Self::Network => labels.network,
@@ -154,6 +162,7 @@ impl Page {
             Self::Summary | Self::Cluster => "nodes",
             Self::Options | Self::Settings | Self::Conflicts => "settings",
             Self::Guests => "guests",
+            Self::Pools => "pools",
             Self::Storage => "storage",
             Self::Network => "network",
             Self::Permissions => "permissions",
@@ -204,7 +213,7 @@ impl View {
         let privilege = match page {
             Page::Summary | Page::Cluster => ListMembers::PRIVILEGE,
             Page::Settings | Page::Conflicts => ListDocuments::PRIVILEGE,
-            Page::Guests => GetTree::PRIVILEGE,
+            Page::Guests | Page::Pools => GetTree::PRIVILEGE,
             Page::Certs => ListCerts::PRIVILEGE,
             Page::Reachability => ListReach::PRIVILEGE,
             Page::Updates => ListUpdates::PRIVILEGE,

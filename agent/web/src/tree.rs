@@ -103,6 +103,7 @@ impl View {
                                     }
                                 }
                             }
+                            (self.render_pool_branches(branches))
                         }
                     }
                 }

@@ -54,6 +54,7 @@ pub mod node_vms;
 pub mod openapi;
 mod operation;
 mod params;
+pub mod pools;
 pub mod realms;
 mod recording;
 mod request_error;

@@ -26,6 +26,9 @@ pub enum Key {
     Version,
 }
 
+/// The key for a guest's pool. [`Key`] is released, and cannot have it.
+const POOL_KEY: &str = "pool";
+
 const GUEST_KEYS: &[(&str, Key)] = &[
     ("address", Key::Address),
     ("engine", Key::Engine),
@@ -56,6 +59,44 @@ pub trait Subject {
     /// Returns whether any of the item's values for `key` satisfies the predicate. Without a key,
     /// tests the values used for free-text search.
     fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool;
+
+    /// Returns the names and IDs by which a selector can match the item's pool.
+    #[doc(hidden)]
+    fn pool_labels(&self, _reading: PoolReading) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// Which pools count for a guest that a network partition has left in several, or in a removed one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PoolReading {
+    /// None of them.
+    Sure,
+    /// All of them.
+    Maybe,
+}
+
+/// Returns a selector with each value of its `pool:` terms replaced.
+///
+/// # Errors
+/// The first error of `replace`.
+pub fn replace_pools<E>(
+    selector: &str,
+    mut replace: impl FnMut(&str) -> Result<String, E>,
+) -> Result<String, E> {
+    let mut has_pools = false;
+    let mut terms = Vec::new();
+    for term in selector.split_whitespace() {
+        match term.split_once(':') {
+            Some((key, values)) if key.eq_ignore_ascii_case(POOL_KEY) => {
+                let values: Result<Vec<_>, E> = values.split(',').map(&mut replace).collect();
+                terms.push(format!("{POOL_KEY}:{}", values?.join(",")));
+                has_pools = true;
+            }
+            _ => terms.push(term.to_owned()),
+        }
+    }
+    Ok(if has_pools { terms.join(" ") } else { selector.to_owned() })
 }
 
 /// A parsed node or guest selector.
@@ -64,8 +105,16 @@ pub struct Target(Vec<Term>);
 
 #[derive(Debug, Clone)]
 struct Term {
-    key: Option<Key>,
+    attribute: Attribute,
     values: Vec<WildMatch>,
+}
+
+/// What a term is compared with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Attribute {
+    FreeText,
+    Key(Key),
+    Pool,
 }
 
 impl Target {
@@ -74,7 +123,10 @@ impl Target {
     /// # Errors
     /// A key or value is misspelt, which would otherwise silently match nothing.
     pub fn of_guests(text: &str) -> Result<Self, String> {
-        Self::parse(text, GUEST_KEYS, |key, value| match key {
+        let mut attributes = attributes_of(GUEST_KEYS);
+        attributes.push((POOL_KEY, Attribute::Pool));
+        attributes.sort_by_key(|(name, _)| *name);
+        Self::parse(text, &attributes, |key, value| match key {
             Key::Engine => value.parse().map(|engine: Engine| engine.as_str().to_owned()),
             Key::State => require_one_of("state", value, &State::ALL.map(State::as_str)),
             Key::Kind => require_one_of("kind", value, &["vm", "container"]),
@@ -87,7 +139,7 @@ impl Target {
     /// # Errors
     /// A key or value is misspelt, which would otherwise silently match nothing.
     pub fn of_nodes(text: &str) -> Result<Self, String> {
-        Self::parse(text, NODE_KEYS, |key, value| match key {
+        Self::parse(text, &attributes_of(NODE_KEYS), |key, value| match key {
             Key::State => require_one_of("state", value, &NODE_STATES),
             _ => Ok(value.to_owned()),
         })
@@ -95,22 +147,49 @@ impl Target {
 
     /// Returns whether `subject` matches all terms.
     pub fn matches(&self, subject: &impl Subject) -> bool {
-        self.0.iter().all(|term| subject.has(term.key, &|text| term.matches(text)))
+        self.matches_with(subject, PoolReading::Sure)
+    }
+
+    pub(crate) fn matches_with(&self, subject: &impl Subject, reading: PoolReading) -> bool {
+        self.0.iter().all(|term| {
+            let predicate = |text: &str| term.matches(text);
+            match term.attribute {
+                Attribute::FreeText => subject.has(None, &predicate),
+                Attribute::Key(key) => subject.has(Some(key), &predicate),
+                Attribute::Pool => {
+                    subject.pool_labels(reading).iter().any(|label| predicate(label))
+                }
+            }
+        })
     }
 
     /// Returns whether the selector could match any guest of the given node. If not, that node need
     /// not be queried.
     pub fn may_match_node(&self, name: &str, id: &str, tags: &[String]) -> bool {
-        self.0.iter().all(|term| match term.key {
-            Some(Key::Node) => term.matches(name) || term.matches(id),
-            Some(Key::NodeTag) => tags.iter().any(|tag| term.matches(tag)),
+        self.0.iter().all(|term| match term.attribute {
+            Attribute::Key(Key::Node) => term.matches(name) || term.matches(id),
+            Attribute::Key(Key::NodeTag) => tags.iter().any(|tag| term.matches(tag)),
             _ => true,
         })
     }
 
     /// Returns the nodes that the selector names without wildcards.
     pub fn named_nodes(&self) -> impl Iterator<Item = String> {
-        let terms = self.0.iter().filter(|term| term.key == Some(Key::Node));
+        self.literal_values(Attribute::Key(Key::Node))
+    }
+
+    /// Returns the pools that the selector names without wildcards.
+    #[doc(hidden)]
+    pub fn named_pools(&self) -> impl Iterator<Item = String> {
+        self.literal_values(Attribute::Pool)
+    }
+
+    pub(crate) fn uses_pools(&self) -> bool {
+        self.0.iter().any(|term| term.attribute == Attribute::Pool)
+    }
+
+    fn literal_values(&self, attribute: Attribute) -> impl Iterator<Item = String> {
+        let terms = self.0.iter().filter(move |term| term.attribute == attribute);
         let names = terms.flat_map(|term| &term.values).map(WildMatch::pattern);
         names.filter(|name| !name.contains(['*', '?']))
     }
@@ -118,12 +197,12 @@ impl Target {
     /// Returns whether the selector is non-empty and every term has a key. Mutating commands
     /// require this, because a substring matches more than users expect.
     pub fn is_explicit(&self) -> bool {
-        !self.0.is_empty() && self.0.iter().all(|term| term.key.is_some())
+        !self.0.is_empty() && self.0.iter().all(|term| term.attribute != Attribute::FreeText)
     }
 
     fn parse(
         text: &str,
-        keys: &[(&str, Key)],
+        keys: &[(&str, Attribute)],
         validate_value: impl Fn(Key, &str) -> Result<String, String>,
     ) -> Result<Self, String> {
         if text.len() > TEXT_BYTES_MAX {
@@ -137,23 +216,24 @@ impl Target {
                     && !key.bytes().all(|b| b.is_ascii_hexdigit())
             };
             let Some((name, values)) = word.split_once(':').filter(is_key) else {
-                return Ok(Term { key: None, values: vec![WildMatch::new(&format!("*{word}*"))] });
+                let values = vec![WildMatch::new(&format!("*{word}*"))];
+                return Ok(Term { attribute: Attribute::FreeText, values });
             };
-            let Some(&(_, key)) = keys.iter().find(|(known, _)| *known == name) else {
+            let Some(&(_, attribute)) = keys.iter().find(|(known, _)| *known == name) else {
                 let choices: Vec<&str> = keys.iter().map(|(known, _)| *known).collect();
                 return Err(format!(
                     "\"{name}\" is not a filter key; valid keys: {}",
                     choices.join(", ")
                 ));
             };
-            let value = |value: &str| match value {
-                "" => Err(format!("\"{word}\" needs a value")),
-                value => validate_value(key, value).map(|value| WildMatch::new(&value)),
+            let value = |value: &str| match attribute {
+                _ if value.is_empty() => Err(format!("\"{word}\" needs a value")),
+                Attribute::Key(key) => {
+                    validate_value(key, value).map(|value| WildMatch::new(&value))
+                }
+                Attribute::FreeText | Attribute::Pool => Ok(WildMatch::new(value)),
             };
-            Ok(Term {
-                key: Some(key),
-                values: values.split(',').map(value).collect::<Result<_, _>>()?,
-            })
+            Ok(Term { attribute, values: values.split(',').map(value).collect::<Result<_, _>>()? })
         };
         text.to_lowercase().split_whitespace().map(term).collect::<Result<_, _>>().map(Self)
     }
@@ -168,6 +248,10 @@ impl Term {
             predicate(text)
         }
     }
+}
+
+fn attributes_of(keys: &[(&'static str, Key)]) -> Vec<(&'static str, Attribute)> {
+    keys.iter().map(|(name, key)| (*name, Attribute::Key(*key))).collect()
 }
 
 fn require_one_of(key: &str, value: &str, choices: &[&str]) -> Result<String, String> {

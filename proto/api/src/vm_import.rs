@@ -125,8 +125,13 @@ pub struct RecordPveVms {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PveVm {
-    /// The name or ID of its node.
-    pub node: String,
+    /// The name or ID of its node. Null if that is not a member.
+    #[serde(default)]
+    pub node: Option<String>,
+    /// The name or ID of the pool that its copy joins. It is read only if there is no node, since a
+    /// guest of a member can be in a pool itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
     /// Its VMID.
     pub vmid: u32,
     /// Its SMBIOS UUID.

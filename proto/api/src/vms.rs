@@ -56,8 +56,8 @@ impl Operation for GetVm {
     }
 }
 
-/// Creates a VM. It needs `guest.create` on the node, and `settings.use` on each storage and
-/// network.
+/// Creates a VM. It needs `guest.create` on the node or the pool, and `settings.use` on each
+/// storage and network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateVm {
@@ -70,6 +70,10 @@ pub struct CreateVm {
     /// Its hardware and contents.
     #[serde(default)]
     pub options: VmOptions,
+    /// The name or ID of the pool that it joins; an empty string for none. A caller who may create
+    /// VMs in only one pool, and not on the node, need not name it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
     /// Whether to only check it, and return the plan.
     #[serde(default)]
     pub dry_run: bool,
@@ -83,10 +87,8 @@ impl Operation for CreateVm {
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
-        match &self.node {
-            Some(node) => Resource::Node(node),
-            None => Resource::Anywhere,
-        }
+        // The handler checks the node or the pool.
+        Resource::Anywhere
     }
 
     fn is_dry_run(&self) -> bool {
@@ -139,6 +141,10 @@ pub struct CloneVm {
     /// How the clone differs.
     #[serde(default)]
     pub options: CloneOptions,
+    /// The name or ID of the pool that the clone joins; an empty string for none. For a caller who may
+    /// not create VMs on the node, the default is the pool of the source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
     /// Whether to only check it, and return the plan.
     #[serde(default)]
     pub dry_run: bool,

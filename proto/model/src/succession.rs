@@ -6,7 +6,7 @@ use peerage_crdt::{Document, Edit, Path, Replica};
 use peerage_types::id::NodeId;
 
 use crate::access::{Access, Scope};
-use crate::guests::{TAG_RECORDS, VM_HOST_RECORDS, vm_index};
+use crate::guests::{Engine, TAG_RECORDS, VM_HOST_RECORDS, vm_index};
 use crate::system_record;
 use crate::vm_backups::BackupJob;
 
@@ -59,7 +59,7 @@ fn retarget_filter(filter: &str, old: &str, new: &str) -> String {
     if is_changed && changed.len() <= FILTER_BYTES_MAX { changed } else { filter.to_owned() }
 }
 
-/// Returns the edits that give the node `new` the permissions, the tags and the backup jobs of the
+/// Returns the edits that give the node `new` the permissions, tags, pools and backup jobs of the
 /// member `old`, which it replaces.
 pub fn replacement_edits(
     replica: &Replica,
@@ -69,6 +69,7 @@ pub fn replacement_edits(
 ) -> Vec<(Path, Edit)> {
     let mut edits = Access::replace_node_edits(replica, old, new);
     edits.extend(vm_host_edits(replica, access, old, new));
+    edits.extend(access.pools().replace_node_edits(old, new));
     edits.extend(retarget_edits(replica, &old.to_string(), &new.to_string()));
 
     let tags_path = |node: NodeId| system_record::path(&format!("{TAG_RECORDS}{node}"));
@@ -129,6 +130,11 @@ fn vm_host_edits(
     }
     paths.retain(|path| path.node() == Some(old));
     let mut uuids: BTreeSet<&str> = paths.into_iter().filter_map(|path| path.vm_uuid()).collect();
+    for entry in access.pools().entries() {
+        if entry.node == old && entry.guest.engine == Engine::Libvirt {
+            uuids.insert(&entry.guest.key);
+        }
+    }
     // A rule on `old` can name any UUID. A record for a VM of another node would make the rule reach
     // that VM at its first migration, which adds to the same record.
     uuids.retain(|uuid| vm_index::nodes_of(replica, uuid).contains(&old));

@@ -47,6 +47,8 @@ pub enum Feature {
     VmHardware,
     /// Imports the VMs of Proxmox VE, VMware and VirtualBox.
     VmImport,
+    /// Applies the permissions and the backup jobs of pools.
+    Pools,
 }
 
 /// The features of 0.2. Version 0.1 has none.
@@ -73,6 +75,7 @@ const ADVERTISED: &[Feature] = &[
     Feature::VmAddresses,
     Feature::VmHardware,
     Feature::VmImport,
+    Feature::Pools,
 ];
 
 impl Feature {
@@ -98,6 +101,7 @@ impl Feature {
             Self::VmAddresses => "ips",
             Self::VmHardware => "hw",
             Self::VmImport => "vma",
+            Self::Pools => "pools",
         }
     }
 }

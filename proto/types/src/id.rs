@@ -162,6 +162,12 @@ byte_id!(
 );
 
 byte_id!(
+    /// The random ID of a pool of guests.
+    PoolId,
+    16
+);
+
+byte_id!(
     /// The random ID of a custom role.
     RoleId,
     16

@@ -147,6 +147,9 @@ impl Table {
             let class = if (self.api.is_base)(name) { "base" } else { "opt-in" };
             let refusal = (self.api.decide)(&cluster.policy, &cluster.caller, name, Resource::Root)
                 .to_string();
+            // A refusal now suggests these parts of VmAdministrator, which 0.3 did not have.
+            let refusal = refusal.replace("VmUser", "VmAdministrator");
+            let refusal = refusal.replace("ResourceUser", "VmAdministrator");
             let role = refusal.split(' ').find(|word| ROLES.contains(word)).unwrap();
             self.lines.push(format!("{name:17}{pair:20}{class:8}{role}"));
         }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::health::{acknowledge, print_health};
 use super::migrate::{MigrateArgs, MigrationCommand, migrate_guest, run_migration_command};
+use super::pool_names::{PoolNames, WithPool};
 use super::power_task::{PowerReport, run_power_task};
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
 use super::selector;
@@ -209,8 +210,10 @@ async fn show_guest(name: &str, client: &Client, console: &mut Console) -> CliRe
     let Guest { node_id, engine, key, .. } =
         selector::select_guest_at_risk(name, Risk::Harmless, client).await?;
     let detail = client.call(&GetGuest { node: node_id, engine, key }).await?;
+    let pools = PoolNames::fetch(client).await?;
+    let pool = pools.of(&detail.guest);
     if console.wants_json() {
-        return console.print_json(&detail);
+        return console.print_json(&WithPool { object: &detail, pool });
     }
     let GuestDetail { guest, path, trouble: problem, effects, events, .. } = &detail;
     let mut table = Table::new(&[]);
@@ -232,6 +235,7 @@ async fn show_guest(name: &str, client: &Client, console: &mut Console) -> CliRe
         ("image", guest.image.clone()),
         ("managed by", guest.managed_by.as_ref().map(ToString::to_string)),
         ("tags", Some(guest.tags.join(","))),
+        ("pool", pool.map(str::to_owned)),
         ("member", guest.member.clone()),
         ("permission path", Some(path.clone())),
         ("stop", effects.get(Action::Stop.as_str()).cloned()),

@@ -7,10 +7,12 @@ use peerage_api::guests::{GetTree, Guest, WatchGuests, WhoHas};
 use peerage_api::{ApiError, ErrorCode};
 use tokio::time::timeout;
 
+use super::pool_names::PoolNames;
 use super::rows::{guests_table, print_inventory_problems};
-use crate::completion::node_completer;
+use crate::completion::{node_completer, pool_completer};
 use crate::follow::{is_transient, retry_while_unavailable};
 use crate::table::Table;
+use crate::text::or_unknown;
 use crate::{CliResult, Client, Console};
 
 /// Debounce delay of `--watch`, so that a burst of changes prints one list.
@@ -34,6 +36,9 @@ pub struct GuestsArgs {
     /// Only guests in this state: running, starting, stopping, stopped, paused, crashed or unknown
     #[arg(long)]
     state: Option<String>,
+    /// Only guests in this pool
+    #[arg(long, add = pool_completer())]
+    pool: Option<String>,
     /// Print the list again whenever it changes
     #[arg(long = "follow", short = 'f', alias = "watch", short_alias = 'w')]
     watch: bool,
@@ -54,11 +59,13 @@ pub(crate) async fn list_guests(
     if let [word] = &args.target[..] {
         crate::habits::hint_if_verb(word, "part of a guest's name", "guest list", console);
     }
-    let options = [("node", args.on), ("engine", args.engine), ("state", args.state)];
+    let options =
+        [("node", args.on), ("engine", args.engine), ("state", args.state), ("pool", args.pool)];
     let options = options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", value?)));
     let target = args.target.into_iter().chain(options).collect::<Vec<_>>().join(" ");
     let request = GetTree { target: target.clone(), bare: false };
-    let mut tree = console.with_progress("querying the nodes", client.call(&request)).await?;
+    let fetch = async || tokio::try_join!(client.call(&request), PoolNames::fetch(client));
+    let (mut tree, mut pools) = console.with_progress("querying the nodes", fetch()).await?;
     let follow = WatchGuests { target, ..WatchGuests::default() };
     let mut changes = if args.watch { Some(client.follow(&follow).await?) } else { None };
     let redraws_periodically = console.stdout_is_terminal() && !console.wants_json();
@@ -72,8 +79,8 @@ pub(crate) async fn list_guests(
         };
         if redraws_periodically || !last_printed.as_ref().is_some_and(is_same) {
             match (console.wants_json(), args.watch) {
-                (true, true) => console.print_json_line(&guests)?,
-                (true, false) => console.print_json(&guests)?,
+                (true, true) => console.print_json_line(&pools.attach(&guests))?,
+                (true, false) => console.print_json(&pools.attach(&guests))?,
                 (false, _) => {
                     if args.watch {
                         console.clear_screen()?;
@@ -81,7 +88,7 @@ pub(crate) async fn list_guests(
                     if guests.is_empty() {
                         console.print_info("no guests")
                     } else {
-                        console.print_table(&guests_table(&guests))?
+                        console.print_table(&table_with_pools(&guests, &pools))?
                     }
                     print_inventory_problems(&tree, console);
                 }
@@ -101,13 +108,23 @@ pub(crate) async fn list_guests(
             }
             Err(_) => {}
         }
-        tree = match client.call(&request).await {
+        (tree, pools) = match fetch().await {
             Err(error) if is_transient(&error) => {
-                retry_while_unavailable(async || client.call(&request).await, console).await?
+                retry_while_unavailable(async || fetch().await, console).await?
             }
             answer => answer?,
         };
     }
+}
+
+/// Returns the table of guests, with a column for their pools if one of them has a pool.
+fn table_with_pools(guests: &[Guest], pools: &PoolNames) -> Table {
+    let mut table = guests_table(guests);
+    if guests.iter().any(|guest| pools.of(guest).is_some()) {
+        let names = guests.iter().map(|guest| or_unknown(pools.of(guest)));
+        table.add_column(["POOL"].into_iter().chain(names));
+    }
+    table
 }
 
 pub(crate) async fn run_who_has(

@@ -1,5 +1,5 @@
 //! The commands for guests (VMs and containers) and node maintenance: `peerage tree`, `guests`,
-//! `guest`, `who-has` and `node`.
+//! `guest`, `pool`, `who-has` and `node`.
 
 mod accepted_job;
 pub(super) mod guest;
@@ -7,6 +7,8 @@ mod health;
 pub(super) mod list;
 mod migrate;
 pub(super) mod node;
+pub(super) mod pool;
+mod pool_names;
 mod power_task;
 mod rows;
 mod selector;

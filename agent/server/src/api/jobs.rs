@@ -90,6 +90,7 @@ impl Agent {
             let visibility = self.visibility_filter(caller);
             match task.control_requirement(&node) {
                 _ if !visibility.can_follow_task(&task, &node) => return Err(no_task_error(&id)),
+                Some(_) if visibility.can_control_task(&task, &node) => {}
                 Some(requirement) => authorize(&visibility.policy, caller, requirement)?,
                 None => return Err(refusal_without_job(&task)),
             }

@@ -72,6 +72,7 @@ mod tasks;
 mod template_syntax;
 mod updates;
 mod validation;
+mod vm_redaction;
 mod vms;
 mod write_options;
 

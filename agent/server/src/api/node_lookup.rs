@@ -37,10 +37,13 @@ impl Agent {
                 PrivilegeArea::Node | PrivilegeArea::Member | PrivilegeArea::Guest
             )
         });
+        let visibility = self.visibility_filter(caller);
+        let creates_vms = visibility.is_allowed(Privilege::GuestCreate.on(Resource::Anywhere));
         let is_permitted = |id: &str| {
             privileges
                 .clone()
                 .any(|privilege| decide(&policy, caller, privilege.on(Resource::Node(id))).allows())
+                || (creates_vms && visibility.may_create_in_pool(id))
         };
         let nodes = self.matching_nodes(&Target::default()).into_iter();
         let nodes = nodes.map(|node| NodeOutline {

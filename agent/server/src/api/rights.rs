@@ -92,6 +92,11 @@ impl VisibilityFilter {
         nodes.into_iter().try_for_each(check)
     }
 
+    /// Returns whether the caller has a privilege.
+    pub(super) fn is_allowed(&self, requirement: Requirement<'_>) -> bool {
+        decide(&self.policy, &self.caller, requirement).allows()
+    }
+
     /// Returns whether a deny rule takes this privilege from the caller.
     pub(crate) fn is_denied(&self, requirement: Requirement<'_>) -> bool {
         decide(&self.policy, &self.caller, requirement).is_by_deny_rule()

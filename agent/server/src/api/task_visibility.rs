@@ -1,6 +1,8 @@
 //! Decides what a caller sees of a task. Some tasks concern more than their subject.
 
-use peerage_model::access::{Privilege, Resource, decide, is_allowed_everywhere};
+use peerage_model::access::{
+    Caller, Privilege, Requirement, Resource, decide, is_allowed_everywhere,
+};
 use peerage_model::tasks::{TaskEntry, TaskRecord, TaskStatus};
 
 use super::VisibilityFilter;
@@ -28,8 +30,23 @@ impl VisibilityFilter {
 
     /// Returns whether the caller has the privilege that a job's action needs.
     pub(super) fn can_control_task(&self, task: &TaskEntry, node: &str) -> bool {
-        task.control_requirement(node)
-            .is_some_and(|requirement| decide(&self.policy, &self.caller, requirement).allows())
+        let Some(requirement) = task.control_requirement(node) else { return false };
+        self.is_allowed(requirement) || self.is_own_job_in_pool(task, requirement)
+    }
+
+    /// Returns whether the caller has started this job, which creates or removes a VM, and has its
+    /// privilege on a pool. The VM is not in that pool for the whole time of the job.
+    fn is_own_job_in_pool(&self, task: &TaskEntry, requirement: Requirement<'_>) -> bool {
+        let privilege = requirement.privilege;
+        let is_own = match &*self.caller {
+            Caller::Forwarded(forwarded) => forwarded.asker.to_string() == task.user,
+            caller => caller.to_string() == task.user,
+        };
+        let mut pools = self.policy.access.pools().all();
+        is_own
+            && (privilege == Privilege::GuestCreate || task.action == "guest.remove")
+            && !self.is_denied(requirement)
+            && pools.any(|pool| self.is_allowed(privilege.on(Resource::Path(&pool.path()))))
     }
 
     /// Returns whether the caller may follow a task. Whoever may start a job may also learn its
@@ -41,7 +58,14 @@ impl VisibilityFilter {
     }
 
     /// Hides the output of a task that covers many documents, unless the caller may read them all.
-    pub(super) fn redact_task(&self, mut task: TaskEntry) -> TaskEntry {
+    /// `node` is the ID of the task's node.
+    pub(super) fn redact_task(&self, mut task: TaskEntry, node: &str) -> TaskEntry {
+        if task.action == "image.remove" && task.status == TaskStatus::Failed {
+            task.output = self.redact_vms(&task.output, node);
+            if let Some(error) = task.job.as_mut().and_then(|job| job.error.as_mut()) {
+                self.redact_vms_in_json(error, node);
+            }
+        }
         let can_read_all = match task.subject.as_str() {
             _ if task.output.is_empty() && task.job.is_none() => true,
             "settings" => {

@@ -261,7 +261,7 @@ pub(super) fn to_task(
 ) -> Option<TaskDetails> {
     let (time_ms, _) = TaskRecord::parse_id(&entry.id)
         .filter(|(_, node)| !node.is_empty() && member.id.starts_with(node))?;
-    let TaskEntry { record, job, .. } = visibility.redact_task(entry);
+    let TaskEntry { record, job, .. } = visibility.redact_task(entry, &member.id);
     let node = member.name.clone();
     let node_id = member.id.clone();
     Some(TaskDetails { task: Task { time: rfc3339(time_ms), node, node_id, record }, job })

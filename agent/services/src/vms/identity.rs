@@ -1,5 +1,5 @@
-//! A VM's *identity*: the permissions, tags and history that are tied to its UUID. They apply on
-//! each node that it has migrated between, and end when it is removed.
+//! A VM's *identity*: the permissions, pool, tags and history that are tied to its UUID. They apply
+//! on each node that it has migrated between, and end when it is removed.
 //!
 //! The identity ends only when a worker, the privileged process that works on libvirt, reports that
 //! it has removed the VM. A VM that merely vanishes from libvirt's list keeps its identity, and a
@@ -16,7 +16,7 @@ use peerage_model::guests::{Engine, GuestKey, Health, vm_index};
 use peerage_model::vm_backups::BackupRecord;
 use peerage_node::membership::Membership;
 use peerage_node::replica::{Edits, TransactionError, Views, WriteFailure};
-use peerage_types::id::NodeId;
+use peerage_types::id::{NodeId, PoolId};
 use tracing::warn;
 
 use super::Vms;
@@ -63,11 +63,26 @@ impl Vms {
         })
     }
 
-    /// Returns the nodes under which the replica has a migration, a grant or a tag of a VM.
+    /// Puts a new VM of this node into a pool.
+    pub(super) async fn join_pool(&self, vm: &VmId, pool: PoolId) -> Result<(), ApiError> {
+        let Some(membership) = self.0.node.membership() else { return Ok(()) };
+        let me = membership.me;
+        let guest = guest_key(vm);
+        let decide =
+            move |_: &Replica, views: &Views| views.access.move_guest_edits(me, &guest, Some(pool));
+        commit_edits(&membership, decide).await.map_err(|why| {
+            let message = format!("the VM exists, but cannot be added to its pool: {why}");
+            ApiError::new(ErrorCode::Failed, message)
+                .hint("an administrator can add it with `peerage pool add-guest`")
+        })
+    }
+
+    /// Returns the nodes under which the replica has a migration, a grant, the pool or a tag of a VM.
     pub fn recorded_hosts(&self, vm: &VmId) -> BTreeSet<NodeId> {
         let Some(membership) = self.0.node.membership() else { return BTreeSet::new() };
         let access = membership.replica.views().borrow().access.clone();
         let mut hosts = access.pve_hosts().vms().all(vm.as_str());
+        hosts.extend(access.pools().nodes_with(Engine::Libvirt, vm.as_str()));
 
         let suffix = format!("/guests/{}/{vm}", Engine::Libvirt);
         for grant in access.grants() {
@@ -200,7 +215,8 @@ pub(super) async fn commit_edits(
     }
 }
 
-/// Returns the edits that delete the grants, tags, backup records and drain entries of removed VMs.
+/// Returns the edits that delete the grants, pools, tags, backup records and drain entries of removed
+/// VMs.
 fn removal_edits(
     replica: &Replica,
     views: &Views,
@@ -237,6 +253,7 @@ fn removal_edits(
         }
     }
     for guest in removed {
+        edits.extend(access.removed_guest_edits(me, guest));
         // An import can have given the UUID to a VM on an unrelated node, which has the record now.
         let hosts = access.pve_hosts().hosts_of(&me, guest.engine, &guest.key);
         let is_unrelated = |node: &NodeId| !hosts.contains(node) && views.roster.is_current(node);

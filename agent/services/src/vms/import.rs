@@ -1,4 +1,4 @@
-//! The job that imports a VM, and gives it the tags and permissions of its original.
+//! The job that imports a VM, and gives it the tags, pool and permissions of its original.
 //!
 //! Deny rules are written before the VM exists, so that nobody reaches it who could not reach the
 //! original. Grants and tags follow the VM, so that a failed import leaves none.
@@ -13,7 +13,7 @@ use peerage_model::guests::import_reservations::ImportReservation;
 use peerage_model::guests::{Engine, Inventory};
 use peerage_model::tasks::TaskRecord;
 use peerage_node::replica::Views;
-use peerage_types::id::{GrantId, NodeId};
+use peerage_types::id::{GrantId, NodeId, PoolId};
 use peerage_types::released::warning_line;
 
 use super::Vms;
@@ -48,6 +48,8 @@ pub struct Inheritance {
     pub hosts: Vec<NodeId>,
     /// Whether it gets the original's grants. A second copy gets only the deny rules.
     pub gets_grants: bool,
+    /// The pool that it joins.
+    pub pool: Option<PoolId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -136,7 +138,7 @@ impl Vms {
         };
         let guest = guest_key(id);
         let decide = move |_: &Replica, views: &Views| {
-            let Inheritance { tags, vmid, hosts, gets_grants } = &inheritance;
+            let Inheritance { tags, vmid, hosts, gets_grants, pool } = &inheritance;
             let mut edits = Vec::new();
             for grant in
                 inherited_grants(&views.access, hosts, *vmid, stamp.by, &guest.key, stamp.at_ms)
@@ -146,6 +148,13 @@ impl Vms {
                         Subject::Grant(GrantId(rand::random())).path(),
                         grant.create_edit(&stamp),
                     ));
+                }
+            }
+            if let Some(pool) = *pool {
+                if part == Part::All && *gets_grants {
+                    edits.extend(views.access.move_guest_edits(stamp.by, &guest, Some(pool)));
+                } else {
+                    edits.extend(views.access.deny_through_pool_edits(stamp.by, &guest, pool));
                 }
             }
             if part == Part::All

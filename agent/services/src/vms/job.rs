@@ -12,6 +12,7 @@ use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
 use peerage_model::guests::{Engine, Guest, State};
 use peerage_model::tasks::TaskRecord;
+use peerage_types::id::PoolId;
 use peerage_types::released::warning_line;
 
 use super::Vms;
@@ -21,6 +22,15 @@ use crate::guests::ChangeCause;
 
 pub(super) const CANCEL_EFFECT: &str =
     "the work so far is undone; a task that is too far along for that runs to its end";
+
+/// What a job does that its worker knows nothing of.
+#[derive(Debug, Default)]
+pub struct JobExtras {
+    /// The warnings with which the task's output starts.
+    pub warnings: Vec<String>,
+    /// The pool that a new VM joins.
+    pub pool: Option<PoolId>,
+}
 
 impl Vms {
     /// Starts the job for a request whose dry run has returned `plan`, and returns its task ID. The
@@ -32,11 +42,11 @@ impl Vms {
         plan: &VmDetails,
         user: &str,
     ) -> String {
-        self.start_job_after(|_| async { Ok(()) }, request, context, plan, user, Vec::new()).await
+        let extras = JobExtras::default();
+        self.start_job_after(|_| async { Ok(()) }, request, context, plan, user, extras).await
     }
 
-    /// Like [`start_job`](Self::start_job), but the job first runs `preparation`. The task's output
-    /// starts with the `warnings`, which the worker does not know.
+    /// Like [`start_job`](Self::start_job), but the job first runs `preparation`.
     pub async fn start_job_after<F: Future<Output = Result<(), ApiError>> + Send + 'static>(
         &self,
         preparation: impl FnOnce(JobContext) -> F,
@@ -44,7 +54,7 @@ impl Vms {
         context: VmContext,
         plan: &VmDetails,
         user: &str,
-        warnings: Vec<String>,
+        extras: JobExtras,
     ) -> String {
         let (action, privilege) = match request {
             VmRequest::Relocate(.., RelocationStep::Compare) => {
@@ -74,11 +84,11 @@ impl Vms {
         let task = TaskRecord::new(action, &target, task_subject(&plan.id)).by(user);
         let spec = JobSpec::cancellable(task, privilege, CANCEL_EFFECT);
         let job = self.0.guests.jobs().start(spec, |job| {
-            for warning in &warnings {
+            for warning in &extras.warnings {
                 job.report(&warning_line(warning));
             }
             let preparation = preparation(job.clone());
-            let work = self.clone().run_job(request, context, job);
+            let work = self.clone().run_job(request, context, extras.pool, job);
             async move {
                 preparation.await?;
                 work.await
@@ -91,6 +101,7 @@ impl Vms {
         self,
         request: VmRequest,
         context: VmContext,
+        pool: Option<PoolId>,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
         let _cause_guard = expected_change(&request)
@@ -106,6 +117,9 @@ impl Vms {
         };
         // Only now is the UUID of a new VM known.
         job.set_subject(task_subject(&vm.id));
+        if let Some(pool) = pool {
+            self.join_pool(&vm.id, pool).await?;
+        }
         if let Err(error) = self.record_for_health(&request, vm.id.clone()).await {
             job.report(&format!("the record of restored copies cannot be updated: {error}"));
         }

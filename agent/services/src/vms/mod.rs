@@ -25,6 +25,7 @@ use peerage_node::node::Node;
 pub use self::dns_servers::DefaultDns;
 pub use self::health::HealthStatus;
 pub use self::import::{ImportJob, Inheritance};
+pub use self::job::JobExtras;
 pub use self::migration::{MigrationOrder, Search};
 pub use self::migration_options::MigrationOptions;
 pub use self::settings::{VmNetwork, VmSettings};

@@ -5,6 +5,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::guests::Branch;
 use peerage_api::guests::{Action, GetTree, Guest, Health, Kind, State};
+use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
@@ -76,7 +77,9 @@ async fn render_guest_list(
     let count = guests.len();
     let matching = match &target {
         Ok(target) => {
-            sorted_guests(view, guests.iter().copied().filter(|guest| target.matches(*guest)))
+            let access = view.agent.sign_in().rights().policy().access;
+            let is_match = |guest: &&Guest| target.matches(&PooledGuest::new(guest, &access));
+            sorted_guests(view, guests.iter().copied().filter(is_match))
         }
         Err(_) => Vec::new(),
     };

@@ -7,6 +7,7 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::guests::{Action, Guest, ListGuests, PowerRequirement, Powered};
+use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Privilege;
@@ -51,8 +52,9 @@ pub(super) async fn preview_or_run_bulk_action(
     let selects_by_filter = field_value(&fields, "all").is_some() && operation.is_none();
     let target = if selects_by_filter { Target::of_guests(filter).ok() } else { None };
     let mut guests = view.visible_items(ListGuests::default()).await;
+    let access = view.agent.sign_in().rights().policy().access;
     guests.retain(|guest| match &target {
-        Some(target) => target.matches(guest),
+        Some(target) => target.matches(&PooledGuest::new(guest, &access)),
         None => ticked.contains(guest_form_value(guest).as_str()),
     });
 

@@ -41,6 +41,7 @@ mod migration;
 mod nodes;
 mod passthrough;
 mod permissions;
+mod pools;
 mod reachability;
 mod realms;
 mod resources;
@@ -190,6 +191,7 @@ pub(super) struct MessageCatalog {
     pub(super) migration: migration::Migration,
     pub(super) vm_backups: vm_backups::VmBackups,
     pub(super) vm_import: vm_import::VmImport,
+    pub(super) pools: pools::Pools,
     pub(super) vm_recovery: vm_recovery::VmRecovery,
     pub(super) passthrough: passthrough::Passthrough,
     pub(super) vm_health: vm_health::VmHealth,
@@ -228,6 +230,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     migration: migration::ENGLISH,
     vm_backups: vm_backups::ENGLISH,
     vm_import: vm_import::ENGLISH,
+    pools: pools::ENGLISH,
     vm_recovery: vm_recovery::ENGLISH,
     passthrough: passthrough::ENGLISH,
     vm_health: vm_health::ENGLISH,
@@ -266,6 +269,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     migration: migration::CHINESE,
     vm_backups: vm_backups::CHINESE,
     vm_import: vm_import::CHINESE,
+    pools: pools::CHINESE,
     vm_recovery: vm_recovery::CHINESE,
     passthrough: passthrough::CHINESE,
     vm_health: vm_health::CHINESE,

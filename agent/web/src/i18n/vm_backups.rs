@@ -24,6 +24,7 @@ texts! {
         remove_means(&str): |name| format!("{name} is deleted for good."), |name| format!("{name} 將永久刪除。");
         backups: "Backups", "備份";
         vm_backups: "Backups of VMs", "虛擬機備份";
+        none_listed: "No backups can be listed. There may be some on the storages that were not read.", "無法列出任何備份。未讀取的儲存空間上可能仍有備份。";
         no_backups: "No backups were found.", "找不到備份。";
         back_up: "Back up now", "立即備份";
         not_encrypted: "The files are not encrypted.", "備份檔案未加密。";

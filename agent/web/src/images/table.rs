@@ -3,7 +3,6 @@
 use maud::{Markup, html};
 use peerage_api::images::{Image, ImageList, ImageLocation};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Resource};
 
 use super::removal::removal_url;
 use crate::table::{Column, SortKey};
@@ -21,7 +20,7 @@ pub(super) fn render_images(view: &View, list: &ImageList, can_remove: bool) -> 
     });
 
     let node = &list.location.node;
-    let can_create = view.denial_reason(Privilege::GuestCreate.on(Resource::Node(node))).is_none();
+    let can_create = view.can_create_vm_on(node);
     let columns = [
         Column::new("name", labels.name),
         Column::new("", labels.format),

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use peerage_api::access::{ListGroups, ListTokens, ListUsers};
 use peerage_api::certs::ListCerts;
 use peerage_api::guests::GetTree;
+use peerage_api::pools::ListPools;
 use peerage_api::settings::ListDocuments;
 use peerage_model::access::Privilege;
 use tokio::task::yield_now;
@@ -77,7 +78,7 @@ pub(super) async fn list_grantees(view: &View) -> Vec<(String, String)> {
 
 /// Renders the suggestions for paths on which roles are commonly granted.
 pub(super) async fn render_path_suggestions(view: &View) -> Markup {
-    let fixed = ["/", "/settings", "/nodes", "/access", "/access/users", "/certs"];
+    let fixed = ["/", "/settings", "/nodes", "/pools", "/access", "/access/users", "/certs"];
     let nodes =
         view.current_members().take(MEMBERS_MAX).map(|member| format!("/nodes/{}", member.name));
     let sections = visible_settings_sections(view)
@@ -111,12 +112,14 @@ pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
     let guests =
         guests.map(|guest| format!("/nodes/{}/guests/{}/{}", guest.node, guest.engine, guest.key));
     let certs = view.visible_items(ListCerts {}).await.into_iter().map(|cert| cert.name);
+    let pools = view.visible_items(ListPools {}).await.into_iter().map(|pool| pool.name);
     let groups = [
         (
             shell.nodes,
             below("/nodes", view.current_members().map(|member| member.name.clone()).collect()),
         ),
         (view.messages().guests.guests, guests.collect()),
+        (view.messages().pools.pools, below("/pools", pools.collect())),
         (shell.storage, documents("storage").await),
         (shell.network, documents("network").await),
         (shell.settings, below("/settings", Vec::from_iter(visible_settings_sections(view).await))),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use peerage_api::Detailed;
 use peerage_api::access::{Grant, ListGrants, ListRoles};
-use peerage_model::access::{Privilege, Resource};
+use peerage_model::access::{POOLS_PATH, Privilege, Resource};
 
 use super::choices::{PATHS, list_grantees};
 use super::confirm::AccessConfirmation;
@@ -97,7 +97,8 @@ async fn render_grants_table(
                         td data-th=(labels.on) {
                             code { (grant.path) } @if grant.propagate { " " span.soft { (labels.and_below) } }
                             @if let Some(warning) = warnings.get(&grant.id) {
-                                span.sub2 { span.s.paused { (labels.unmatched) } " " (view.render_phrase(warning)) }
+                                @let label = if grant.path.starts_with(POOLS_PATH) { view.messages().pools.warning } else { labels.unmatched };
+                                span.sub2 { span.s.paused { (label) } " " (view.render_phrase(warning)) }
                             }
                         }
                         td data-th=(labels.until) {

@@ -11,6 +11,8 @@ mod confirm;
 mod draft;
 mod grants;
 mod groups;
+mod pool_actions;
+mod pools;
 mod realms;
 mod return_to;
 mod roles;
@@ -24,7 +26,6 @@ use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::access::{ListGrants, ListGroups, ListRoles, ListTokens, ListUsers};
-use peerage_api::guests::GetGuest;
 use peerage_api::{ApiError, Detailed, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
@@ -32,6 +33,7 @@ use serde::Deserialize;
 use self::can_i::PermissionCheckQuery;
 use self::confirm::AccessConfirmation;
 use self::draft::{RejectedForm, SubmittedFields};
+pub(super) use self::pools::routes as pool_routes;
 pub(super) use self::realms::routes as realm_routes;
 use self::return_to::PermissionsPage;
 use self::tabs::Tab;
@@ -74,6 +76,15 @@ pub(super) async fn handle_permissions_form(
     Form(submitted): Form<SubmittedFields>,
 ) -> Response {
     let return_page = submitted.return_page();
+    if let Some(outcome) = pool_actions::run_form_action(&view, &action, &submitted).await {
+        return match outcome {
+            Ok(next) => next,
+            Err(error) => {
+                let rejected = RejectedForm::new(action, submitted, error);
+                render_permissions_page(&view, &return_page, Some(&rejected)).await
+            }
+        };
+    }
     let done = match action.as_str() {
         "token" => match tokens::create_token(&view, &submitted).await {
             Ok(token) => return tokens::render_new_token_page(&view, &return_page, &token),
@@ -210,6 +221,8 @@ async fn render_permissions_page(
         (PermissionsPage::Group(id), _) => groups::render_group_page(view, id, rejected).await,
         (PermissionsPage::Role(id), _) => roles::render_role_page(view, id, rejected).await,
         (PermissionsPage::Guest(guest), _) => render_guest_permissions(view, guest, rejected).await,
+        (PermissionsPage::Pools, _) => pools::render_pool_list(view, rejected).await,
+        (PermissionsPage::Pool(id), _) => pools::render_pool_page(view, id, rejected).await,
         (PermissionsPage::Own, Some(rejected)) => {
             tokens::render_rejected_token_form(view, rejected)
         }
@@ -277,21 +290,13 @@ pub(super) async fn show_guest_permissions(
     render_guest_permissions(&view, &format!("{node}/{engine}/{key}"), None).await
 }
 
-/// Parses `NODE/ENGINE/KEY` into the request for that guest.
-fn parse_guest(guest: &str) -> Option<GetGuest> {
-    let (node, rest) = guest.split_once('/')?;
-    let (engine, key) = rest.split_once('/')?;
-    let engine = serde_json::from_value(engine.into()).ok()?;
-    Some(GetGuest { node: node.to_owned(), engine, key: key.to_owned() })
-}
-
 /// Renders the permissions that apply to a guest, given as `NODE/ENGINE/KEY`.
 async fn render_guest_permissions(
     view: &View,
     guest: &str,
     rejected: Option<&RejectedForm>,
 ) -> Response {
-    let Some(request) = parse_guest(guest) else {
+    let Some(request) = pool_actions::parse_guest(guest) else {
         return view.render_error_page(&ApiError::new(
             ErrorCode::NotFound,
             "this object no longer exists",
@@ -302,8 +307,10 @@ async fn render_guest_permissions(
         Err(error) => return view.render_error_page(&error),
     };
     let mut grants = view.visible_items(ListGrants {}).await;
+    let pool_paths = pools::paths_reaching(view, &detail.guest);
     grants.retain(|grant| {
         grant.path == detail.path
+            || pool_paths.contains(&grant.path)
             || (grant.propagate
                 && detail.path.starts_with(&format!("{}/", grant.path.trim_end_matches('/'))))
     });

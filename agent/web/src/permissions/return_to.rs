@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use peerage_api::text::url_encoded;
 
 use crate::menu::Page;
+use crate::pool_tree::pool_url;
 use crate::view::View;
 
 /// A page with permission forms. Users, groups and roles are identified by id, so that a rename
@@ -23,6 +24,10 @@ pub(super) enum PermissionsPage {
     Role(String),
     /// The permissions of a guest, given as `NODE/ENGINE/KEY`.
     Guest(String),
+    /// The list of pools.
+    Pools,
+    /// The page of a pool.
+    Pool(String),
 }
 
 impl PermissionsPage {
@@ -33,6 +38,8 @@ impl PermissionsPage {
             Some(("group", id)) => Self::Group(id.to_owned()),
             Some(("role", id)) => Self::Role(id.to_owned()),
             Some(("guest", guest)) => Self::Guest(guest.to_owned()),
+            Some(("pool", id)) => Self::Pool(id.to_owned()),
+            _ if form_value == "pools" => Self::Pools,
             _ if form_value == "own" => Self::Own,
             _ => Self::All,
         }
@@ -48,6 +55,8 @@ impl PermissionsPage {
             Self::Group(id) => format!("group:{id}"),
             Self::Role(id) => format!("role:{id}"),
             Self::Guest(guest) => format!("guest:{guest}"),
+            Self::Pools => "pools".to_owned(),
+            Self::Pool(id) => format!("pool:{id}"),
         }
     }
 
@@ -61,6 +70,8 @@ impl PermissionsPage {
                     Vec::from_iter(guest.splitn(3, '/').map(|part| url_encoded(part, false)));
                 format!("/guests/{}/permissions", segments.join("/"))
             }
+            Self::Pools => Page::Pools.path().to_owned(),
+            Self::Pool(id) => pool_url(id),
             Self::User(id) => format!("/users/{}", url_encoded(id, false)),
             Self::Group(id) => format!("/groups/{}", url_encoded(id, false)),
             Self::Role(id) => format!("/roles/{}", url_encoded(id, false)),

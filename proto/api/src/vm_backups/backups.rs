@@ -159,6 +159,10 @@ on_backup! {
         /// How it is restored.
         #[serde(default)]
         pub options: RestoreOptions,
+        /// The name or ID of the pool that a new VM joins; an empty string for none. The default is
+        /// the pool of the original, if the caller may create VMs in it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub pool: Option<String>,
         /// Whether to only return the plan. The checksums are not compared.
         #[serde(default)]
         pub dry_run: bool,

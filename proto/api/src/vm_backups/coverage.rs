@@ -6,7 +6,7 @@ use peerage_model::vm_backups::{BackupJob, BackupRecord, JobRun};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::target::{Subject, Target};
+use crate::target::{PoolReading, Subject, Target};
 use crate::{JsonResponse, Method, Operation};
 
 /// The health warning of a node. Everyone sees it, so it names no VM.
@@ -20,7 +20,7 @@ const FAILURE_LIFETIME_MS: u64 = 24 * 3_600_000;
 
 /// The keys that a job's filters may use. Other keys, such as a VM's state, can change without any
 /// action by a user, which would drop the VM from its job.
-const KEYS: [&str; 5] = ["id", "name", "node", "node-tag", "tag"];
+const KEYS: [&str; 6] = ["id", "name", "node", "node-tag", "pool", "tag"];
 
 /// Lists the libvirt VMs, each with its backup jobs and its last good backup. It reads no storage,
 /// and includes the VMs of nodes that are down.
@@ -175,16 +175,31 @@ impl JobFilter {
 
     /// Returns whether the job selects a VM.
     pub fn matches(&self, vm: &impl Subject) -> bool {
-        self.target.matches(vm) && !self.excludes(vm)
+        self.targets(vm) && !self.excludes(vm)
     }
 
     /// Returns whether a VM has dropped out of `job`, whose filter this is: the job has selected it
     /// for `run`, has not been saved since, and neither selects nor excludes it now.
     pub fn has_dropped(&self, job: &BackupJob, vm: &impl Subject, run: &JobRun) -> bool {
         job.enabled
-            && !self.target.matches(vm)
+            && !self.targets(vm)
             && !self.excludes(vm)
             && run.selection == Some(job.selection_digest())
+    }
+
+    /// Returns whether a filter has a term for pools, which version 0.3 cannot parse.
+    pub fn uses_pools(&self) -> bool {
+        self.target.uses_pools() || self.exclude.as_ref().is_some_and(Target::uses_pools)
+    }
+
+    /// Returns the IDs of the pools that the filters name.
+    pub fn named_pools(&self) -> impl Iterator<Item = String> {
+        self.target.named_pools().chain(self.exclude.iter().flat_map(Target::named_pools))
+    }
+
+    /// A VM whose pool is in conflict is selected by each of the pools, and excluded by none.
+    fn targets(&self, vm: &impl Subject) -> bool {
+        self.target.matches_with(vm, PoolReading::Maybe)
     }
 
     fn excludes(&self, vm: &impl Subject) -> bool {

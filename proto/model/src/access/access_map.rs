@@ -1,7 +1,6 @@
 //! `Access`: the cluster's RBAC configuration, as known to one replica.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::sync::Arc;
 
 use peerage_cluster::roster::Roster;
@@ -17,7 +16,10 @@ use super::account::{
 use super::caller::Rank;
 use super::compat::{BuiltIn, RoleRef};
 use super::grant::{GRANT, Grant, Grantee};
-use super::names::{Name, Named, fold_name, resolve_name_conflicts, same_name};
+use super::names::{
+    ID_PREFIX_MIN, Name, Named, find_by_name_or_id, resolve_name_conflicts, same_name,
+};
+use super::pool::Pools;
 use super::privilege_set::PrivilegeSet;
 use super::realm::Realms;
 use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, parse_field};
@@ -29,9 +31,6 @@ use crate::guests::PveHosts;
 /// Maximum number of individually revoked sessions. Beyond that, all of the user's sessions are
 /// revoked instead.
 const REVOKED_SESSIONS_MAX: usize = 1024;
-
-/// Minimum length of an ID prefix. Shorter input is treated as a name.
-const ID_PREFIX_MIN: usize = 8;
 
 /// Field names in a role's record.
 const NAME: &str = "name";
@@ -132,6 +131,7 @@ pub struct Access {
     revoked_sessions: BTreeMap<SessionId, u64>,
     pve_hosts: PveHosts,
     realms: Realms,
+    pools: Pools,
 }
 
 impl Access {
@@ -157,6 +157,12 @@ impl Access {
         &self.realms
     }
 
+    /// Returns the pools, and the guests in them.
+    #[doc(hidden)]
+    pub fn pools(&self) -> &Pools {
+        &self.pools
+    }
+
     /// Returns a copy updated for the changes at these paths. The result is the same as a full
     /// rebuild with [`of`](Self::of).
     pub fn with_changes<'p>(
@@ -168,6 +174,7 @@ impl Access {
         for path in changed {
             access.pve_hosts.reload(replica, path);
             access.realms.reload(replica, path);
+            access.pools.reload(replica, path);
             let Some(subject) = Subject::at(path) else { continue };
             access.load_record(subject, read_record(replica, subject).as_ref());
         }
@@ -247,6 +254,7 @@ impl Access {
         resolve_name_conflicts(&mut self.groups);
         resolve_name_conflicts(&mut self.roles);
         resolve_name_conflicts(&mut self.tokens);
+        self.pools.resolve_name_conflicts();
         update_inherited_groups(&mut self.accounts, &self.groups, &self.realms);
         self
     }
@@ -288,14 +296,14 @@ impl Access {
         path: &str,
         roster: &Roster,
     ) -> Result<ResourcePath, ResourcePathError> {
-        ResourcePath::parse_named(path, roster, |name| {
-            self.account_named(name).map(|account| account.id)
-        })
+        let user = |name: &str| self.account_named(name).map(|account| account.id);
+        let pool = |name: &str| self.pools.named(name).map(|pool| pool.id);
+        ResourcePath::parse_named(path, roster, user, pool)
     }
 
     /// Formats a resource path with names in place of IDs.
     pub fn format_resource_path(&self, resource_path: &ResourcePath, roster: &Roster) -> String {
-        resource_path.format_named(roster, |id| self.name_of(id))
+        resource_path.format_named(roster, |id| self.name_of(id), |id| self.pools.name_of(id))
     }
 
     /// Formats a token scope with names in place of IDs.
@@ -635,33 +643,6 @@ fn unique_name(role: BuiltInRole) -> String {
 
 fn read_record(replica: &Replica, subject: Subject) -> Option<Record> {
     Record::from_document(replica.document(&subject.path())?)
-}
-
-/// Finds an entry by exact ID, then by display name, then by unique ID prefix.
-fn find_by_name_or_id<'a, T: Named + 'a, I: Display>(
-    all: impl Iterator<Item = &'a T>,
-    id: impl Fn(&T) -> I,
-    text: &str,
-) -> Option<&'a T> {
-    let text = fold_name(text.trim());
-    let mut by_name = None;
-    let mut by_digits = None;
-    let mut alike = 0;
-    for one in all {
-        if fold_name(&one.name().shown) == text {
-            by_name = Some(one);
-        }
-        if text.len() >= ID_PREFIX_MIN {
-            let id = id(one).to_string();
-            if id == text {
-                return Some(one);
-            }
-            if id.starts_with(&text) {
-                (by_digits, alike) = (Some(one), alike + 1);
-            }
-        }
-    }
-    by_name.or(by_digits.filter(|_| alike == 1))
 }
 
 #[cfg(test)]

@@ -368,6 +368,8 @@ impl BuiltInRole {
             Self::Operator => RoleRef::BuiltIn(BuiltIn::Operator),
             Self::Administrator => RoleRef::BuiltIn(BuiltIn::Administrator),
             Self::VmAdministrator => RoleRef::Own(RoleId(*b"vm-administrator")),
+            Self::VmUser => RoleRef::Own(RoleId(*b"built-in-vm-user")),
+            Self::ResourceUser => RoleRef::Own(RoleId(*b"resource-user-01")),
         }
     }
 

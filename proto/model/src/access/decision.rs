@@ -13,6 +13,7 @@ use super::caller::{AuthMethod, Caller, Forwarded, OriginalCaller, Process, Rank
 use super::compat::RoleRef;
 use super::grant::{Grant, Grantee};
 use super::policy::Policy;
+use super::pool_membership::Reading;
 use super::privilege::{Privilege, Requirement};
 use super::resource::Resource;
 use super::resource_path::{ResolvedResource, ResourcePath};
@@ -234,7 +235,10 @@ impl<'a> Evaluator<'a> {
     fn evaluate_on(&self, on: CheckTarget<'_>) -> Result<AllowReason<'a>, DenyReason<'a>> {
         let reason = match on {
             CheckTarget::At(target) => {
-                let covers = |grant: &&Grant| self.covers(&grant.place, grant.propagate, target);
+                let covers = |grant: &&Grant| {
+                    let reading = if grant.forbid { Reading::Maybe } else { Reading::Sure };
+                    self.covers(&grant.place, grant.propagate, target, reading)
+                };
                 if let Some(forbid) = self.deny_rules().find(covers) {
                     return Err(DenyReason::Forbidden(forbid));
                 }
@@ -276,9 +280,19 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Whether a rule on `path` applies to `target`, which may be a guest that has migrated.
-    fn covers(&self, path: &ResourcePath, propagate: bool, target: ResolvedResource<'_>) -> bool {
-        path.covers(target, propagate) || path.follows(target, self.policy.access.pve_hosts())
+    /// Whether a rule on `path` applies to `target`, which may be a guest that has migrated or is in
+    /// a pool.
+    fn covers(
+        &self,
+        path: &ResourcePath,
+        propagate: bool,
+        target: ResolvedResource<'_>,
+        reading: Reading,
+    ) -> bool {
+        let access = &self.policy.access;
+        path.covers(target, propagate)
+            || path.follows(target, access.pve_hosts())
+            || access.covers_through_pool(path, propagate, target, reading)
     }
 
     /// Prevents privilege escalation through account management. Managing an account allows
@@ -367,7 +381,7 @@ impl<'a> Evaluator<'a> {
         let access = &self.policy.access;
         let privilege = self.privilege;
         let covers = |resource_path: &ResourcePath, below| match on {
-            CheckTarget::At(target) => self.covers(resource_path, below, target),
+            CheckTarget::At(target) => self.covers(resource_path, below, target, Reading::Sure),
             CheckTarget::Anywhere => true,
         };
         // Users pass this check unless a rule denies it. Then each task or list item has its own.
@@ -378,6 +392,7 @@ impl<'a> Evaluator<'a> {
             match role.resolve() {
                 // A token must not gain what an upgrade adds to Administrator.
                 Role::BuiltIn(BuiltInRole::Administrator) => !privilege.is_opt_in(),
+                Role::BuiltIn(BuiltInRole::VmUser) if is_preliminary => true,
                 _ => has(privilege) || is_preliminary && VM_PRIVILEGES.into_iter().any(has),
             }
         };

@@ -53,6 +53,9 @@ impl Access {
             let about = format!("the realm {name} was {what}");
             return Some(format!("{about}, by {} on {on}", change.actor.who));
         }
+        if let Some(about) = self.pools().describe_change(change, &what) {
+            return Some(format!("{about}, by {} on {on}", change.actor.who));
+        }
         let about = match Subject::at(&change.path)? {
             Subject::User(id) => format!("the user {} was {what}", self.name_of(&id)),
             Subject::Group(id) => format!("the group {} was {what}", self.name_of_group(&id)),

@@ -17,6 +17,9 @@ pub const ACCESS_NAME_CHARS_MAX: usize = 64;
 /// Number of hexadecimal digits in an ID.
 const ID_DIGITS: usize = 32;
 
+/// Minimum length of an ID prefix. Shorter input is treated as a name.
+pub(super) const ID_PREFIX_MIN: usize = 8;
+
 /// An invalid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -95,6 +98,33 @@ pub(super) fn resolve_name_conflicts<I: Copy + Ord + Display, T: Named>(
             Arc::make_mut(one).name_mut().shown = shown;
         }
     }
+}
+
+/// Finds an entry by exact ID, then by display name, then by unique ID prefix.
+pub(super) fn find_by_name_or_id<'a, T: Named + 'a, I: Display>(
+    all: impl Iterator<Item = &'a T>,
+    id: impl Fn(&T) -> I,
+    text: &str,
+) -> Option<&'a T> {
+    let text = fold_name(text.trim());
+    let mut by_name = None;
+    let mut by_digits = None;
+    let mut alike = 0;
+    for one in all {
+        if fold_name(&one.name().shown) == text {
+            by_name = Some(one);
+        }
+        if text.len() >= ID_PREFIX_MIN {
+            let id = id(one).to_string();
+            if id == text {
+                return Some(one);
+            }
+            if id.starts_with(&text) {
+                (by_digits, alike) = (Some(one), alike + 1);
+            }
+        }
+    }
+    by_name.or(by_digits.filter(|_| alike == 1))
 }
 
 #[cfg(test)]

@@ -61,15 +61,16 @@ privileges! {
     AccessKeys: "access.keys", Access, Action, roles [];
     /// Viewing guests.
     GuestAudit: "guest.audit", Guest, Audit,
-        roles [GuestOperator, Auditor, Operator, VmAdministrator];
+        roles [GuestOperator, Auditor, Operator, VmAdministrator, VmUser];
     /// Starting and stopping guests.
-    GuestPower: "guest.power", Guest, Action, roles [GuestOperator, Operator, VmAdministrator];
+    GuestPower: "guest.power", Guest, Action,
+        roles [GuestOperator, Operator, VmAdministrator, VmUser];
     /// Viewing certificates.
     CertAudit: "cert.audit", Cert, Audit, roles [Auditor, Operator];
     /// Managing certificates.
     CertModify: "cert.modify", Cert, Action, roles [Operator];
     /// Reading events, and the task log, in which each task has its own privilege.
-    EventsAudit: "events.audit", Events, Audit, roles [Auditor, Operator, VmAdministrator];
+    EventsAudit: "events.audit", Events, Audit, roles [Auditor, Operator, VmAdministrator, VmUser];
     /// Reading the logs of guests, which can contain secrets.
     GuestLogs: "guest.logs", Guest, Action, roles [];
     /// Reading the log of an agent, which can contain secrets.
@@ -81,7 +82,7 @@ privileges! {
 
     /// Opening the consoles of guests, and running commands in them.
     GuestConsole: "guest.console", Guest, Action,
-        roles [VmAdministrator], also_denied_by [GuestOperator, Operator];
+        roles [VmAdministrator, VmUser], also_denied_by [GuestOperator, Operator];
     /// Opening a root shell on a node.
     NodeShell: "node.shell", Node, Action, roles [], also_denied_by [Operator];
     /// Creating VMs on a node.
@@ -95,7 +96,7 @@ privileges! {
         roles [VmAdministrator], also_denied_by [GuestOperator, Operator];
     /// Giving VMs the space and images of a storage, or a port on a network.
     SettingsUse: "settings.use", Settings, Action,
-        roles [VmAdministrator], also_denied_by [SettingsEditor, Operator];
+        roles [VmAdministrator, ResourceUser], also_denied_by [SettingsEditor, Operator];
     /// Adding and removing the images on a storage.
     SettingsImages: "settings.images", Settings, Action,
         roles [VmAdministrator], also_denied_by [SettingsEditor, Operator];
@@ -113,6 +114,9 @@ privileges! {
         roles [], also_denied_by [GuestOperator, Operator, VmAdministrator];
     /// Giving VMs the PCI and USB devices that root has named on a node.
     GuestPassthrough: "guest.passthrough", Guest, Action,
+        roles [], also_denied_by [GuestOperator, Operator, VmAdministrator];
+    /// Adding, changing and removing pools, and moving guests between them.
+    PoolModify: "pool.modify", Pool, Action,
         roles [], also_denied_by [GuestOperator, Operator, VmAdministrator];
 }
 
@@ -234,6 +238,8 @@ pub enum PrivilegeArea {
     Cert,
     /// The event feed.
     Events,
+    /// Pools of guests.
+    Pool,
 }
 
 impl PrivilegeArea {
@@ -249,6 +255,7 @@ impl PrivilegeArea {
             Self::Guest => "guest",
             Self::Cert => "cert",
             Self::Events => "events",
+            Self::Pool => "pool",
         }
     }
 }
@@ -286,7 +293,8 @@ mod tests {
     fn deny_rules_of_operators_cover_opt_in_privileges() {
         for privilege in Privilege::all().filter(|privilege| privilege.is_opt_in()) {
             assert!(privilege.is_denied_by(BuiltInRole::Operator), "{privilege}");
-            let is_for_guests = privilege.area() == PrivilegeArea::Guest;
+            let is_for_guests =
+                matches!(privilege.area(), PrivilegeArea::Guest | PrivilegeArea::Pool);
             assert_eq!(
                 privilege.is_denied_by(BuiltInRole::GuestOperator),
                 is_for_guests,

@@ -85,6 +85,8 @@ mod tests {
             (BuiltInRole::Auditor, 8),
             (BuiltInRole::Operator, 15),
             (BuiltInRole::VmAdministrator, 12),
+            (BuiltInRole::VmUser, 4),
+            (BuiltInRole::ResourceUser, 1),
         ] {
             assert_eq!(role.privileges().count(), released_count, "{role:?}");
         }

@@ -197,6 +197,11 @@ impl Record {
         self.fields.get(field).into_iter().flat_map(|entry| &entry.values).flatten()
     }
 
+    /// Returns the concurrent values. `None` is a deletion.
+    pub(super) fn values_and_deletions(&self, field: &str) -> impl Iterator<Item = Option<&Value>> {
+        self.fields.get(field).into_iter().flat_map(|entry| &entry.values).map(Option::as_ref)
+    }
+
     /// Whether any concurrent write sets the field.
     pub(super) fn is_set_by_any(&self, field: &str) -> bool {
         self.fields.get(field).is_some_and(|entry| entry.values.iter().any(Option::is_some))

@@ -1,16 +1,24 @@
-//! Resource paths on which roles are granted. Nodes and users are stored by ID, so renaming them
-//! does not affect rights.
+//! Resource paths on which roles are granted. Nodes, users and pools are stored by ID, so
+//! renaming them does not affect rights.
 
 use std::fmt;
 
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{self as replica, to_nfc};
-use peerage_types::id::{NodeId, UserId};
+use peerage_types::id::{NodeId, PoolId, UserId};
 
 use crate::guests::{Engine, PveHosts};
 
 /// Maximum path length in bytes: a setting's path plus its prefix.
 const RESOURCE_PATH_BYTES_MAX: usize = replica::path::PATH_BYTES_MAX + 16;
+
+/// The permission path of all pools.
+pub const POOLS_PATH: &str = "/pools";
+
+/// Returns the permission path of the pool with this name.
+pub fn pool_path(name: &str) -> String {
+    format!("{POOLS_PATH}/{name}")
+}
 
 /// An invalid resource path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -18,8 +26,8 @@ pub enum ResourcePathError {
     /// The path does not match any resource type.
     #[error(
         "{0:?} is not a valid permission path: use / for everything, or /nodes/NAME, \
-         /nodes/NAME/guests/ENGINE/GUEST, /settings/PATH, /access, /access/users/NAME, \
-         /certs/NAME"
+         /nodes/NAME/guests/ENGINE/GUEST, /pools/NAME of an existing pool, /settings/PATH, \
+         /access, /access/users/NAME, /certs/NAME"
     )]
     Malformed(String),
     /// The part after `/settings/` is not a valid settings path.
@@ -38,7 +46,7 @@ pub enum ResourcePathError {
 pub struct ResourcePath {
     /// `/`, or a sequence of slash-prefixed segments.
     text: Box<str>,
-    /// The node or user ID in the path.
+    /// The node, user or pool ID in the path.
     id: Option<Id>,
 }
 
@@ -46,6 +54,7 @@ pub struct ResourcePath {
 enum Id {
     Node(NodeId),
     User(UserId),
+    Pool(PoolId),
 }
 
 impl ResourcePath {
@@ -71,13 +80,14 @@ impl ResourcePath {
         let id = match parts[..] {
             ["nodes", node, ..] => Some(Id::Node(node.parse().ok()?)),
             ["access", "users", user] => Some(Id::User(user.parse().ok()?)),
+            ["pools", pool] => pool.parse().ok().map(Id::Pool),
             _ => None,
         };
         Some(Self { text: text.into(), id })
     }
 
-    /// Parses a user-supplied path, in which nodes and users are names. `user` looks up a user by
-    /// name.
+    /// Parses a user-supplied path, in which nodes, users and pools are names. `user` and `pool`
+    /// look those up.
     ///
     /// # Errors
     /// [`ResourcePathError`], with a suggested correction.
@@ -85,6 +95,7 @@ impl ResourcePath {
         text: &str,
         roster: &Roster,
         user: impl Fn(&str) -> Option<UserId>,
+        pool: impl Fn(&str) -> Option<PoolId>,
     ) -> Result<Self, ResourcePathError> {
         let malformed = || ResourcePathError::Malformed(text.chars().take(80).collect());
         let whole = to_nfc(text.trim());
@@ -100,11 +111,12 @@ impl ResourcePath {
                 let id = user(name).ok_or_else(|| ResourcePathError::User(name.to_owned()))?;
                 parts[2] = id.to_string();
             }
+            ["pools", name] => parts[1] = pool(name).ok_or_else(malformed)?.to_string(),
             ["settings", _, ..] => {
                 let path = parts[1..].join("/");
                 replica::Path::setting(&path)?;
             }
-            ["nodes" | "settings" | "access"] | ["access", "users"] | ["certs", ..] => {}
+            ["nodes" | "pools" | "settings" | "access"] | ["access", "users"] | ["certs", ..] => {}
             // Reject other paths: no resource exists there, so a deny rule on one would silently
             // have no effect.
             _ => return Err(malformed()),
@@ -123,6 +135,29 @@ impl ResourcePath {
         match self.id {
             Some(Id::Node(id)) => Some(id),
             _ => None,
+        }
+    }
+
+    /// Returns the pool, if this is the path of one.
+    #[doc(hidden)]
+    pub fn pool(&self) -> Option<PoolId> {
+        match self.id {
+            Some(Id::Pool(id)) => Some(id),
+            _ => None,
+        }
+    }
+
+    /// Whether this is `/pools`, or the path of one pool.
+    #[doc(hidden)]
+    pub fn is_of_pools(&self) -> bool {
+        self.pool().is_some() || &*self.text == POOLS_PATH
+    }
+
+    /// Whether a rule on this path applies to the guests of `pool` because they are in it.
+    pub(super) fn reaches_pool(&self, pool: PoolId, propagates: bool) -> bool {
+        match self.pool() {
+            Some(own) => own == pool,
+            None => propagates && self.is_of_pools(),
         }
     }
 
@@ -155,11 +190,17 @@ impl ResourcePath {
         }
     }
 
-    /// Formats the path with names in place of IDs. `user` returns a user's name.
-    pub(super) fn format_named(&self, roster: &Roster, user: impl Fn(&UserId) -> String) -> String {
+    /// Formats the path with names in place of IDs. `user` and `pool` return those names.
+    pub(super) fn format_named(
+        &self,
+        roster: &Roster,
+        user: impl Fn(&UserId) -> String,
+        pool: impl Fn(&PoolId) -> String,
+    ) -> String {
         match self.id {
             Some(Id::Node(id)) => self.text.replacen(&id.to_string(), &roster.name_of(&id), 1),
             Some(Id::User(id)) => self.text.replacen(&id.to_string(), &user(&id), 1),
+            Some(Id::Pool(id)) => pool_path(&pool(&id)),
             None => self.text.to_string(),
         }
     }

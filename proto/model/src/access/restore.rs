@@ -103,6 +103,7 @@ impl Access {
                 plan.edits.extend(role.record_edit(stamp));
             }
         }
+        plan.edits.extend(self.restore_pool_edits(&replacement_of, stamp));
         for grant in self.all_grants() {
             match self.restore_grant_edit(grant, &replacement_of, stamp) {
                 Some(edit) => {

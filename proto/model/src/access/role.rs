@@ -31,6 +31,10 @@ pub enum BuiltInRole {
     Administrator,
     /// Creates and manages VMs.
     VmAdministrator,
+    /// Works with guests, without changing or removing them.
+    VmUser,
+    /// Uses storages and networks for VMs, without changing them.
+    ResourceUser,
 }
 
 impl BuiltInRole {
@@ -43,6 +47,8 @@ impl BuiltInRole {
         Self::Operator,
         Self::Administrator,
         Self::VmAdministrator,
+        Self::VmUser,
+        Self::ResourceUser,
     ];
 
     /// Returns the name of the role.
@@ -55,6 +61,8 @@ impl BuiltInRole {
             Self::Operator => "Operator",
             Self::Administrator => "Administrator",
             Self::VmAdministrator => "VmAdministrator",
+            Self::VmUser => "VmUser",
+            Self::ResourceUser => "ResourceUser",
         }
     }
 
@@ -73,6 +81,11 @@ impl BuiltInRole {
             Self::VmAdministrator => {
                 "creates, changes, migrates, backs up and removes VMs and images; starts and stops \
                  guests, and opens their consoles"
+            }
+            Self::VmUser => "views, starts and stops guests, and opens their consoles",
+            Self::ResourceUser => {
+                "uses storages and networks for disks, CDs, backups and network cards, without \
+                 changing them or their images"
             }
         }
     }

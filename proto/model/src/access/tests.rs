@@ -1,6 +1,7 @@
 //! Authorization tests: for each kind of caller, against a naive reference implementation, and with
 //! conflicting edits from a partition.
 
+mod pools;
 mod realms;
 mod succession;
 

@@ -2,7 +2,8 @@
 //!
 //! Proxmox VE offers the lowest free VMID, so a new guest often has the VMID of a destroyed guest.
 //! A guest that has permissions therefore gets a record of its SMBIOS UUID and MAC addresses, and a
-//! guest that shares none of them is a new one. Deny rules stay, since keeping them is safe.
+//! guest that shares none of them is a new one. It is not in the earlier one's pool either. Deny
+//! rules stay, since keeping them is safe.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,8 @@ struct Identity {
     /// The guest's MAC addresses, and the hash of its SMBIOS UUID.
     identifiers: BTreeSet<String>,
     /// The IDs of the grants that were seen together with the guest. Only these are revoked,
-    /// because a later grant may be meant for the next guest with this VMID.
+    /// because a later grant may be meant for the next guest with this VMID. The ID of the guest's
+    /// pool is among them.
     grants: BTreeSet<String>,
 }
 
@@ -90,7 +92,18 @@ fn guest_edits(
         }
     }
 
-    // Only a guest with grants needs a record.
+    if let Some(pool) = access.pools_of(stamp.by, Engine::Pve, &guest.id).sure {
+        if let Some(recorded) = &recorded
+            && recorded.identifiers.is_disjoint(&identifiers)
+            && recorded.grants.contains(&pool.to_string())
+        {
+            edits.extend(access.removed_guest_edits(stamp.by, &guest.full_key()));
+        } else {
+            kept_grants.insert(pool.to_string());
+        }
+    }
+
+    // Only a guest with grants or a pool needs a record.
     let identity = Identity { identifiers, grants: kept_grants };
     if identity.grants.is_empty() {
         if recorded.is_some() {

@@ -355,7 +355,7 @@ fn is_valid_tag(tag: &str) -> bool {
 }
 
 /// Hashes a guest key, which may be long or contain characters that are invalid in a path.
-pub(super) fn guest_hash(engine: Engine, key: &str) -> u64 {
+pub(crate) fn guest_hash(engine: Engine, key: &str) -> u64 {
     stable_hash(format!("{engine}:{key}").as_bytes())
 }
 

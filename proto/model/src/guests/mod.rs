@@ -35,8 +35,8 @@ pub use exchange::{
 };
 pub use guest::{Guest, GuestKey, Kind, Manager, ManagerKind, State, mac, machine_id_hash};
 pub use inventory::{Delta, GUESTS_MAX, Inventory, SignedInventory, Summary};
-pub(crate) use labels::TAGS as TAG_RECORDS;
 pub use labels::{DrainedGuest, Labels, Maintenance, Phase, TAGS_MAX, TagRules};
+pub(crate) use labels::{TAGS as TAG_RECORDS, guest_hash};
 pub use moved::MovedGuest;
 pub use nesting::hosts;
 pub use placement::{

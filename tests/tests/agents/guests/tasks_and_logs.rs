@@ -212,11 +212,13 @@ fn tasks_and_metrics_name_nothing_that_a_deny_hides() {
 }
 
 #[test]
-fn permission_without_the_engine_gets_a_warning_and_a_mark() {
+fn permission_that_matches_nothing_gets_a_warning_and_a_mark() {
     let (fleet, _dockerd) = fleet_with_containers(&["web"]);
     let admin = |line: &str| run_cli_line(&fleet[0], line).assert_exit(0);
     admin("user add ada");
-    admin("grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/web --forbid")
+    admin("grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/web --forbid");
+    assert!(admin("grant list").stdout.contains("/nodes/pve-2/guests/docker/web "));
+    admin("grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/dokcer/web --forbid")
         .assert_stderr_contains(&["did you mean /nodes/pve-2/guests/docker/web?"]);
     admin("grant add --to user:ada --role Auditor --path /settings/storge")
         .assert_stderr_contains(&["did you mean /settings/storage?"]);

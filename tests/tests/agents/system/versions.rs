@@ -111,6 +111,40 @@ fn vm_administrator_spares_a_custom_role_and_binds_old_nodes(old: &Path) {
     assert!(!can(1, "guest.audit") && !can(0, "guest.audit"));
 }
 
+fn rules_and_jobs_of_pools_name_the_old_nodes_that_ignore_them(old: &Path) {
+    let fleet =
+        Fleet::create_from_agents(vec![Agent::new("pve-1"), Agent::new("pve-2").with_binary(old)]);
+    let run = |line: &str| {
+        let output = fleet[0].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(0);
+        fleet.wait_converged();
+        output
+    };
+    for line in [
+        "user add ada",
+        "pool add dev",
+        "storage add vault type=dir path=/mnt/vault content=backup",
+    ] {
+        run(line);
+    }
+    run("grant add --user ada --role VmUser /pools/dev")
+        .assert_stderr_contains(&["no effect", "pve-2"]);
+    let guest = json!({"node": "pve-2", "engine": "pve", "key": "100"});
+    fleet[0].client().post("pools/dev/guests", &guest).unwrap();
+    fleet.wait_converged();
+    let question = "access/users/ada/can?right=guest.audit&path=/nodes/pve-2/guests/pve/100";
+    let answers = [0, 1].map(|node| fleet[node].client().get(question).unwrap()["allowed"] == true);
+    assert_eq!(answers, [true, false]);
+
+    let denial = run("grant add --user ada --role GuestOperator /pools/dev --deny");
+    denial.assert_stderr_contains(&["protect nothing", "pve-2"]);
+    run("grant list").assert_stderr_contains(&["protect nothing", "pve-2"]);
+    let job = run("guest backup-job add nightly --storage vault --pool dev");
+    job.assert_stderr_contains(&["skip it", "pve-2"]);
+    let created =
+        fleet[0].client().post("vms", &json!({"node": "pve-2", "name": "web", "pool": "dev"}));
+    created.unwrap_err().assert_contains(&["has no pools"]);
+}
+
 fn new_nodes_join_old_cluster(old: &Path) {
     let [founder, second, third] = three_agents();
     assert_interoperate([founder.with_binary(old), second, third]);
@@ -438,6 +472,9 @@ mod long {
         rolling_upgrade_under_load_loses_nothing,
         vm_administrator_spares_a_custom_role_and_binds_old_nodes
     );
+
+    test_with_releases!(rules_and_jobs_of_pools_name_the_old_nodes_that_ignore_them:
+        with_latest = LATEST_RELEASE);
 
     test_with_releases!(old_and_new_nodes_share_a_sparse_overlay:
         with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2, with_latest = LATEST_RELEASE);

@@ -6,7 +6,7 @@ use peerage_api::vm_backups::{
     RunBackupJob, SetBackupJob,
 };
 
-use crate::completion::object_completer;
+use crate::completion::{object_completer, pool_completer};
 use crate::confirm::Confirmation;
 use crate::table::Table;
 use crate::{CliResult, Client, Console};
@@ -43,9 +43,12 @@ pub struct BackupJobArgs {
     /// When it runs, as in Proxmox VE: 'mon..fri 21:00', or 'sun 01:00 Europe/Berlin' [default: 02:00 UTC]
     #[arg(long, value_name = "WHEN")]
     schedule: Option<String>,
-    /// The VMs, as a filter such as tag:prod or name:web,db [default: all]
+    /// The VMs, as a filter such as pool:dev, tag:prod or name:web,db [default: all]
     #[arg(long, value_name = "FILTER")]
     target: Option<String>,
+    /// The VMs of this pool; the same as --target pool:POOL
+    #[arg(long, conflicts_with = "target", add = pool_completer())]
+    pool: Option<String>,
     /// The VMs to leave out, or '' for none
     #[arg(long, value_name = "FILTER")]
     exclude: Option<String>,
@@ -80,7 +83,7 @@ impl BackupJobArgs {
         };
         JobOptions {
             schedule: self.schedule,
-            target: self.target,
+            target: self.target.or(self.pool.map(|pool| format!("pool:{pool}"))),
             exclude: self.exclude,
             storage: self.storage,
             retention: self.retention,

@@ -16,7 +16,7 @@ use super::job::{JobArgs, VmAction};
 use super::ready::ReadyArgs;
 use crate::completion::{
     disk_image_completer, guest_completer, image_completer, network_completer,
-    node_prefix_completer, object_completer,
+    node_prefix_completer, object_completer, pool_completer,
 };
 use crate::guests::selector::{select_vm, usage_error, with_node};
 use crate::guests::unique_name::Risk;
@@ -64,6 +64,9 @@ pub struct CreateArgs {
     device: Vec<DeviceOptions>,
     #[command(flatten)]
     hardware: HardwareFlags<VmOptions>,
+    /// The pool that it joins
+    #[arg(long, add = pool_completer())]
+    pool: Option<String>,
     /// Start it whenever its host boots
     #[arg(long)]
     onboot: bool,
@@ -94,6 +97,9 @@ pub struct CloneArgs {
     /// The storage for the copies [default: that of each disk]
     #[arg(long, add = object_completer("storage"))]
     storage: Option<String>,
+    /// The pool that the clone joins
+    #[arg(long, add = pool_completer())]
+    pool: Option<String>,
     /// Start it now
     #[arg(long)]
     start: bool,
@@ -158,7 +164,13 @@ pub(super) async fn create_vm(
 
     // If the name has no node, `--node` chooses the VM's node.
     let node = args.name.node.or_else(|| client.forwarded_to().map(str::to_owned));
-    let request = CreateVm { node, name: args.name.name, options, dry_run: args.job.dry_run };
+    let request = CreateVm {
+        node,
+        name: args.name.name,
+        options,
+        pool: args.pool,
+        dry_run: args.job.dry_run,
+    };
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     let key = first_key(&request.options.cloud_init);
     args.job.follow_until_ready(VmAction::Create, &accepted, args.ready, key, client, console).await
@@ -189,7 +201,7 @@ pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Con
         cloud_init: args.cloud_init.read(console)?,
         start: args.start || args.ready.wait_ready,
     };
-    let request = CloneVm { node, uuid, name, options, dry_run: args.job.dry_run };
+    let request = CloneVm { node, uuid, name, options, pool: args.pool, dry_run: args.job.dry_run };
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     let key = first_key(&request.options.cloud_init);
     args.job.follow_until_ready(VmAction::Create, &accepted, args.ready, key, client, console).await

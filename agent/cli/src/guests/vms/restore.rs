@@ -10,7 +10,7 @@ use super::backup_dates::warn_if_in_future;
 use super::backup_selector::{Choice, Nodes, select_backup};
 use super::job::{JobArgs, VmAction};
 use crate::completion::{
-    network_completer, node_completer, node_prefix_completer, object_completer,
+    network_completer, node_completer, node_prefix_completer, object_completer, pool_completer,
 };
 use crate::confirm::Confirmation;
 use crate::guests::selector::usage_error;
@@ -35,6 +35,9 @@ pub struct RestoreVmArgs {
     /// Connect all network cards to this network, or leave them out with `none`
     #[arg(long, value_name = "NETWORK", add = network_completer())]
     net: Option<String>,
+    /// The pool that the new VM joins, or '' for none [default: that of the original]
+    #[arg(long, conflicts_with = "in_place", add = pool_completer())]
+    pool: Option<String>,
     /// Start the VM
     #[arg(long)]
     start: bool,
@@ -80,6 +83,7 @@ pub(super) async fn restore_vm(
         backup,
         stored_on: selected.stored_on,
         options,
+        pool: args.pool,
         dry_run: args.job.dry_run,
     };
     console.print_info(format_args!("using the backup {label}"));

@@ -1,5 +1,5 @@
 //! Lists the guests, each with the command that imports it or with its obstacle, and records the
-//! identities by which `guest import` gives a copy the permissions of its original.
+//! identities by which `guest import` gives a copy the permissions and the pool of its original.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,20 +11,22 @@ use peerage_api::vms::VmId;
 
 use super::ConfigDir;
 use super::local_vm::Storages;
+use super::pools::PoolImport;
 use crate::Client;
 use crate::import::report::{Outcome, Report};
 
 const IMPORT_STEP: &str = "A VM's command runs as root on a node that is set up for VMs, and has its \
     disks. For any other node, import its vzdump archive. See: peerage guide move-from-proxmox";
 
-/// Returns the path for grants on each VM that is already imported, by its VMID.
+/// Returns each VM that is already imported, by its VMID.
 pub(super) async fn list_guests(
     dir: &ConfigDir,
     nodes: &BTreeMap<String, BTreeSet<String>>,
     members: &BTreeSet<String>,
+    pools: &PoolImport<'_>,
     client: &Client,
     report: &mut Report,
-) -> Result<BTreeMap<String, String>, ApiError> {
+) -> Result<BTreeMap<String, Guest>, ApiError> {
     let tagged = match client
         .call(&ListGuests { target: format!("engine:libvirt tag:{VMID_TAG_PREFIX}*") })
         .await
@@ -45,7 +47,8 @@ pub(super) async fn list_guests(
             }
         };
         let identity = PveVm {
-            node: node.clone(),
+            node: members.get(node).cloned(),
+            pool: pools.name_for(id).map(str::to_owned),
             vmid: id.parse().unwrap_or_default(),
             uuid: config.uuid(),
             macs: config.macs(),
@@ -53,7 +56,7 @@ pub(super) async fn list_guests(
 
         let item = format!("guest {id} on {node} ({})", config.get("name").unwrap_or("no name"));
         if let Some(copy) = find_copy(&tagged, &identity) {
-            copies.insert(id.clone(), format!("/nodes/{}/guests/libvirt/{}", copy.node, copy.key));
+            copies.insert(id.clone(), copy.clone());
             report.record(Outcome::Unchanged, &item, "");
         } else {
             report.skip(
@@ -62,7 +65,7 @@ pub(super) async fn list_guests(
             );
             report.add_next_step(IMPORT_STEP);
         }
-        if members.contains(node) && !report.is_dry_run() {
+        if (identity.node.is_some() || identity.pool.is_some()) && !report.is_dry_run() {
             identities.push(identity);
         }
     }

@@ -1,7 +1,8 @@
 //! Imports the backup jobs of jobs.cfg, as disabled jobs.
 //!
 //! A job selects VMs of libvirt, which have no VMID. It therefore selects the tag `vmid-N`, which
-//! `guest import` gives to each copy. A pool or a node stands for the VMs that it has now.
+//! `guest import` gives to each copy. An imported pool stays a pool. Any other, or a node, stands for
+//! the VMs that it has now.
 
 use peerage_api::ApiError;
 use peerage_api::vm_backups::{
@@ -9,7 +10,7 @@ use peerage_api::vm_backups::{
 };
 use peerage_api::vm_import::VMID_TAG_PREFIX;
 
-use super::access::UserConfig;
+use super::access::{Inventory, UserConfig};
 use super::config_dir::ConfigDir;
 use super::syntax::{Section, decode_percent};
 use crate::Client;
@@ -41,6 +42,7 @@ const ENABLE_STEP: &str = "Backup jobs are disabled, are scheduled in UTC, and s
 pub(super) async fn import_jobs(
     dir: &ConfigDir,
     users: &UserConfig,
+    inventory: &Inventory,
     client: &Client,
     report: &mut Report,
 ) -> Result<(), ApiError> {
@@ -65,7 +67,7 @@ pub(super) async fn import_jobs(
             )
         );
         let item = format!("backup job {id}");
-        let parts = match map_job(&section, &item, dir, users, report) {
+        let parts = match map_job(&section, &item, dir, users, inventory, report) {
             Ok(parts) => parts,
             Err(why) => {
                 report.skip(&item, &why);
@@ -114,6 +116,7 @@ fn map_job(
     item: &str,
     dir: &ConfigDir,
     users: &UserConfig,
+    inventory: &Inventory,
     report: &mut Report,
 ) -> Result<Vec<JobOptions>, String> {
     let value = |key: &str| section.values(key).pop();
@@ -142,7 +145,7 @@ fn map_job(
         .parse::<Retention>()
         .map_err(|error| error.to_string())?;
 
-    let targets = map_targets(section, item, dir, users, report);
+    let targets = map_targets(section, item, dir, users, inventory, report);
     if targets.is_empty() {
         return Err("it selects no VM".to_owned());
     }
@@ -173,6 +176,7 @@ fn map_targets(
     item: &str,
     dir: &ConfigDir,
     users: &UserConfig,
+    inventory: &Inventory,
     report: &mut Report,
 ) -> Vec<String> {
     let value = |key: &str| section.values(key).pop();
@@ -188,7 +192,7 @@ fn map_targets(
         for id in ids {
             let is_selected = selects_all
                 || named.contains(&id.as_str())
-                || value("pool").is_some_and(|pool| users.is_in_pool(id, pool));
+                || value("pool").is_some_and(|pool| users.pool_of(id) == Some(pool));
             vmids.retain(|other| other != id);
             if !is_selected || value("node").is_some_and(|only| only != node) {
                 continue;
@@ -199,6 +203,14 @@ fn map_targets(
                 vmids.push(id);
             }
         }
+    }
+
+    // A VM that was kept in another pool would drop out of the job.
+    if let Some(pool) = value("pool").and_then(|name| inventory.pools.get(name))
+        && value("node").is_none()
+        && vmids.iter().all(|id| pool.guests.contains(*id))
+    {
+        return vec![format!("pool:{}", pool.name)];
     }
     vmids.sort_unstable();
     vmids.chunks(VMIDS_PER_FILTER).filter_map(to_filter).collect()

@@ -10,6 +10,7 @@ mod jobs;
 mod local_vm;
 mod metrics;
 mod notifications;
+mod pools;
 mod sdn;
 mod storage;
 mod syntax;
@@ -72,11 +73,18 @@ pub(super) async fn import(
     }
 
     let nodes = dir.guests_by_node(report);
-    let copies = guests::list_guests(dir, &nodes, &members, client, report).await?;
-    let inventory = access::Inventory { nodes, members, resources, copies };
+    let mut pools = pools::PoolImport::add_pools(&users, client, report).await?;
+    let copies = guests::list_guests(dir, &nodes, &members, &pools, client, report).await?;
+    pools.add_guests(dir, &nodes, &members, &copies, report).await?;
+
+    let copies = copies
+        .into_iter()
+        .map(|(id, copy)| (id, format!("/nodes/{}/guests/libvirt/{}", copy.node, copy.key)))
+        .collect();
+    let inventory = access::Inventory { nodes, members, resources, copies, pools: pools.imported };
     access::import_access(&users, &inventory, client, report).await?;
     domains::import_realms(dir, &users, client, report).await?;
-    jobs::import_jobs(dir, &users, client, report).await?;
+    jobs::import_jobs(dir, &users, &inventory, client, report).await?;
     dir.report_unsupported_files(report);
     Ok(())
 }

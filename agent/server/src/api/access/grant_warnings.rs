@@ -21,6 +21,9 @@ struct VisibleObjects {
     guests: Vec<Guest>,
     /// The IDs of the nodes whose libvirt has listed its VMs.
     listed_nodes: BTreeSet<String>,
+    /// The warnings for a grant and for a deny rule on a pool, if some members have no pools.
+    pool_grant_warning: Option<String>,
+    pool_deny_warning: Option<String>,
 }
 
 impl Serve<Detailed<ListGrants>> for Agent {
@@ -55,6 +58,8 @@ impl Agent {
             documents: BTreeSet::new(),
             guests: Vec::new(),
             listed_nodes: BTreeSet::new(),
+            pool_grant_warning: self.older_nodes_warning(false),
+            pool_deny_warning: self.older_nodes_warning(true),
         };
         let names_documents = grants
             .iter()
@@ -86,8 +91,28 @@ impl VisibleObjects {
     fn check(&self, grant: Grant) -> CheckedGrant {
         let warning = self
             .former_member_warning(&grant)
+            .or_else(|| self.pool_warning(&grant))
             .or_else(|| unmatched_path_warning(&grant.path, grant.propagate, self));
         CheckedGrant { warning, grant }
+    }
+
+    /// Returns a warning if a rule on a pool is not applied everywhere, or its pool was removed.
+    fn pool_warning(&self, grant: &Grant) -> Option<String> {
+        let access = &self.visibility.policy.access;
+        let place = &access.grant_named(&grant.id)?.place;
+        if !place.is_of_pools() {
+            return None;
+        }
+        let is_removed = place.pool().is_some_and(|id| access.pools().get(&id).is_none());
+        let path = &grant.path;
+        match (grant.forbid, is_removed) {
+            (false, true) => Some(format!("{path} was removed, so the permission has no effect")),
+            (false, false) => self.pool_grant_warning.clone(),
+            (true, true) => {
+                Some(format!("{path} was removed, but the deny rule still applies to its guests"))
+            }
+            (true, false) => self.pool_deny_warning.clone(),
+        }
     }
 
     /// Returns a warning if a grant has no effect because a node is gone. Its path does not show

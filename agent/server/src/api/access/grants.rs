@@ -99,7 +99,7 @@ fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Gran
 }
 
 impl Handle<AddGrant> for Agent {
-    async fn handle(&self, caller: &Caller, request: AddGrant) -> RequestResult<api::Grant> {
+    async fn handle(&self, caller: &Caller, mut request: AddGrant) -> RequestResult<api::Grant> {
         check_length("the reason", request.reason.as_deref(), REASON_CHARS_MAX)
             .at_field("reason")?;
         if request.until.is_some_and(|span| span.duration().is_zero()) {
@@ -108,6 +108,7 @@ impl Handle<AddGrant> for Agent {
                 .hint("choose a later expiry, or none for a permanent permission")
                 .at("until"));
         }
+        request.path = self.resolve_guest_path(caller, request.path).await;
         let id = GrantId(rand::random());
         let decide = move |tx: &AccessTxContext<'_>, request| {
             let AddGrant { to, role, path, propagate, until, reason, forbid } = request;

@@ -1,9 +1,13 @@
-//! Handlers for users, groups, roles, grants, tokens and sessions. The access model is in
+//! Handlers for users, groups, roles, grants, pools, tokens and sessions. The access model is in
 //! `peerage_model::access`.
 
 mod grant_warnings;
 mod grants;
 mod groups;
+mod guest_paths;
+mod pool_listing;
+mod pool_moves;
+mod pools;
 mod realms;
 mod sessions;
 mod tokens;

@@ -74,6 +74,9 @@ impl Handle<CreateToken> for Agent {
             return Err(ApiError::new(ErrorCode::BadRequest, message).at("scopes"));
         }
         self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
+        for scope in &mut request.scopes {
+            *scope = self.resolve_guest_scope(caller, scope.clone()).await;
+        }
         let token = ApiToken::new(TokenId(rand::random()), rand::random());
         let id = token.id;
         let text = token.text();

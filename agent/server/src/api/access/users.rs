@@ -314,7 +314,8 @@ impl Serve<SignOut> for Agent {
 }
 
 impl Serve<CanUser> for Agent {
-    async fn serve(&self, _: &Caller, request: CanUser) -> ApiResult<Verdict> {
+    async fn serve(&self, asker: &Caller, mut request: CanUser) -> ApiResult<Verdict> {
+        request.path = self.resolve_guest_path(asker, request.path).await;
         let policy = self.sign_in.rights().policy();
         let account = find_user(&policy.access, &request.user)?;
         let bad_request = |message: String| ApiError::new(ErrorCode::BadRequest, message);

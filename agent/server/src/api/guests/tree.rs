@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use peerage_api::guests::{Branch, EngineStatus, Guest, Host};
 use peerage_api::members::MemberState;
+use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_host::clock::rfc3339;
@@ -87,10 +88,19 @@ impl Agent {
     /// Parses a guest selector.
     ///
     /// # Errors
-    /// The selector is malformed or names an unknown node.
+    /// The selector is malformed or names an unknown node or pool.
     pub(super) fn parse_selector(&self, text: &str) -> ApiResult<Target> {
         let target =
             Target::of_guests(text).map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+        for name in target.named_pools() {
+            if self.sign_in.rights().policy().access.pools().named(&name).is_none() {
+                return Err(ApiError::new(
+                    ErrorCode::NotFound,
+                    format!("there is no pool {name:?}"),
+                )
+                .hint("`peerage pool list` shows them"));
+            }
+        }
         let all = self.matching_nodes(&Target::default());
         let is_known = |name: &String| {
             all.iter()
@@ -231,7 +241,7 @@ impl TreeBuilder<'_> {
             api_guest
                 .tags
                 .extend(assigned_tags.into_iter().filter(|tag| !guest.tags.contains(tag)));
-            if self.target.matches(&api_guest) {
+            if self.target.matches(&PooledGuest::new(&api_guest, &self.policy.access)) {
                 guests.push(api_guest);
             }
         }

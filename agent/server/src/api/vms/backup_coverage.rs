@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use peerage_api::guests::Guest;
+use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
 use peerage_api::vm_backups::{
     BackupCoverage, GetBackupCoverage, JobFilter, LastVmBackup, VmCoverage, assess,
@@ -75,13 +76,17 @@ fn parse_filters(jobs: &BTreeMap<String, BackupJob>) -> Vec<ParsedJob<'_>> {
 }
 
 /// Returns why a job will not back a VM up, although no run has failed yet.
-fn describe_gap(guest: &Guest, record: &BackupRecord, jobs: &[ParsedJob<'_>]) -> Option<String> {
+fn describe_gap(
+    guest: &PooledGuest<'_>,
+    record: &BackupRecord,
+    jobs: &[ParsedJob<'_>],
+) -> Option<String> {
     for ParsedJob { id, job, filter } in jobs {
         let Some(run) = record.runs.get(*id) else { continue };
         if filter.has_dropped(job, guest, run) {
             return Some(format!(
-                "the backup job {id} no longer selects this VM: check the VM's tags, name and \
-                 node, or accept this with `peerage guest backup-job set {id}`"
+                "the backup job {id} no longer selects this VM: check the VM's pool, tags, name \
+                 and node, or accept this with `peerage guest backup-job set {id}`"
             ));
         }
         if let Some(why) = &run.obstacle
@@ -103,13 +108,14 @@ impl VisibilityFilter {
         jobs: &[ParsedJob<'_>],
         now_ms: u64,
     ) -> Option<VmCoverage> {
+        let pooled = PooledGuest::new(&guest, &self.policy.access);
         let matching_jobs: Vec<(&String, &BackupJob)> = jobs
             .iter()
-            .filter(|parsed| parsed.filter.matches(&guest))
+            .filter(|parsed| parsed.filter.matches(&pooled))
             .map(|parsed| (parsed.id, parsed.job))
             .collect();
         let (state, problem) = assess(matching_jobs.iter().copied(), &record, now_ms);
-        let problem = problem.or_else(|| describe_gap(&guest, &record, jobs));
+        let problem = problem.or_else(|| describe_gap(&pooled, &record, jobs));
         let last_good_by_storage = record.last;
         let newest = last_good_by_storage
             .into_iter()

@@ -12,6 +12,7 @@ use peerage_guest::vm::{StorageUse, VmStorage};
 use peerage_model::backup_schedule::BackupStorage;
 use peerage_model::vm_backups::{BackupJob, JOBS_MAX};
 
+use super::backup_job_pools::with_pool_ids;
 use super::planner::storage_path;
 use crate::api::{ApiResult, VisibilityFilter};
 
@@ -51,7 +52,15 @@ pub(super) fn check_and_apply_change(
     visibility.authorize_use(&storage_path(&job.storage))?;
 
     match change {
-        JobChange::Add(options) | JobChange::Set(options) => {
+        JobChange::Add(mut options) | JobChange::Set(mut options) => {
+            let pools = visibility.policy.access.pools();
+            for (field, filter) in
+                [("target", &mut options.target), ("exclude", &mut options.exclude)]
+            {
+                if let Some(filter) = filter {
+                    *filter = with_pool_ids(filter, pools).map_err(|error| error.at(field))?;
+                }
+            }
             job = apply_options(job, options, now_ms)?;
             visibility.authorize_use(&storage_path(&job.storage))?;
             job.location = match storage_location(&job.storage, replica, roster) {

@@ -16,6 +16,7 @@ use peerage_node::replica::{Edits, Views};
 
 use super::AUDIT;
 use super::backup_job_changes::{JobChange, check_and_apply_change};
+use super::backup_job_pools::{pool_problem, with_pool_names};
 use super::planner::storage_path;
 use crate::api::commit::commit_with_details;
 use crate::api::failure::{require_membership, write_error_to_api};
@@ -26,10 +27,13 @@ impl Serve<ListBackupJobs> for Agent {
     async fn serve(&self, caller: &Caller, _: ListBackupJobs) -> ApiResult<Vec<BackupJobDetails>> {
         let visibility = self.visibility_filter(caller);
         let now_ms = self.now_ms();
+        let older_nodes = self.nodes_without_pools();
         let read = move |replica: &Replica| {
             BackupJob::all(replica)
                 .into_iter()
-                .map(|(id, job)| visibility.job_details(id, job, replica, now_ms))
+                .map(|(id, job)| {
+                    visibility.job_details(id, job, replica, older_nodes.as_deref(), now_ms)
+                })
                 .collect()
         };
         require_membership(&self.node)?.replica.read(read).await.map_err(write_error_to_api)
@@ -85,6 +89,7 @@ impl Agent {
         change: JobChange,
     ) -> RequestResult<BackupJobDetails> {
         let now_ms = self.now_ms();
+        let older_nodes = self.nodes_without_pools();
         // The transaction returns only edits, so the job's details leave it through a channel.
         let (sender, mut receiver) = tokio::sync::oneshot::channel();
         let decide = move |replica: &Replica,
@@ -96,8 +101,9 @@ impl Agent {
             let job =
                 check_and_apply_change(&id, change, replica, &views.roster, visibility, now_ms)?;
             let edit = if is_removal { BackupJob::removal_edit(&id) } else { job.edit(&id) };
+            let details = visibility.job_details(id, job, replica, older_nodes.as_deref(), now_ms);
             // This fails only if the request was cancelled, and then nobody needs the details.
-            let _ = sender.send(visibility.job_details(id, job, replica, now_ms));
+            let _ = sender.send(details);
             Ok(vec![edit])
         };
 
@@ -139,6 +145,7 @@ impl VisibilityFilter {
         id: String,
         job: BackupJob,
         replica: &Replica,
+        older_nodes: Option<&str>,
         now_ms: u64,
     ) -> BackupJobDetails {
         let storage = self.redact_storage_id(job.storage.clone());
@@ -147,6 +154,8 @@ impl VisibilityFilter {
         if is_storage_hidden && problem.is_some() {
             problem = Some(HIDDEN.to_owned());
         }
+        let pools = self.policy.access.pools();
+        let problem = problem.or_else(|| pool_problem(&job, pools, older_nodes));
         let next_ms = if job.enabled { job.schedule.next_ms(now_ms) } else { None };
 
         BackupJobDetails {
@@ -154,8 +163,8 @@ impl VisibilityFilter {
             next: next_ms.map(rfc3339),
             job: id,
             schedule: job.schedule.to_string(),
-            target: job.target,
-            exclude: job.exclude,
+            target: with_pool_names(&job.target, pools),
+            exclude: with_pool_names(&job.exclude, pools),
             storage,
             retention: job.retention.to_string(),
             verify_days: job.verify_days,

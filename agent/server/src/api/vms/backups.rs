@@ -12,12 +12,15 @@ use peerage_api::vm_backups::{
 use peerage_api::vms::vm_resource;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{BackupOrder, BackupReport, BackupRequest, StorageUse};
-use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
+use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use super::planner::storage_path;
 use crate::api::{Agent, ApiResult, Serve, Target, VisibilityFilter};
+
+const WITHHELD_STORAGE: &str = "a storage for backups was not read, because you lack settings.use \
+                                on it; the role ResourceUser includes it";
 
 /// What a task does to a stored backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,6 +40,13 @@ impl Serve<BackUpVm> for Agent {
         let vm = self.read_local_vm(caller, &request.uuid).await?;
         let node = self.node.name();
         let storages = self.backup_storages(caller, request.storage).await?;
+        if storages.is_empty() && self.has_withheld_backup_storage(caller).await? {
+            let message = format!(
+                "a backup needs settings.use on its storage, which you have on no storage for \
+                 backups of {node}; the role ResourceUser includes it"
+            );
+            return Err(ApiError::new(ErrorCode::Refused, message));
+        }
         let storage = only_storage(&node, &storages)?;
 
         let order = BackupOrder {
@@ -80,6 +90,7 @@ impl Agent {
             return self.ask_upgraded(caller, other, &request).await;
         }
 
+        let lists_all = request.storage.is_none();
         let storages = self.backup_storages(caller, request.storage).await?;
         let node = self.node.name();
         let mut queries = Vec::new();
@@ -98,6 +109,13 @@ impl Agent {
         let mut list = merge_reports(node, storages, reports);
         let visibility = self.visibility_filter(caller);
         list.backups.retain(|backup| visibility.may_use_backup(backup, Privilege::GuestBackup));
+        // An empty list must not suggest that there are no backups.
+        if lists_all && list.backups.is_empty() && self.has_withheld_backup_storage(caller).await? {
+            if list.storages.is_empty() {
+                list.problems.clear();
+            }
+            list.problems.push(WITHHELD_STORAGE.to_owned());
+        }
         Ok(list)
     }
 }
@@ -158,6 +176,19 @@ impl Agent {
                 && visibility.authorize_use(&storage_path(&storage.id)).is_ok()
         });
         Ok(storages.into_iter().map(|storage| storage.id).collect())
+    }
+
+    /// Returns whether this node has a storage for backups that the caller may not use. One that a
+    /// deny rule hides does not count.
+    async fn has_withheld_backup_storage(&self, caller: &Caller) -> ApiResult<bool> {
+        let visibility = self.visibility_filter(caller);
+        let storages = self.vms.settings().await?.context_with(|_| true).storages;
+        Ok(storages.iter().any(|storage| {
+            let path = storage_path(&storage.id);
+            storage.check_use(StorageUse::Backups).is_ok()
+                && visibility.authorize_use(&path).is_err()
+                && !visibility.is_denied(Privilege::SettingsAudit.on(Resource::Setting(&path)))
+        }))
     }
 
     /// Returns a backup on `peer` or else on this node, if the caller may see it.

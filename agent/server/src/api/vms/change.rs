@@ -75,7 +75,12 @@ impl Serve<RemoveVm> for Agent {
         } else {
             VmRequest::Remove(uuid, name)
         };
-        let plan = planner.plan(&request).await.map_err(RequestError::into_plain)?;
+        let plan = planner.plan(&request).await.map_err(|error| {
+            // The error can name a linked clone.
+            let mut error = error.into_plain();
+            error.message = self.visibility_filter(caller).redact_vms(&error.message, &self.id());
+            error
+        })?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
 }

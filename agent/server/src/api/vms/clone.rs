@@ -5,22 +5,28 @@ use peerage_api::vms::{CloneOptions, CloneVm, ImageRef, VmDetails, VmTask};
 use peerage_guest::vm::VmRequest;
 use peerage_model::access::Caller;
 
+use super::new_vm_pool::NewVm;
 use super::planner::{Planner, network_path, storage_path};
 use crate::api::{Agent, Handle, Target};
 
 impl Handle<CloneVm> for Agent {
     async fn handle(&self, caller: &Caller, request: CloneVm) -> RequestResult<VmTask> {
         let visibility = self.visibility_filter(caller);
-        visibility.authorize_new_vm(&request.node, request.options.start)?;
+        let starts = request.options.start;
+        let new_vm = NewVm { node: &request.node, pool: request.pool.as_deref(), starts };
+        let source_node = self.resolve_node_id(&request.node)?.to_string();
+        let source_pool = visibility.pool_of_vm(&source_node, request.uuid.as_str());
+        let pool = visibility.place_new_vm(new_vm, source_pool)?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
             if request.options.cloud_init.raw_user_data {
                 self.check_cloud_init_feature(&other.id)?;
             }
-            let request = CloneVm { node: other.id.to_string(), ..request };
+            let pool = self.pool_to_forward(pool, &other.id)?;
+            let request = CloneVm { node: other.id.to_string(), pool, ..request };
             return self.forward(caller, other, &request).await;
         }
 
-        let CloneVm { node, uuid, name, options, dry_run } = request;
+        let CloneVm { node, uuid, name, options, pool: named_pool, dry_run } = request;
         let source = self.read_local_vm(caller, &uuid).await?;
         // The planner waits briefly for these networks and storages, if they are being set up.
         let mut paths: Vec<String> =
@@ -29,6 +35,7 @@ impl Handle<CloneVm> for Agent {
             paths.push(storage_path(id));
         }
         let mut planner = Planner::for_vm(self, caller, &source, paths).await?;
+        planner.join_pool(pool);
 
         check_devices(&planner, &source, &options).await?;
 
@@ -39,7 +46,8 @@ impl Handle<CloneVm> for Agent {
 
         // Only the plan shows all that the clone inherits, so its autostart, storages and ISO image
         // are authorized now.
-        visibility.authorize_new_vm(&node, plan.onboot)?;
+        let new_vm = NewVm { node: &node, pool: named_pool.as_deref(), starts: plan.onboot };
+        visibility.place_new_vm(new_vm, source_pool)?;
         for id in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
             visibility.authorize_use(&storage_path(id))?;
         }

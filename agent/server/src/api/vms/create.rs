@@ -14,6 +14,7 @@ use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 
 use super::AUDIT;
+use super::new_vm_pool::NewVm;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
 use crate::api::{Agent, ApiResult, Handle, Target, VisibilityFilter};
 
@@ -48,7 +49,8 @@ impl Agent {
         mut request: CreateVm,
     ) -> RequestResult<VmTask> {
         let starts = request.options.start || request.options.onboot;
-        self.visibility_filter(caller).authorize_new_vm(node, starts)?;
+        let new_vm = NewVm { node, pool: request.pool.as_deref(), starts };
+        let pool = self.visibility_filter(caller).place_new_vm(new_vm, None)?;
         if !request.options.devices.is_empty() {
             self.visibility_filter(caller).authorize_passthrough(node, None)?;
         }
@@ -66,7 +68,8 @@ impl Agent {
             if request.options.image.as_ref().is_some_and(|image| image.catalog_entry().is_some()) {
                 self.require_image_import(&other)?;
             }
-            let request = CreateVm { node: Some(other.id.to_string()), ..request };
+            let pool = self.pool_to_forward(pool, &other.id)?;
+            let request = CreateVm { node: Some(other.id.to_string()), pool, ..request };
             return self.forward(caller, other, &request).await;
         }
 
@@ -75,6 +78,7 @@ impl Agent {
             options.disks.push(DiskOptions::default());
         }
         let mut planner = Planner::new(self, caller, &used_paths(&options)).await?;
+        planner.join_pool(pool);
         resolve_devices(&mut planner, &mut options).await?;
         name_default_user(&mut options);
 

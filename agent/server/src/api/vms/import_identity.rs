@@ -12,7 +12,7 @@ use peerage_guest::vm::import::{
     ImportOptions, ImportSource, NO_NETWORK, SourceVm, VMID_TAG_PREFIX,
 };
 use peerage_guest::vm::{Difference, VmId};
-use peerage_model::access::{Caller, Privilege, Resource, inherited_grants};
+use peerage_model::access::{Caller, ExpectedVm, Privilege, Resource, inherited_grants};
 use peerage_model::guests::import_reservations::ImportReservation;
 use peerage_model::guests::pve_origins::PveOrigin;
 use peerage_model::guests::{Engine, Guest, GuestKey, Labels, TagRules, machine_id_hash, vm_index};
@@ -37,6 +37,7 @@ pub(super) struct Identity {
 /// What the replica has under a source's VMID and UUID.
 struct Records {
     origins: Vec<PveOrigin>,
+    expected: Vec<ExpectedVm>,
     indexed_on: Vec<NodeId>,
     reservations: Vec<ImportReservation>,
     tag_rules: TagRules,
@@ -73,6 +74,7 @@ impl Agent {
         let vms = self.vms.clone();
         let read = move |replica: &Replica| Records {
             origins: PveOrigin::recorded(replica, vmid),
+            expected: ExpectedVm::recorded(replica, vmid),
             indexed_on: vm_index::nodes_of(replica, &uuid),
             reservations: vms.import_reservations(replica),
             tag_rules: TagRules::of(replica, &labels),
@@ -117,6 +119,9 @@ impl Agent {
         }
         let vmid_tag = if has_vmid { claim.claim_vmid_tag() } else { None };
         claim.choose_tags(membership.me, vmid_tag);
+        if has_vmid {
+            claim.choose_pool(&self.id());
+        }
         claim.describe_permissions(membership.me, self.node.now().wall_ms);
         Ok(claim.identity)
     }
@@ -410,6 +415,38 @@ impl Claim<'_> {
         }
         if !tags.is_empty() {
             notes.push(format!("the VM gets these tags: {}", tags.join(", ")));
+        }
+    }
+
+    /// Chooses the pool of the original. If that was on no member, anybody can have written its
+    /// identity, so the caller must be allowed to create VMs in the pool.
+    fn choose_pool(&mut self, node: &str) {
+        let access = &self.visibility.policy.access;
+        let Identity { inheritance, differences, notes, .. } = &mut self.identity;
+        let key = inheritance.vmid.to_string();
+        let mut of_original = inheritance.hosts.iter();
+        inheritance.pool =
+            of_original.find_map(|host| access.pools_of(*host, Engine::Pve, &key).sure);
+
+        let machine = self.vm.uuid.as_ref().and_then(|id| machine_id_hash(id.as_str()));
+        let macs: Vec<String> = self.vm.nets.iter().filter_map(|nic| nic.mac.clone()).collect();
+        if inheritance.hosts.is_empty()
+            && let Some(expected) =
+                self.records.expected.iter().find(|vm| vm.has_identity(machine, &macs))
+            && access.pools().get(&expected.pool).is_some()
+        {
+            if self.visibility.pools_for_new_vms(node).iter().any(|pool| pool.id == expected.pool) {
+                inheritance.pool = Some(expected.pool);
+            } else {
+                let effect = "you may not create VMs in the original's pool, so its permissions and \
+                              backup jobs do not apply";
+                differences.push(Difference::visible("pool", "", effect));
+            }
+        }
+
+        if let Some(id) = inheritance.pool.filter(|_| inheritance.gets_grants) {
+            let name = access.pools().name_of(&id);
+            notes.push(format!("the VM joins the pool {name}"));
         }
     }
 

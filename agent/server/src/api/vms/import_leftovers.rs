@@ -10,7 +10,7 @@ use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::images::own_identity;
 use crate::api::{Agent, ApiResult};
 
-/// Whether there are grants, tags or backups under a UUID. A deny rule gives nobody anything, so it
+/// Whether there are grants, a pool, tags or backups under a UUID. A deny rule gives nobody anything, so it
 /// does not count.
 #[derive(Clone, Copy)]
 pub(super) enum Leftovers {
@@ -40,6 +40,12 @@ impl Agent {
         let access = membership.replica.views().borrow().access.clone();
         let suffix = format!("/guests/{}/{id}", Engine::Libvirt);
         if access.grants().any(|grant| !grant.forbid && grant.place.as_str().ends_with(&suffix)) {
+            return Ok(true);
+        }
+
+        let pools_on = |node| access.pools_of(node, Engine::Libvirt, id.as_str());
+        let mut nodes = access.pools().nodes_with(Engine::Libvirt, id.as_str());
+        if nodes.any(|node| pools_on(node).sure.is_some()) {
             return Ok(true);
         }
 

@@ -5,6 +5,7 @@
 
 mod backup_coverage;
 mod backup_job_changes;
+mod backup_job_pools;
 mod backup_jobs;
 mod backup_search;
 mod backups;
@@ -21,6 +22,7 @@ mod mac_addresses;
 mod moved_backups;
 mod names;
 mod networks;
+mod new_vm_pool;
 mod node_changes;
 mod orphans;
 mod passthrough;
@@ -86,7 +88,9 @@ impl Agent {
                 return Ok(());
             }
         }
-        if visibility.authorize(Privilege::GuestCreate.on(Resource::ThisNode)).is_ok() {
+        if visibility.authorize(Privilege::GuestCreate.on(Resource::ThisNode)).is_ok()
+            || visibility.may_create_in_pool(node)
+        {
             return Ok(());
         }
         visibility.authorize(AUDIT.on(Resource::Node(&self.node.name())))

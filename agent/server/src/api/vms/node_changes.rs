@@ -9,7 +9,8 @@ use peerage_api::guests::{Guest, TagGuest, TagNode, Tagged};
 use peerage_api::members::{RemoveMember, Removed, RenameMember, Renamed};
 use peerage_api::node::{Departure, Join, Joined, Leave};
 use peerage_api::node_vms::{GetNodeVms, JobSelection, NodeVms, WithVmWarnings, join_names};
-use peerage_api::target::{Key, Subject, Target};
+use peerage_api::pools::PooledGuest;
+use peerage_api::target::{Key, PoolReading, Subject, Target};
 use peerage_api::vm_backups::JobFilter;
 use peerage_cluster::roster::is_same_name;
 use peerage_model::access::{Caller, Grantee, Privilege, Resource, ResourcePath, Scope};
@@ -111,7 +112,7 @@ impl Agent {
     }
 
     /// Runs `change`, and compares what the jobs select on `node` before and after it.
-    async fn compare_selections<T>(
+    pub(in crate::api) async fn compare_selections<T>(
         &self,
         caller: &Caller,
         node: &str,
@@ -140,9 +141,13 @@ impl Agent {
             policy.roster.others(node).map(|other| self.placement_on(other)).collect();
         for (job, filter) in self.enabled_job_filters().await {
             let mut selection = JobSelection::default();
-            for vm in vms.iter().filter(|vm| filter.matches(*vm)) {
+            for vm in &vms {
+                let pooled = &PooledGuest::new(vm, &policy.access);
+                if !filter.matches(pooled) {
+                    continue;
+                }
                 selection.vms.insert(vm.name.clone());
-                if places.iter().any(|place| !filter.matches(&PlacedVm { vm, place })) {
+                if places.iter().any(|place| !filter.matches(&PlacedVm { vm: pooled, place })) {
                     selection.node_bound.insert(vm.name.clone());
                 }
             }
@@ -200,8 +205,11 @@ impl Agent {
         let places: Vec<Placement> = namesakes.iter().map(|old| self.placement_on(*old)).collect();
         for (job, filter) in self.enabled_job_filters().await {
             let mut lost = BTreeSet::new();
-            for vm in guests.iter().filter(|vm| !filter.matches(*vm)) {
-                if places.iter().any(|place| filter.matches(&PlacedVm { vm, place })) {
+            for vm in &guests {
+                let pooled = &PooledGuest::new(vm, &visibility.policy.access);
+                if !filter.matches(pooled)
+                    && places.iter().any(|place| filter.matches(&PlacedVm { vm: pooled, place }))
+                {
                     lost.insert(vm.name.clone());
                 }
             }
@@ -263,7 +271,7 @@ struct Placement {
 
 /// A VM as a filter would see it on another node.
 struct PlacedVm<'a> {
-    vm: &'a Guest,
+    vm: &'a PooledGuest<'a>,
     place: &'a Placement,
 }
 
@@ -274,6 +282,10 @@ impl Subject for PlacedVm<'_> {
             Some(Key::NodeTag) => self.place.tags.iter().any(|tag| predicate(tag)),
             _ => self.vm.has(key, predicate),
         }
+    }
+
+    fn pool_labels(&self, reading: PoolReading) -> Vec<String> {
+        self.vm.pool_labels(reading)
     }
 }
 

@@ -16,10 +16,11 @@ use peerage_model::access::Caller;
 use tokio::time::timeout;
 
 use super::create::named_storages;
+use super::new_vm_pool::NewVm;
 use super::planner::storage_path;
 use super::rejections::Rejections;
 use crate::api::members::list_members;
-use crate::api::{Agent, ApiResult, Handle as _};
+use crate::api::{Agent, Handle as _};
 
 /// Maximum number of nodes that are asked for their free memory at once.
 const BATCH_NODES_MAX: usize = 32;
@@ -82,9 +83,9 @@ impl Agent {
     async fn candidate_nodes(
         &self,
         caller: &Caller,
-        CreateVm { options, .. }: &CreateVm,
+        CreateVm { options, pool, .. }: &CreateVm,
         rejections: &mut Rejections,
-    ) -> ApiResult<Vec<Member>> {
+    ) -> RequestResult<Vec<Member>> {
         let settings = self.vms.settings().await?;
         let visibility = self.visibility_filter(caller);
         let roster = &visibility.policy.roster;
@@ -103,7 +104,8 @@ impl Agent {
             }
             // This node has formatted the ID itself, so it always parses.
             let Ok(node_id) = member.id.parse() else { continue };
-            if let Err(error) = visibility.authorize_new_vm(&member.id, starts) {
+            let new_vm = NewVm { node: &member.id, pool: pool.as_deref(), starts };
+            if let Err(error) = visibility.place_new_vm(new_vm, None) {
                 permission_error = Some(error);
                 continue;
             }

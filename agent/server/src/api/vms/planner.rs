@@ -15,7 +15,8 @@ use peerage_api::vms::{
 use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError, RequestResult};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_model::access::Caller;
-use peerage_services::vms::{VmSettings, vm_error};
+use peerage_services::vms::{JobExtras, VmSettings, vm_error};
+use peerage_types::id::PoolId;
 use tokio::sync::OnceCell;
 
 use self::images::ImageFetch;
@@ -47,6 +48,8 @@ pub(super) struct Planner<'a> {
     offer: OnceCell<VmHost>,
     /// The images that the job downloads or copies first.
     fetches: Vec<ImageFetch>,
+    /// The pool that a new VM joins.
+    pool: Option<PoolId>,
     /// Remarks for the user, such as why a default was chosen.
     pub(super) notes: Vec<String>,
 }
@@ -78,6 +81,7 @@ impl<'a> Planner<'a> {
             context,
             offer: OnceCell::new(),
             fetches: Vec::new(),
+            pool: None,
             notes: Vec::new(),
         })
     }
@@ -112,6 +116,15 @@ impl<'a> Planner<'a> {
     pub(super) fn apply_deny_rules_of(&mut self, vm: &VmId) {
         if self.visibility.authorize_passthrough(&self.agent.id(), Some(vm.as_str())).is_err() {
             self.withhold_devices();
+        }
+    }
+
+    /// Has the job put the new VM into a pool, if there is one.
+    pub(super) fn join_pool(&mut self, pool: Option<PoolId>) {
+        self.pool = pool;
+        if let Some(id) = pool {
+            let name = self.visibility.policy.access.pools().name_of(&id);
+            self.notes.push(format!("the VM joins the pool {name}"));
         }
     }
 
@@ -351,7 +364,7 @@ impl<'a> Planner<'a> {
         mut plan: VmDetails,
         is_dry_run: bool,
     ) -> VmTask {
-        let Self { agent, visibility, settings, mut context, notes, fetches, .. } = self;
+        let Self { agent, visibility, settings, mut context, notes, fetches, pool, .. } = self;
         let cards = connected_cards(&request, &plan);
         let mut warnings = Vec::new();
         if !cards.is_empty() {
@@ -371,7 +384,8 @@ impl<'a> Planner<'a> {
             None
         } else {
             let fetch = |job| agent.clone().fetch_images(fetches, job);
-            Some(agent.vms.start_job_after(fetch, request, context, &plan, &user, warnings).await)
+            let extras = JobExtras { warnings, pool };
+            Some(agent.vms.start_job_after(fetch, request, context, &plan, &user, extras).await)
         };
         VmTask { node, task, plan, notes }
     }

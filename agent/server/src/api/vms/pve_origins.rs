@@ -3,7 +3,7 @@
 use peerage_api::vm_import::{PveVm, RECORDED_VMS_MAX, RecordPveVms};
 use peerage_api::{ApiError, ErrorCode, Wait};
 use peerage_crdt::Replica;
-use peerage_model::access::Caller;
+use peerage_model::access::{Caller, ExpectedVm, Privilege};
 use peerage_model::guests::pve_origins::PveOrigin;
 use peerage_model::guests::{mac, machine_id_hash};
 
@@ -22,24 +22,30 @@ impl Serve<RecordPveVms> for Agent {
             ));
         }
         let mut origins: Vec<PveOrigin> = Vec::new();
-        for PveVm { node, vmid, uuid, macs } in request.vms {
+        let mut expected: Vec<ExpectedVm> = Vec::new();
+        let visibility = self.visibility_filter(caller);
+        for PveVm { node, pool, vmid, uuid, macs } in request.vms {
+            let machine = uuid.and_then(|id| machine_id_hash(id.as_str()));
+            let macs = macs.iter().filter_map(|text| mac(text)).take(MACS_MAX).collect();
+            let Some(node) = node else {
+                if let Some(name) = pool {
+                    let pool = visibility.find_pool(&name, Privilege::PoolModify)?.id;
+                    expected.retain(|other| other.vmid != vmid);
+                    expected.push(ExpectedVm { pool, vmid, machine, macs });
+                }
+                continue;
+            };
             let node = match self.resolve_target(&node)? {
                 Target::Here => self.node.id(),
                 Target::There(other) => other.id,
             };
             origins.retain(|other| other.node != node || other.vmid != vmid);
-            origins.push(PveOrigin {
-                node,
-                vmid,
-                machine: uuid.and_then(|id| machine_id_hash(id.as_str())),
-                macs: macs.iter().filter_map(|text| mac(text)).take(MACS_MAX).collect(),
-            });
+            origins.push(PveOrigin { node, vmid, machine, macs });
         }
         let decide = move |replica: &Replica, _: &_, _: &_| {
-            Ok(origins.iter().filter_map(|origin| origin.edit(replica)).collect())
+            let of_origins = origins.iter().filter_map(|origin| origin.edit(replica));
+            Ok(of_origins.chain(expected.iter().flat_map(|vm| vm.edits(replica))).collect())
         };
-        commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)
-            .await
-            .map(drop)
+        commit_and_wait(&self.node, &visibility, Wait::Local, None, decide).await.map(drop)
     }
 }

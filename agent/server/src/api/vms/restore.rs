@@ -1,14 +1,18 @@
 //! The handler that restores a backup, either as a new VM or in place: over the original VM.
 
+use std::collections::BTreeSet;
+
 use peerage_api::vm_backups::{BackupRef, RestoreVm};
 use peerage_api::vms::{VmDetails, VmTask, vm_resource};
 use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::{BackupRequest, VmRequest};
 use peerage_model::access::{Caller, Privilege};
+use peerage_model::guests::Engine;
 use peerage_types::features::Feature;
-use peerage_types::id::NodeId;
+use peerage_types::id::{NodeId, PoolId};
 
 use super::AUDIT;
+use super::new_vm_pool::NewVm;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner};
 use crate::api::{Agent, ApiResult, Handle, Target, VisibilityFilter};
 
@@ -17,11 +21,17 @@ impl Handle<RestoreVm> for Agent {
         let sender = self.resolve_sender(&request)?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let stored_on = sender.map(|id| id.to_string());
-            let request = RestoreVm { node: other.id.to_string(), stored_on, ..request };
+            let mut request = RestoreVm { node: other.id.to_string(), stored_on, ..request };
+            if self.lacks_pools(&other.id) {
+                let visibility = self.visibility_filter(caller);
+                let name = request.pool.take().filter(|name| !name.is_empty());
+                let pool = name.map(|name| visibility.find_pool(&name, Privilege::GuestCreate));
+                self.pool_to_forward(pool.transpose()?.map(|pool| pool.id), &other.id)?;
+            }
             return self.forward(caller, other, &request).await;
         }
 
-        authorize_restore(&self.visibility_filter(caller), &request)?;
+        let pool = authorize_restore(&self.visibility_filter(caller), &request)?;
 
         let RestoreVm { storage, uuid, backup, mut options, dry_run, .. } = request;
         let is_in_place = options.in_place;
@@ -31,6 +41,7 @@ impl Handle<RestoreVm> for Agent {
         let mut planner =
             Planner::new(self, caller, &sections).await?.with_source_storage(&backup_id.storage);
         planner.apply_deny_rules_of(&backup_id.uuid);
+        planner.join_pool(pool);
         if let Some(storage) = &options.storage {
             planner.check_disk_storage(storage).await?;
         }
@@ -96,10 +107,21 @@ impl Agent {
     }
 }
 
-/// Checks the privileges to overwrite the original VM, or to create a new one.
-fn authorize_restore(visibility: &VisibilityFilter, request: &RestoreVm) -> ApiResult<()> {
+/// Checks the privileges to overwrite the original VM, or to create a new one. Returns the pool of a
+/// new one.
+fn authorize_restore(
+    visibility: &VisibilityFilter,
+    request: &RestoreVm,
+) -> RequestResult<Option<PoolId>> {
     if !request.options.in_place {
-        return visibility.authorize_new_vm(&request.node, request.options.start);
+        let original_pool = pool_of_original(visibility, request).map(|id| id.to_string());
+        let pool = request.pool.as_deref().or(original_pool.as_deref());
+        let starts = request.options.start;
+        return visibility.place_new_vm(NewVm { node: &request.node, pool, starts }, None);
+    }
+    if request.pool.is_some() {
+        let message = "a VM that is restored in place stays in its pool: leave out --pool";
+        return Err(ApiError::new(ErrorCode::BadRequest, message).at("pool"));
     }
     let vm = vm_resource(&request.node, &request.uuid);
     visibility.authorize(AUDIT.on(vm))?;
@@ -107,7 +129,19 @@ fn authorize_restore(visibility: &VisibilityFilter, request: &RestoreVm) -> ApiR
     if request.options.start {
         visibility.authorize(Privilege::GuestPower.on(vm))?;
     }
-    Ok(())
+    Ok(None)
+}
+
+/// Returns the pool of the VM whose backup is restored, if the caller may create VMs in it. That VM
+/// may be on any node, even on one that was removed.
+fn pool_of_original(visibility: &VisibilityFilter, request: &RestoreVm) -> Option<PoolId> {
+    let uuid = request.uuid.as_str();
+    let nodes = visibility.policy.access.pools().nodes_with(Engine::Libvirt, uuid);
+    let pools: BTreeSet<_> =
+        nodes.map(|node| visibility.pool_of_vm(&node.to_string(), uuid)).collect();
+    // Unrelated VMs can have the same UUID.
+    let [Some(id)] = Vec::from_iter(pools)[..] else { return None };
+    visibility.pools_for_new_vms(&request.node).iter().any(|pool| pool.id == id).then_some(id)
 }
 
 /// Checks the storages of a plan on which the original VM has no disk.

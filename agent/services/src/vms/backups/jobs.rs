@@ -2,7 +2,8 @@
 //!
 //! A *run* is one scheduled or requested backup of one VM by one job.
 
-use peerage_api::target::{Key, Subject};
+use peerage_api::pools::pool_labels;
+use peerage_api::target::{Key, PoolReading, Subject};
 use peerage_api::vm_backups::JobFilter;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
@@ -122,5 +123,11 @@ impl Subject for LocalVm<'_> {
             }
             _ => false,
         }
+    }
+
+    fn pool_labels(&self, reading: PoolReading) -> Vec<String> {
+        let access = self.membership.replica.views().borrow().access.clone();
+        let pools = access.pools_of(self.membership.me, self.guest.engine, &self.guest.id);
+        pool_labels(&access, &pools, reading)
     }
 }

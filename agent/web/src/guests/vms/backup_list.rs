@@ -49,13 +49,15 @@ async fn submit_row_action(view: &View, entries: &Entries) -> Result<Response, E
 }
 
 /// Fetches and renders the backups of all nodes, for a restore on the chosen node. If the user has
-/// chosen none, the node that serves this page is used.
+/// chosen none, the node that serves this page is used, or else one that the user may see.
 async fn load_page(view: &View, mut entries: Entries, error: Option<EntryError>) -> Response {
     let labels = &view.messages().vm_backups;
-    if let Some(this_node) = view.current_members().find(|member| member.is_self)
+    let nodes: Vec<_> = view.permitted_nodes().iter().map(|node| node.name.clone()).collect();
+    let (this_node, _) = view.agent.names();
+    if let Some(default) = nodes.iter().find(|name| **name == this_node).or(nodes.first())
         && entries.raw("node").is_empty()
     {
-        entries.set("node", &this_node.name);
+        entries.set("node", default);
     }
     let request = ListVmBackups {
         node: entries.text("node"),
@@ -65,7 +67,6 @@ async fn load_page(view: &View, mut entries: Entries, error: Option<EntryError>)
     };
     let list = view.call(request).await;
 
-    let nodes: Vec<_> = view.current_members().map(|member| member.name.clone()).collect();
     let panels = Widgets::render_form(view, &entries, error.as_ref(), |widgets| {
         html! {
             form.panel.form #find-backups method="get" action=(PATH) {

@@ -24,7 +24,8 @@ pub(super) fn render_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup
         @for why in &list.problems { (render_warning(&view.render_message(why))) }
         section.panel #backups aria-label=(labels.backups) {
             @if list.backups.is_empty() {
-                div.body { p.soft { (labels.no_backups) } }
+                @let text = if list.problems.is_empty() { labels.no_backups } else { labels.none_listed };
+                div.body { p.soft { (text) } }
             } @else {
                 table.list.cards {
                     thead {

@@ -69,6 +69,7 @@ fn parse_request(page: &VmView, entries: &Entries) -> Result<CloneVm, EntryError
             cloud_init: entries.parse_cloud_init(view)?,
             start: entries.is_on("start"),
         },
+        pool: entries.text("pool"),
         dry_run: entries.step() == Step::Review,
     })
 }

@@ -39,6 +39,7 @@ pub(super) const PATH: &str = "/guests/new";
 pub(super) struct Preselection {
     node: String,
     image: String,
+    pool: String,
 }
 
 /// Renders the button that opens the wizard, for the node with this ID or for any.
@@ -57,6 +58,7 @@ pub(super) async fn show_form(view: View, Query(query): Query<Preselection>) -> 
     let mut entries = Entries::default();
     entries.set("node", query.node);
     entries.set("image", query.image);
+    entries.set("pool", query.pool);
     entries.set("start", true);
     load_form(&view.without_live_updates(), &entries, None).await
 }
@@ -127,7 +129,7 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
         ..hardware
     };
     let dry_run = entries.step() == Step::Review;
-    Ok(CreateVm { node: entries.text("node"), name, options, dry_run })
+    Ok(CreateVm { node: entries.text("node"), name, options, pool: entries.text("pool"), dry_run })
 }
 
 /// What a new VM starts with: the image for its disk, and the ISO in its CD drive.

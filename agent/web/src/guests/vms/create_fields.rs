@@ -109,6 +109,7 @@ fn render_hardware(widgets: &Widgets<'_>, offer: &NodeOffer<'_>) -> Markup {
     let node_help = (labels.node_help)(&format_rounded(host.free_memory));
     let fields = html! {
         (node_field(widgets).help(&node_help).wrap_control(&node_select))
+        (widgets.pool_select(&node.id))
         (render_common(widgets, host, vm_controls()))
         (widgets.storage_select(host, labels.storage_of_image))
         (render_common(widgets, host, device_controls(DISK_FIELDS)))

@@ -11,7 +11,7 @@ use peerage_api::text::url_encoded;
 use peerage_api::vms::fields::fields_in_row;
 use peerage_api::vms::hardware::NEWEST_REVISION;
 use peerage_api::vms::{HardwareItem, PendingChange, VmDetails};
-use peerage_model::access::{Privilege, Resource};
+use peerage_model::access::Privilege;
 
 use super::details::{
     Row, VmStage, cloud_init_rows, hardware_rows, option_rows, rare_rows, render_warnings,
@@ -127,8 +127,8 @@ pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> M
     let url = guest_url(guest);
     let may = |privilege: Privilege, resource| view.denial_reason(privilege.on(resource)).is_none();
     let may_modify = may(Privilege::GuestModify, guest.resource());
-    let may_clone = may(Privilege::GuestClone, guest.resource())
-        && may(Privilege::GuestCreate, Resource::Node(&guest.node_id));
+    let may_clone =
+        may(Privilege::GuestClone, guest.resource()) && view.can_create_vm_on(&guest.node_id);
     html! {
         @if guest.engine == Engine::Libvirt && (may_clone || may_modify) {
             details.pop #vm-menu {

@@ -31,6 +31,7 @@ mod kept_password;
 mod node_choice;
 mod offers;
 mod passthrough;
+mod pool_field;
 mod recover;
 mod remove;
 mod restore;

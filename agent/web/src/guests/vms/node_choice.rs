@@ -4,7 +4,6 @@ use futures_util::future::join_all;
 use peerage_api::guests::{Engine, GetTree};
 use peerage_api::members::MemberState;
 use peerage_api::vms::{GetVmHost, VmHost};
-use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::NodeOutline;
 use tokio::time::timeout;
 
@@ -16,10 +15,9 @@ const CANDIDATES_MAX: usize = 16;
 
 /// Returns the nodes that are online, and on which the user may create VMs.
 pub(super) fn eligible_nodes(view: &View) -> impl Iterator<Item = &NodeOutline> {
-    view.permitted_nodes().iter().filter(|node| {
-        node.state == MemberState::Alive
-            && view.denial_reason(Privilege::GuestCreate.on(Resource::Node(&node.id))).is_none()
-    })
+    view.permitted_nodes()
+        .iter()
+        .filter(|node| node.state == MemberState::Alive && view.can_create_vm_on(&node.id))
 }
 
 /// Returns the node with the most free memory among those that are best prepared for a VM.

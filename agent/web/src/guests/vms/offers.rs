@@ -118,6 +118,9 @@ impl ImageOffers {
 
     /// Renders the warning that there are no images, with links to where one can be added.
     pub(super) fn no_images_warning(&self, view: &View) -> Markup {
+        if !may_use_all(view, "storage") {
+            return render_warning(&with_inline_code(view.messages().pools.no_usable_images));
+        }
         render_warning(&html! { (view.messages().vms.no_images) (self.storage_links) })
     }
 }

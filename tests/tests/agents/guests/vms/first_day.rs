@@ -28,7 +28,7 @@ fn allow(host: &MockHost, capabilities: &[&'static str]) {
     host.state().capabilities = Some(capabilities.to_vec());
 }
 
-fn sign_in_with_role(fleet: &Fleet, name: &str, role: &str, path: &str) -> WebSession {
+pub(super) fn sign_in_with_role(fleet: &Fleet, name: &str, role: &str, path: &str) -> WebSession {
     run(fleet, &format!("user add {name}"));
     fleet[0]
         .run_cli_with_stdin(&["user", "passwd", name, "--password-stdin"], PASSWORD)

@@ -202,6 +202,17 @@ impl HostState {
         if let Some(storage) = request["list_images"].as_str() {
             return Ok(self.list_images(storage));
         }
+        // The wording is that of `check_unclaimed` in the worker.
+        if let Some(image) = request["remove_image"].as_str()
+            && let Some((id, _)) = self.vms.iter().find(|(_, vm)| vm["iso"] == image)
+        {
+            let message = format!(
+                "/mnt/{image} is used by {}/{id}: remove each linked clone, or eject the CD; if \
+                 that VM is gone for good, delete /mnt/nas1/.peerage/{id}.use",
+                context["node"].as_str().unwrap()
+            );
+            return Err(json!({"kind": "refused", "message": message}));
+        }
         if let Some(name) = request["import_image"]["name"].as_str().filter(|_| !is_job) {
             let image =
                 json!({"name": name, "size": 0, "virtual_size": 0, "modified_ms": 0, "used_by": 0});
@@ -281,6 +292,10 @@ impl HostState {
         if let Some(id) = request["restore"][0]["uuid"].as_str() {
             let mut vm = self.vms[id].clone();
             vm["name"] = request["restore"][1]["name"].clone();
+            if is_job && vm["name"].is_string() {
+                vm["id"] = new_id();
+                self.vms.insert(vm["id"].as_str().unwrap().to_owned(), vm.clone());
+            }
             return json!({"vm": vm});
         }
         let order = &request["create"];

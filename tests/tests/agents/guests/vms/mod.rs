@@ -12,6 +12,7 @@ mod node_changes;
 mod passthrough;
 mod permissions;
 mod placement;
+mod pools;
 mod recovery;
 
 use peerage_tests::wait::{LATER, until};

@@ -55,8 +55,14 @@ impl Acl {
     }
 
     /// Returns the paths of the pools that contain `path`.
-    pub(super) fn pools_of(&self, path: &str) -> impl Iterator<Item = &String> {
+    pub(super) fn pools_of<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a String> + use<'a> {
         self.pools.get(path).into_iter().flatten()
+    }
+
+    /// Returns the paths of the guests in the pool with this path.
+    pub(super) fn guests_of(&self, pool: &str) -> impl Iterator<Item = &String> {
+        let members = self.pools.iter().filter(move |(_, pools)| pools.contains(pool));
+        members.map(|(path, _)| path).filter(|path| path.starts_with("/vms/"))
     }
 
     /// Returns the paths on which privileges can differ from the inherited ones.

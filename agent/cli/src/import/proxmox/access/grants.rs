@@ -136,6 +136,9 @@ impl<'a> Planner<'a> {
 
     /// Returns the privileges that an entry on `path` gives in `scope`, unless others replace it.
     fn offered_privileges(&self, path: &str, roles: &AclRoles, scope: &Scope) -> Privileges {
+        if scope.is_for_pool_entries && path != "/pool" && !is_below(path, "/pool") {
+            return 0;
+        }
         let applies = |role: &&AclRole| {
             let mut targets = self.acl.pools_of(&scope.source).chain([&scope.source]);
             targets.any(|target| target == path || (role.propagate && is_below(target, path)))
@@ -147,7 +150,8 @@ impl<'a> Planner<'a> {
     fn has_grant(&self, to: &str, role: &TargetRole, scope: &Scope) -> bool {
         self.grants.get(to).into_iter().flatten().any(|grant| {
             let is_inside = grant.scope.propagate && is_below(&scope.path, &grant.scope.path);
-            (is_inside || grant.scope.path == scope.path) && implies(grant.role, role)
+            let is_in_pool = scope.pool.as_ref() == Some(&grant.scope.path);
+            (is_inside || is_in_pool || grant.scope.path == scope.path) && implies(grant.role, role)
         })
     }
 }

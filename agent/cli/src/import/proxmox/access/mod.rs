@@ -12,6 +12,6 @@ mod scopes;
 mod user_cfg;
 mod writer;
 
-pub(super) use scopes::Inventory;
+pub(super) use scopes::{ImportedPool, Inventory};
 pub(super) use user_cfg::UserConfig;
-pub(super) use writer::{import_access, is_marked};
+pub(super) use writer::{import_access, is_marked, mark_comment};

@@ -11,17 +11,25 @@ const STORAGE_ALLOCATE: Privileges = 1 << 4;
 const SDN_AUDIT: Privileges = 1 << 5;
 /// It allows reading the notification targets.
 const MAPPING_AUDIT: Privileges = 1 << 7;
+const VM_CONSOLE: Privileges = 1 << 8;
+const STORAGE_SPACE: Privileges = 1 << 9;
+/// Stands for all privileges on VMs, which only built-in roles are known to have.
+const VM_ADMIN: Privileges = 1 << 10;
 /// Stands for any privilege without an equivalent.
 pub(super) const UNMAPPED: Privileges = 1 << 6;
 /// Only the role Administrator has the highest bit.
 pub(super) const ALL: Privileges = Privileges::MAX;
 
 const AUDIT: Privileges = VM_AUDIT | SYS_AUDIT | STORAGE_AUDIT | SDN_AUDIT | MAPPING_AUDIT;
+const VM_USER: Privileges = VM_AUDIT | VM_POWER | VM_CONSOLE;
 
 pub(super) fn parse_privilege(name: &str) -> Privileges {
     match name {
         "VM.Audit" => VM_AUDIT,
         "VM.PowerMgmt" => VM_POWER,
+        // These two have an equivalent only in a pool.
+        "VM.Console" => VM_CONSOLE | UNMAPPED,
+        "Datastore.AllocateSpace" => STORAGE_SPACE | UNMAPPED,
         "Sys.Audit" => SYS_AUDIT,
         "Datastore.Audit" => STORAGE_AUDIT,
         "Datastore.Allocate" => STORAGE_ALLOCATE,
@@ -37,12 +45,13 @@ pub(super) fn built_in_role(name: &str) -> Option<Privileges> {
         "Administrator" => ALL,
         "NoAccess" => 0,
         "PVEAuditor" => AUDIT,
-        "PVEAdmin" => AUDIT | VM_POWER | STORAGE_ALLOCATE | UNMAPPED,
-        "PVEVMAdmin" | "PVEVMUser" => VM_AUDIT | VM_POWER | UNMAPPED,
+        "PVEAdmin" => AUDIT | VM_USER | VM_ADMIN | STORAGE_ALLOCATE | STORAGE_SPACE | UNMAPPED,
+        "PVEVMAdmin" => VM_USER | VM_ADMIN | UNMAPPED,
+        "PVEVMUser" => VM_USER | UNMAPPED,
         "PVETemplateUser" => VM_AUDIT | UNMAPPED,
         "PVESysAdmin" => SYS_AUDIT | UNMAPPED,
-        "PVEDatastoreAdmin" => STORAGE_AUDIT | STORAGE_ALLOCATE | UNMAPPED,
-        "PVEDatastoreUser" => STORAGE_AUDIT | UNMAPPED,
+        "PVEDatastoreAdmin" => STORAGE_AUDIT | STORAGE_ALLOCATE | STORAGE_SPACE | UNMAPPED,
+        "PVEDatastoreUser" => STORAGE_AUDIT | STORAGE_SPACE | UNMAPPED,
         "PVESDNAdmin" | "PVESDNUser" => SDN_AUDIT | UNMAPPED,
         "PVEMappingAdmin" | "PVEMappingUser" => MAPPING_AUDIT | UNMAPPED,
         "PVEUserAdmin" | "PVEPoolAdmin" | "PVEPoolUser" => UNMAPPED,
@@ -77,11 +86,16 @@ pub(super) const CLUSTER_ROLES: &[TargetRole] =
 pub(super) const NODE_ROLES: &[TargetRole] =
     &[role("PVENodeAuditor", SYS_AUDIT, &["member.audit", "node.audit"])];
 
-pub(super) const GUEST_ROLES: &[TargetRole] = &[
-    role("GuestOperator", VM_AUDIT | VM_POWER, &[]),
-    role("PVEGuestAuditor", VM_AUDIT, &["guest.audit"]),
-    role("PVEGuestPower", VM_POWER, &["guest.power"]),
-];
+pub(super) const GUEST_ROLES: &[TargetRole] = &[GUEST_OPERATOR, GUEST_AUDITOR, GUEST_POWER];
+
+pub(super) const VM_POOL_ROLES: &[TargetRole] =
+    &[VM_ADMINISTRATOR, role("VmUser", VM_USER, &[]), GUEST_OPERATOR, GUEST_AUDITOR, GUEST_POWER];
+
+/// The console of a container is a root shell here, which VM.Console does not give.
+pub(super) const MIXED_POOL_ROLES: &[TargetRole] =
+    &[VM_ADMINISTRATOR, GUEST_OPERATOR, GUEST_AUDITOR, GUEST_POWER];
+
+pub(super) const POOL_STORAGE_ROLES: &[TargetRole] = &[role("ResourceUser", STORAGE_SPACE, &[])];
 
 pub(super) const ALL_STORAGE_ROLES: &[TargetRole] =
     &[role("SettingsEditor", STORAGE_ALLOCATE | STORAGE_AUDIT, &[]), STORAGE_AUDITOR];
@@ -94,4 +108,8 @@ pub(super) const STORAGE_ROLES: &[TargetRole] = &[STORAGE_AUDITOR];
 pub(super) const ZONE_ROLES: &[TargetRole] =
     &[role("PVESettingsAuditor", SDN_AUDIT, &["settings.audit"])];
 
+const VM_ADMINISTRATOR: TargetRole = role("VmAdministrator", VM_USER | VM_ADMIN, &[]);
+const GUEST_OPERATOR: TargetRole = role("GuestOperator", VM_AUDIT | VM_POWER, &[]);
+const GUEST_AUDITOR: TargetRole = role("PVEGuestAuditor", VM_AUDIT, &["guest.audit"]);
+const GUEST_POWER: TargetRole = role("PVEGuestPower", VM_POWER, &["guest.power"]);
 const STORAGE_AUDITOR: TargetRole = role("PVESettingsAuditor", STORAGE_AUDIT, &["settings.audit"]);

@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_api::pools::pool_path;
+
 use super::acl::{Acl, is_below};
 use super::privileges::{
-    ALL_STORAGE_ROLES, CLUSTER_ROLES, GUEST_ROLES, NODE_ROLES, Privileges, ROOT_ROLES,
-    STORAGE_ROLES, TargetRole, ZONE_ROLES,
+    ALL_STORAGE_ROLES, CLUSTER_ROLES, GUEST_ROLES, MIXED_POOL_ROLES, NODE_ROLES,
+    POOL_STORAGE_ROLES, Privileges, ROOT_ROLES, STORAGE_ROLES, TargetRole, VM_POOL_ROLES,
+    ZONE_ROLES,
 };
 
 /// What exists to give grants on.
@@ -19,6 +22,18 @@ pub(in crate::import::proxmox) struct Inventory {
     pub(in crate::import::proxmox) resources: Vec<String>,
     /// The path for grants on the imported copy of each VM, by VMID.
     pub(in crate::import::proxmox) copies: BTreeMap<String, String>,
+    /// The imported pools, by their names in Proxmox VE.
+    pub(in crate::import::proxmox) pools: BTreeMap<String, ImportedPool>,
+}
+
+/// A pool that has been imported.
+#[derive(Debug)]
+pub(in crate::import::proxmox) struct ImportedPool {
+    /// Its name here.
+    pub(in crate::import::proxmox) name: String,
+    /// The IDs of the guests that are in it, or whose copies will be.
+    pub(in crate::import::proxmox) guests: BTreeSet<String>,
+    pub(in crate::import::proxmox) has_containers: bool,
 }
 
 /// A path to give grants on.
@@ -33,11 +48,24 @@ pub(super) struct Scope {
     roles: &'static [TargetRole],
     /// Why no grant can be given here, if so.
     pub(super) problem: Option<String>,
+    /// For a guest, the path of its pool, whose grants reach it.
+    pub(super) pool: Option<String>,
+    /// Whether only the entries on pools lead to grants here.
+    pub(super) is_for_pool_entries: bool,
 }
 
 impl Scope {
     fn single(path: String, source: String, roles: &'static [TargetRole]) -> Self {
-        Self { path, propagate: false, covered: vec![source.clone()], source, roles, problem: None }
+        Self {
+            path,
+            propagate: false,
+            covered: vec![source.clone()],
+            source,
+            roles,
+            problem: None,
+            pool: None,
+            is_for_pool_entries: false,
+        }
     }
 
     /// Creates the scope for all children of `parent`.
@@ -52,6 +80,20 @@ impl Scope {
         let has_children = |path: &&String| !is_below(path, "/vms") && !is_below(path, "/storage");
         scope.covered.extend(parents.filter(has_children).map(|path| any_child(path)));
         scope
+    }
+
+    /// Creates the scope for the pool that Proxmox VE calls `name`.
+    fn of_pool(name: &str, pool: &ImportedPool, acl: &Acl) -> Self {
+        let roles = if pool.has_containers { MIXED_POOL_ROLES } else { VM_POOL_ROLES };
+        let mut scope = Self::single(pool_path(&pool.name), format!("/pool/{name}"), roles);
+        scope.covered.extend(acl.guests_of(&scope.source).cloned());
+        Self { propagate: true, is_for_pool_entries: true, ..scope }
+    }
+
+    fn of_guest(path: String, id: &str, inventory: &Inventory) -> Self {
+        let pool = inventory.pools.values().find(|pool| pool.guests.contains(id));
+        let pool = pool.map(|pool| pool_path(&pool.name));
+        Self { pool, ..Self::single(path, format!("/vms/{id}"), GUEST_ROLES) }
     }
 
     fn covering(mut self, path: &str) -> Self {
@@ -101,6 +143,7 @@ pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
         let problem = "the directory has neither nodes/ nor .vmlist to locate guests";
         scopes.push(all_guests("?").with_problem(Some(problem.to_owned())));
     }
+    scopes.extend(inventory.pools.iter().map(|(name, pool)| Scope::of_pool(name, pool, acl)));
     let guests = inventory.nodes.values().flatten().map(String::as_str).chain(named_below("/vms/"));
     for id in BTreeSet::from_iter(guests) {
         let (node, problem) = match inventory.nodes.iter().find(|(_, ids)| ids.contains(id)) {
@@ -108,11 +151,11 @@ pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
             None => ("?", Some(format!("guest {id} is in neither nodes/ nor .vmlist"))),
         };
         let path = format!("/nodes/{node}/guests/pve/{id}");
-        scopes.push(Scope::single(path, format!("/vms/{id}"), GUEST_ROLES).with_problem(problem));
+        scopes.push(Scope::of_guest(path, id, inventory).with_problem(problem));
     }
 
     for (id, path) in &inventory.copies {
-        scopes.push(Scope::single(path.clone(), format!("/vms/{id}"), GUEST_ROLES));
+        scopes.push(Scope::of_guest(path.clone(), id, inventory));
     }
 
     for (section, parent, roles) in
@@ -131,7 +174,13 @@ pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
             let name = imported.get(id);
             let problem = name.is_none().then(|| format!("{section}{id} was not imported"));
             let path = format!("/settings/{section}{}", name.copied().unwrap_or(id));
-            scopes.push(Scope::single(path, format!("{parent}{id}"), roles).with_problem(problem));
+            let source = format!("{parent}{id}");
+            // A pool has no storages here, so its users get the use of each.
+            if problem.is_none() && acl.pools_of(&source).next().is_some() {
+                let scope = Scope::single(path.clone(), source.clone(), POOL_STORAGE_ROLES);
+                scopes.push(Scope { is_for_pool_entries: true, ..scope });
+            }
+            scopes.push(Scope::single(path, source, roles).with_problem(problem));
         }
     }
     scopes

@@ -29,14 +29,15 @@ pub(in crate::import::proxmox) struct UserConfig {
     pub(super) users: BTreeMap<String, PveUser>,
     pub(super) groups: BTreeMap<String, PveGroup>,
     pub(super) acl: Acl,
+    /// The comment of each pool, by its name.
+    pub(in crate::import::proxmox) pools: BTreeMap<String, String>,
     roles: BTreeMap<String, Privileges>,
 }
 
 impl UserConfig {
-    pub(in crate::import::proxmox) fn is_in_pool(&self, vmid: &str, pool: &str) -> bool {
-        self.acl
-            .pools_of(&format!("/vms/{vmid}"))
-            .any(|path| path.strip_prefix("/pool/") == Some(pool))
+    /// Returns the name of a guest's pool.
+    pub(in crate::import::proxmox) fn pool_of(&self, vmid: &str) -> Option<&str> {
+        self.acl.pools_of(&format!("/vms/{vmid}")).next()?.strip_prefix("/pool/")
     }
 
     pub(in crate::import::proxmox) fn parse(text: &str, report: &mut Report) -> Self {
@@ -108,7 +109,7 @@ impl UserConfig {
                 for path in guests.chain(split_list(fourth).map(|id| format!("/storage/{id}"))) {
                     self.acl.add_pool_member(name, path);
                 }
-                report.skip(&item, "peerage has no pools; its permissions go to its members");
+                self.pools.insert(name.to_owned(), decode_percent(second));
             }
             "token" => report.skip(&item, "its secret cannot be imported: peerage token add"),
             _ => return false,

@@ -249,7 +249,10 @@ impl<'a> AccessWriter<'a> {
     /// Adds a role unless it exists. Returns whether it has the expected privileges.
     async fn add_role(&mut self, role: &TargetRole) -> Result<bool, ApiError> {
         if role.rights.is_empty() {
-            return Ok(true);
+            // A custom role can be older than the built-in one, and has its name then.
+            let is_namesake =
+                |other: &Role| !other.built_in && other.name.eq_ignore_ascii_case(role.name);
+            return Ok(!self.roles.iter().any(is_namesake));
         }
         let item = format!("role {}", role.name);
         let rights = BTreeSet::from_iter(role.rights.iter().map(|right| (*right).to_owned()));
@@ -334,7 +337,8 @@ impl<'a> AccessWriter<'a> {
     }
 }
 
-fn mark_comment(comment: &str) -> String {
+/// Shortens a comment, and appends the mark of an import.
+pub(in crate::import::proxmox) fn mark_comment(comment: &str) -> String {
     let comment = comment.chars().map(|c| if c.is_control() { ' ' } else { c });
     let comment = String::from_iter(comment.take(COMMENT_CHARS_MAX));
     format!("{comment} {MARK}").trim_start().to_owned()

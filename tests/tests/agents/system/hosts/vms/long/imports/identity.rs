@@ -68,11 +68,13 @@ acl:1:/pool/lab:ada@pve:PVEVMUser:\nacl:1:/vms:bob@pve:PVEAuditor:\n";
     import(host, 100, &namesake(100), "first");
     import(host, 101, &namesake(101), "other");
 
-    assert_eq!(rules(host, "4e100"), ["-user:bob@pve", "user:ada@pve", "user:bob@pve"]);
+    assert_eq!(rules(host, "4e100"), ["-user:bob@pve", "user:bob@pve"]);
     assert_eq!(rules(host, "4e101"), ["user:bob@pve"]);
-    assert_eq!(rules(host, "4e102"), ["user:ada@pve", "user:bob@pve"]);
+    assert_eq!(rules(host, "4e102"), ["user:bob@pve"]);
     assert_eq!(rules(host, "4e200"), [""; 0]);
     assert_eq!(rules(host, hardware(host, "second")["id"].as_str().unwrap()), ["-user:bob@pve"]);
+    let pooled = run(host, "peerage guest list --pool lab | awk 'NR > 1 { print $2 }'");
+    assert_eq!(Vec::from_iter(pooled.lines()), ["early", "first"]);
     prints(host, "peerage import proxmox /srv/pve", "nothing changed");
 
     run(host, "peerage guest backup-job set lab --enable; peerage guest backup-job run lab");

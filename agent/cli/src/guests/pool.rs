@@ -1,0 +1,335 @@
+//! `peerage pool`, which manages pools and the guests in them.
+
+use clap::Subcommand;
+use peerage_api::guests::GuestName;
+use peerage_api::pools::{
+    AddPool, AddPoolGuest, GetPool, ListPools, Pool, PoolGuest, PoolMove, RemovePool,
+    RemovePoolGuest, SetPool, pool_path,
+};
+use peerage_api::{ApiError, ErrorCode};
+use serde::Serialize;
+
+use super::selector::{select_guests, usage_error};
+use super::unique_name::{Risk, is_bare_name};
+use crate::completion::{guest_completer, pool_completer};
+use crate::confirm::Confirmation;
+use crate::details::print_details;
+use crate::group::{nothing_to_change_error, print_removal_result};
+use crate::table::Table;
+use crate::vm_warnings::VmWarnings;
+use crate::{CliResult, Client, Console};
+
+#[derive(Debug, Subcommand)]
+pub enum PoolCommand {
+    /// Add a pool
+    #[command(alias = "create")]
+    Add {
+        /// The pool's name
+        name: String,
+        /// A comment
+        #[arg(long, value_name = "TEXT")]
+        comment: Option<String>,
+    },
+    /// List the pools
+    List,
+    /// Show a pool and its guests
+    Show {
+        /// The pool's name or id
+        #[arg(add = pool_completer())]
+        pool: String,
+    },
+    /// Rename a pool, or change its comment; its permissions and backup jobs follow
+    Set {
+        /// The pool's name or id
+        #[arg(add = pool_completer())]
+        pool: String,
+        /// The pool's new name
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+        /// A comment; an empty string removes it
+        #[arg(long, value_name = "TEXT")]
+        comment: Option<String>,
+    },
+    /// Put guests into a pool, whose permissions then apply to them
+    AddGuest {
+        /// The pool's name or id
+        #[arg(add = pool_completer())]
+        pool: String,
+        /// The guests, as [NODE/]NAME, or a filter such as tag:test
+        #[arg(required = true, value_name = "GUEST", add = guest_completer())]
+        guests: Vec<String>,
+        /// Also take guests that are in another pool
+        #[arg(long = "move", alias = "allow-move")]
+        allow_move: bool,
+    },
+    /// Take guests out of a pool; the guests are kept
+    RemoveGuest {
+        /// The pool's name or id
+        #[arg(add = pool_completer())]
+        pool: String,
+        /// The guests, as [NODE/]NAME, or a filter such as tag:test
+        #[arg(required = true, value_name = "GUEST", add = guest_completer())]
+        guests: Vec<String>,
+    },
+    /// Remove a pool and its grants permanently; its guests are kept
+    Remove {
+        /// The pool's name or id
+        #[arg(add = pool_completer())]
+        pool: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+}
+
+pub(crate) async fn run_pool_command(
+    command: PoolCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    match command {
+        PoolCommand::Add { name, comment } => {
+            let pool = client.call(&AddPool { name, comment }).await?;
+            print_pool_result(&pool, "is added", console)
+        }
+        PoolCommand::List => list_pools(client, console).await,
+        PoolCommand::Show { pool } => show_pool(&client.call(&GetPool { pool }).await?, console),
+        PoolCommand::Set { name: None, comment: None, .. } => nothing_to_change_error("pool"),
+        PoolCommand::Set { pool, name, comment } => {
+            let pool = client.call(&SetPool { pool, name, comment }).await?;
+            print_pool_result(&pool, "is changed", console)
+        }
+        PoolCommand::AddGuest { pool, guests, allow_move } => {
+            add_guests(pool, &guests, allow_move, client, console).await
+        }
+        PoolCommand::RemoveGuest { pool, guests } => {
+            remove_guests(pool, &guests, client, console).await
+        }
+        PoolCommand::Remove { pool, confirmation } => {
+            let question = format!("Remove the pool {pool} and its permissions permanently?");
+            confirmation.ask(&question, console)?;
+            print_removal_result(&client.call(&RemovePool { pool }).await?, "pool", console)
+        }
+    }
+}
+
+fn print_pool_result(pool: &Pool, outcome: &str, console: &mut Console) -> CliResult {
+    if console.wants_json() {
+        return console.print_json(pool);
+    }
+    console.print_info(format_args!("the pool {} {outcome}", pool.name));
+    Ok(())
+}
+
+async fn list_pools(client: &Client, console: &mut Console) -> CliResult {
+    let pools = client.call(&ListPools {}).await?;
+    if console.wants_json() {
+        return console.print_json(&pools);
+    }
+    if pools.is_empty() {
+        console.print_info("no pools: `peerage pool add NAME` adds one");
+        return Ok(());
+    }
+    let mut table = Table::new(&["NAME", "GUESTS", "COMMENT"]);
+    for pool in &pools {
+        let count = pool.guests.len().to_string();
+        table.add_row([&pool.name, &count, pool.comment.as_deref().unwrap_or_default()]);
+        warn_of_conflicts(pool, console);
+    }
+    console.print_table(&table)
+}
+
+fn show_pool(pool: &Pool, console: &mut Console) -> CliResult {
+    let rows = [
+        ("Name", pool.name.as_str()),
+        ("Permission path", &pool_path(&pool.name)),
+        ("Comment", pool.comment.as_deref().unwrap_or_default()),
+    ];
+    print_details(pool, &rows, console)?;
+    if console.wants_json() {
+        return Ok(());
+    }
+    if pool.guests.is_empty() {
+        let name = &pool.name;
+        console.print_info(format_args!("no guests: `peerage pool add-guest {name}` adds some"));
+        return Ok(());
+    }
+
+    let mut table = Table::new(&["NODE", "NAME", "ENGINE", "STATE"]);
+    for guest in &pool.guests {
+        let state = if guest.name.is_some() { guest.state.as_str() } else { "not listed" };
+        table.add_row([&guest.node, guest.label(), guest.engine.as_str(), state]);
+    }
+    warn_of_conflicts(pool, console);
+    console.print_line("")?;
+    console.print_table(&table)
+}
+
+fn warn_of_conflicts(pool: &Pool, console: &mut Console) {
+    let name = &pool.name;
+    for guest in pool.guests.iter().filter(|guest| guest.conflict) {
+        let guest = format!("{}/{}", guest.node, guest.label());
+        console.warn(format_args!(
+            "the pool of {guest} is in conflict, so the grants on {name} do not apply to it: \
+             `peerage pool add-guest {name} {guest}` keeps it there"
+        ));
+    }
+}
+
+async fn add_guests(
+    pool: String,
+    selectors: &[String],
+    allow_move: bool,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let pool = client.call(&GetPool { pool }).await?;
+    let selection = select_guests(selectors, Risk::Destructive, client, console).await?;
+
+    let mut moves = Moves::default();
+    for guest in &selection.guests {
+        let request = AddPoolGuest {
+            pool: pool.name.clone(),
+            node: guest.node_id.clone(),
+            engine: guest.engine,
+            key: guest.key.clone(),
+            allow_move,
+        };
+        let result = client.call(&request).await;
+        moves.record(format!("{}/{}", guest.node, guest.name), result, console);
+    }
+    moves.finish(console)?;
+    selection.check_complete()
+}
+
+async fn remove_guests(
+    pool: String,
+    selectors: &[String],
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let pool = client.call(&GetPool { pool }).await?;
+    let members = select_members(&pool, selectors, client, console).await?;
+
+    let mut moves = Moves::default();
+    for guest in members {
+        let request = RemovePoolGuest {
+            pool: pool.name.clone(),
+            node: guest.node_id.clone(),
+            engine: guest.engine,
+            key: guest.key.clone(),
+        };
+        let result = client.call(&request).await;
+        moves.record(format!("{}/{}", guest.node, guest.label()), result, console);
+    }
+    moves.finish(console)
+}
+
+/// Resolves names among the members of a pool, so that they also find a guest that no node lists.
+async fn select_members<'p>(
+    pool: &'p Pool,
+    selectors: &[String],
+    client: &Client,
+    console: &mut Console,
+) -> Result<Vec<&'p PoolGuest>, ApiError> {
+    let is_filter = |word: &String| {
+        let has_node = word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
+        !has_node && !is_bare_name(word)
+    };
+    if selectors.iter().any(is_filter) {
+        let terms = [selectors, &[format!("pool:{}", pool.id)]].concat();
+        let selected = select_guests(&terms, Risk::Destructive, client, console).await?.guests;
+        let is_selected = |member: &&PoolGuest| {
+            selected.iter().any(|guest| {
+                (&guest.node_id, guest.engine, &guest.key)
+                    == (&member.node_id, member.engine, &member.key)
+            })
+        };
+        return Ok(pool.guests.iter().filter(is_selected).collect());
+    }
+
+    let mut members = Vec::new();
+    for text in selectors {
+        let member = find_member(pool, text)?;
+        if !members.contains(&member) {
+            members.push(member);
+        }
+    }
+    Ok(members)
+}
+
+fn find_member<'p>(pool: &'p Pool, text: &str) -> Result<&'p PoolGuest, ApiError> {
+    let has_node = !is_bare_name(text);
+    let full_name = if has_node { text.to_owned() } else { format!("*/{text}") };
+    let wanted: GuestName = full_name.parse().map_err(usage_error)?;
+    let is_wanted = |guest: &&PoolGuest| {
+        let is_on_node =
+            guest.node.eq_ignore_ascii_case(&wanted.node) || guest.node_id == wanted.node;
+        (is_on_node || !has_node)
+            && wanted.engine.is_none_or(|engine| engine == guest.engine)
+            && (guest.label() == wanted.name || guest.key == wanted.name)
+    };
+
+    let name = &pool.name;
+    match Vec::from_iter(pool.guests.iter().filter(is_wanted))[..] {
+        [guest] => Ok(guest),
+        [] => {
+            let message = format!("the guest {text} is not in the pool {name}");
+            Err(ApiError::new(ErrorCode::NotFound, message)
+                .hint(format!("`peerage pool show {name}` lists its guests")))
+        }
+        ref several => {
+            let full =
+                |guest: &&PoolGuest| format!("{}/{}:{}", guest.node, guest.engine, guest.key);
+            let all = several.iter().map(full).collect::<Vec<_>>().join(" or ");
+            Err(usage_error(format!("{text} matches {} guests: use {all}", several.len())))
+        }
+    }
+}
+
+/// The outcomes of moving several guests. One that is refused does not keep the others from moving.
+#[derive(Default)]
+struct Moves {
+    done: Vec<MovedGuest>,
+    errors: Vec<ApiError>,
+    warnings: VmWarnings,
+}
+
+#[derive(Serialize)]
+struct MovedGuest {
+    guest: String,
+    #[serde(flatten)]
+    outcome: PoolMove,
+}
+
+impl Moves {
+    fn record(&mut self, guest: String, result: Result<PoolMove, ApiError>, console: &mut Console) {
+        let outcome = match result {
+            Ok(outcome) => outcome,
+            Err(mut error) => {
+                error.message = format!("{guest}: {}", error.message);
+                self.errors.push(error);
+                return;
+            }
+        };
+        if !console.wants_json() {
+            console.print_info(match &outcome.pool {
+                Some(pool) if outcome.changed => format!("{guest} is now in the pool {pool}"),
+                Some(pool) => format!("{guest} is already in the pool {pool}"),
+                None => format!("{guest} is now in no pool"),
+            });
+        }
+        self.warnings.print(&outcome.warnings, console);
+        self.done.push(MovedGuest { guest, outcome });
+    }
+
+    /// Fails with the last error, after printing the others.
+    fn finish(mut self, console: &mut Console) -> CliResult {
+        let Some(last) = self.errors.pop() else {
+            return if console.wants_json() { console.print_json(&self.done) } else { Ok(()) };
+        };
+        for error in &self.errors {
+            console.warn(&error.message);
+        }
+        Err(last.into())
+    }
+}

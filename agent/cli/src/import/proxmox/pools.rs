@@ -1,0 +1,186 @@
+//! Imports the pools of user.cfg, and puts their guests into them.
+//!
+//! A pool of the same name may be somebody else's, so it is used only if its comment shows that an
+//! import created it. Otherwise the guests get the pool's permissions and backup jobs one by one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_api::ApiError;
+use peerage_api::guests::{Engine, Guest};
+use peerage_api::pools::{AddPool, AddPoolGuest, ListPools, Pool};
+
+use super::ConfigDir;
+use super::access::{ImportedPool, UserConfig, is_marked, mark_comment};
+use crate::Client;
+use crate::import::report::{Outcome, Report};
+
+/// Maximum length of the name of a pool, in characters.
+const NAME_CHARS_MAX: usize = 64;
+
+/// The state of the import of pools.
+pub(super) struct PoolImport<'a> {
+    config: &'a UserConfig,
+    client: &'a Client,
+    /// What the cluster had before the import.
+    existing: Vec<Pool>,
+    /// The imported pools, by their names in Proxmox VE.
+    pub(super) imported: BTreeMap<String, ImportedPool>,
+}
+
+impl<'a> PoolImport<'a> {
+    /// Adds the pools that the cluster lacks.
+    ///
+    /// # Errors
+    /// Only those that end the import.
+    pub(super) async fn add_pools(
+        config: &'a UserConfig,
+        client: &'a Client,
+        report: &mut Report,
+    ) -> Result<Self, ApiError> {
+        let mut import = Self { config, client, existing: Vec::new(), imported: BTreeMap::new() };
+        if config.pools.is_empty() {
+            return Ok(import);
+        }
+        match client.call(&ListPools {}).await {
+            Ok(existing) => import.existing = existing,
+            Err(error) => return report.reject("pools", error).map(|()| import),
+        }
+
+        for (original, comment) in &config.pools {
+            // Pools are not nested here.
+            let name = original.replace('/', ".");
+            if import.add_pool(original, &name, comment, report).await? {
+                let pool = ImportedPool { name, guests: BTreeSet::new(), has_containers: false };
+                import.imported.insert(original.clone(), pool);
+            }
+        }
+        Ok(import)
+    }
+
+    /// Returns the name of the imported pool of a guest.
+    pub(super) fn name_for(&self, vmid: &str) -> Option<&str> {
+        Some(&self.imported.get(self.config.pool_of(vmid)?)?.name)
+    }
+
+    /// Puts the guests of members into their pools, and the `copies` of VMs, which are by VMID.
+    ///
+    /// # Errors
+    /// Only those that end the import.
+    pub(super) async fn add_guests(
+        &mut self,
+        dir: &ConfigDir,
+        nodes: &BTreeMap<String, BTreeSet<String>>,
+        members: &BTreeSet<String>,
+        copies: &BTreeMap<String, Guest>,
+        report: &mut Report,
+    ) -> Result<(), ApiError> {
+        for (node, id) in nodes.iter().flat_map(|(node, ids)| ids.iter().map(move |id| (node, id)))
+        {
+            let Some(original) = self.config.pool_of(id) else { continue };
+            let Some(name) = self.name_for(id) else { continue };
+            let request = |node: &str, engine, key: &str| AddPoolGuest {
+                pool: name.to_owned(),
+                node: node.to_owned(),
+                engine,
+                key: key.to_owned(),
+                allow_move: false,
+            };
+
+            let mut is_placed = true;
+            if members.contains(node) {
+                let item = format!("guest {id} in pool {original}");
+                is_placed &= self.add_guest(&item, request(node, Engine::Pve, id), report).await?;
+            }
+            if let Some(copy) = copies.get(id) {
+                let item = format!("copy of guest {id} in pool {original}");
+                let request = request(&copy.node_id, copy.engine, &copy.key);
+                is_placed &= self.add_guest(&item, request, report).await?;
+            }
+
+            if let Some(pool) = self.imported.get_mut(original) {
+                pool.has_containers |= dir.is_container(node, id);
+                pool.guests.extend(is_placed.then(|| id.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the pool exists now, and is from an import.
+    async fn add_pool(
+        &self,
+        original: &str,
+        name: &str,
+        comment: &str,
+        report: &mut Report,
+    ) -> Result<bool, ApiError> {
+        let item = format!("pool {original}");
+        let is_valid = name.starts_with(char::is_alphanumeric)
+            && name.chars().count() <= NAME_CHARS_MAX
+            && name.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
+        // Unlike Proxmox VE, peerage ignores case.
+        let is_repeated = self.imported.values().any(|pool| pool.name.eq_ignore_ascii_case(name));
+        if !is_valid || is_repeated {
+            let reason = "its name is invalid here, or that of another pool, so its permissions go \
+                          to its guests";
+            report.skip(&item, reason);
+            return Ok(false);
+        }
+
+        if let Some(pool) = self.existing.iter().find(|pool| pool.name.eq_ignore_ascii_case(name)) {
+            let is_imported = pool.name == name && is_marked(&pool.comment);
+            if is_imported {
+                report.record(Outcome::Unchanged, &item, "");
+            } else {
+                let reason = "the name is taken by a pool that was not imported, so its permissions \
+                              go to its guests";
+                report.record(Outcome::Kept, &item, reason);
+            }
+            return Ok(is_imported);
+        }
+
+        let request = AddPool { name: name.to_owned(), comment: Some(mark_comment(comment)) };
+        if !report.is_dry_run()
+            && let Err(error) = self.client.call(&request).await
+        {
+            return report.reject(&item, error).map(|()| false);
+        }
+        let note = if name == original { String::new() } else { format!("as {name}") };
+        report.record(Outcome::Added, &item, &note);
+        Ok(true)
+    }
+
+    /// Returns whether the guest is in the pool now. It stays in any other pool.
+    async fn add_guest(
+        &self,
+        item: &str,
+        request: AddPoolGuest,
+        report: &mut Report,
+    ) -> Result<bool, ApiError> {
+        let current = self.existing.iter().find(|pool| {
+            pool.guests.iter().any(|guest| {
+                let is_on_node = guest.node == request.node || guest.node_id == request.node;
+                is_on_node && guest.engine == request.engine && guest.key == request.key
+            })
+        });
+        if let Some(pool) = current {
+            let is_there = pool.name == request.pool;
+            if is_there {
+                report.record(Outcome::Unchanged, item, "");
+            } else {
+                report.record(Outcome::Kept, item, &format!("it is in the pool {}", pool.name));
+            }
+            return Ok(is_there);
+        }
+
+        let mut outcome = Outcome::Added;
+        if !report.is_dry_run() {
+            match self.client.call(&request).await {
+                Ok(moved) if moved.changed => {}
+                Ok(_) => outcome = Outcome::Unchanged,
+                Err(error) => return report.reject(item, error).map(|()| false),
+            }
+        }
+        report.record(outcome, item, "");
+        Ok(true)
+    }
+}

@@ -1,0 +1,129 @@
+//! Handlers that list pools with their guests.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_api::guests::{Branch, Guest};
+use peerage_api::pools::{self as api, GetPool, ListPools, PoolGuest};
+use peerage_api::target::Target;
+use peerage_model::access::{Caller, Privilege, Resource};
+use peerage_model::guests::State;
+use peerage_types::id::{NodeId, PoolId};
+
+use super::write::not_found_error;
+use crate::api::{Agent, ApiResult, List, Serve, VisibilityFilter};
+
+const AUDIT: Privilege = Privilege::GuestAudit;
+
+impl Serve<ListPools> for Agent {
+    async fn serve(&self, caller: &Caller, _: ListPools) -> ApiResult<List<api::Pool>> {
+        Ok(List::from_vec(self.fetch_pools(caller).await))
+    }
+}
+
+impl Serve<GetPool> for Agent {
+    async fn serve(&self, caller: &Caller, GetPool { pool }: GetPool) -> ApiResult<api::Pool> {
+        let visibility = self.visibility_filter(caller);
+        let found = visibility.policy.access.pools().named(&pool);
+        let id = found.map(|found| found.id.to_string());
+        let mut pools = self.fetch_pools(caller).await.into_iter();
+        pools
+            .find(|visible| Some(&visible.id) == id.as_ref())
+            .ok_or_else(|| not_found_error("pool", &pool))
+    }
+}
+
+impl Agent {
+    /// Returns the pools at once, with what `tree` says of their guests.
+    #[doc(hidden)]
+    pub fn pools_of_tree(&self, caller: &Caller, tree: &[Branch]) -> Vec<api::Pool> {
+        let guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
+        self.visibility_filter(caller).visible_pools(&guests)
+    }
+
+    async fn fetch_pools(&self, caller: &Caller) -> Vec<api::Pool> {
+        let has_guests = self.sign_in.rights().policy().access.pools().entries().next().is_some();
+        let mut tree = Vec::new();
+        if has_guests {
+            tree = self.fetch_guest_tree(caller, &Target::default()).await;
+        }
+        self.pools_of_tree(caller, &tree)
+    }
+}
+
+impl VisibilityFilter {
+    /// Returns the pools that the caller may see, or of which the caller may see or manage something.
+    fn visible_pools(&self, guests: &[&Guest]) -> Vec<api::Pool> {
+        let mut members = self.members_by_pool(guests);
+        let mut pools = Vec::new();
+        for pool in self.policy.access.pools().all() {
+            let path = pool.path();
+            let may = |privilege: Privilege| self.is_allowed(privilege.on(Resource::Path(&path)));
+            let sees_pool = may(AUDIT) || may(Privilege::PoolModify);
+            let mut guests = members.remove(&pool.id).unwrap_or_default();
+            if !sees_pool && guests.is_empty() {
+                continue;
+            }
+            guests.sort_by(|a, b| (a.label(), &a.node).cmp(&(b.label(), &b.node)));
+            pools.push(api::Pool {
+                name: pool.name.shown.clone(),
+                id: pool.id.to_string(),
+                comment: pool.comment.clone().filter(|_| sees_pool),
+                guests,
+            });
+        }
+        pools.sort_by(|a, b| a.name.cmp(&b.name));
+        pools
+    }
+
+    /// Returns the members among `guests`, and the visible members that are not among them.
+    fn members_by_pool(&self, guests: &[&Guest]) -> BTreeMap<PoolId, Vec<PoolGuest>> {
+        let access = &self.policy.access;
+        let mut members: BTreeMap<PoolId, Vec<PoolGuest>> = BTreeMap::new();
+        // The guests that were added, under each of their hosts.
+        let mut seen = BTreeSet::new();
+
+        for guest in guests {
+            let Ok(node) = guest.node_id.parse::<NodeId>() else { continue };
+            let pools = access.pools_of(node, guest.engine, &guest.key);
+            for id in &pools.maybe {
+                members.entry(*id).or_default().push(PoolGuest {
+                    node: guest.node.clone(),
+                    node_id: guest.node_id.clone(),
+                    engine: guest.engine,
+                    key: guest.key.clone(),
+                    name: Some(guest.name.clone()),
+                    state: guest.state,
+                    conflict: pools.sure.is_none(),
+                });
+                let hosts = access.pve_hosts().hosts_of(&node, guest.engine, &guest.key);
+                seen.extend(hosts.into_iter().map(|host| (host, guest.engine, &guest.key)));
+            }
+        }
+
+        for entry in access.pools().entries() {
+            let engine = entry.guest.engine;
+            let key = &entry.guest.key;
+            let node_id = entry.node.to_string();
+            let resource = Resource::Guest { node: &node_id, engine: engine.as_str(), key };
+            if seen.contains(&(entry.node, engine, key))
+                || !self.policy.roster.is_current(&entry.node)
+                || !self.is_allowed(AUDIT.on(resource))
+            {
+                continue;
+            }
+            let Some(id) = access.pools_of(entry.node, engine, key).sure else { continue };
+            members.entry(id).or_default().push(PoolGuest {
+                node: self.policy.roster.name_of(&entry.node),
+                node_id,
+                engine,
+                key: key.clone(),
+                name: None,
+                state: State::Unknown,
+                conflict: false,
+            });
+            let hosts = access.pve_hosts().hosts_of(&entry.node, engine, key);
+            seen.extend(hosts.into_iter().map(|host| (host, engine, key)));
+        }
+        members
+    }
+}

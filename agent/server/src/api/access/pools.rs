@@ -1,0 +1,187 @@
+//! Handlers that add, change and remove pools.
+
+use peerage_api::access::Gone;
+use peerage_api::pools::{self as api, AddPool, GetPool, RemovePool, SetPool};
+use peerage_api::vm_backups::JobFilter;
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestError, RequestResult};
+use peerage_model::access::{
+    COMMENT_CHARS_MAX, Caller, ExpectedVm, Grant, POOLS_MAX, POOLS_PATH, Policy, Pool, Privilege,
+    Resource, Subject,
+};
+use peerage_model::vm_backups::BackupJob;
+use peerage_node::replica::Edits;
+use peerage_types::features::Feature;
+use peerage_types::id::PoolId;
+
+use super::write::{
+    AccessTxContext, check_length, commit_access_edits, not_found_error, validate_new_name,
+};
+use crate::api::{Agent, ApiResult, Handle, Serve, VisibilityFilter, authorize};
+
+const MODIFY: Privilege = Privilege::PoolModify;
+
+/// Maximum number of nodes that a warning names.
+const NODES_LISTED_MAX: usize = 5;
+
+impl Handle<AddPool> for Agent {
+    async fn handle(&self, caller: &Caller, request: AddPool) -> RequestResult<api::Pool> {
+        check_comment(request.comment.as_deref())?;
+        let id = PoolId(rand::random());
+        let requester = caller.clone();
+        let decide = move |tx: &AccessTxContext<'_>, AddPool { name, comment }| {
+            authorize(tx.policy, &requester, MODIFY.on(Resource::Path(POOLS_PATH)))?;
+            let pools = tx.access.pools();
+            if pools.all().count() >= POOLS_MAX {
+                let message = format!("the cluster has reached its limit of {POOLS_MAX} pools");
+                return Err(ApiError::new(ErrorCode::Refused, message).into());
+            }
+            let taken = pools.all().map(|pool| pool.name.shown.as_str());
+            let name = validate_new_name(&name, "pool", taken).at_field("name")?;
+            let edit = Pool::create_edit(id, &name, comment.as_deref(), tx.audit_stamp);
+            let comment = comment.filter(|comment| !comment.is_empty());
+            Ok((api::Pool { name, id: id.to_string(), comment, guests: Vec::new() }, vec![edit]))
+        };
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+    }
+}
+
+impl Handle<SetPool> for Agent {
+    async fn handle(&self, caller: &Caller, request: SetPool) -> RequestResult<api::Pool> {
+        check_comment(request.comment.as_deref())?;
+        let requester = caller.clone();
+        let decide = move |tx: &AccessTxContext<'_>, SetPool { pool, name, comment }| {
+            let pool = find_pool(tx.policy, &requester, &pool, MODIFY)?;
+            let others = tx.access.pools().all().filter(|other| other.id != pool.id);
+            let taken = others.map(|other| other.name.shown.as_str());
+            let name = name
+                .map(|name| validate_new_name(&name, "pool", taken))
+                .transpose()
+                .at_field("name")?;
+            let edit = pool.update_edit(name.as_deref(), comment.as_deref());
+            Ok((pool.id, Vec::from_iter(edit)))
+        };
+        let (id, _) = commit_access_edits(self, caller, request, decide).await?;
+        Ok(self.serve(caller, GetPool { pool: id.to_string() }).await?)
+    }
+}
+
+impl Serve<RemovePool> for Agent {
+    async fn serve(&self, caller: &Caller, request: RemovePool) -> ApiResult<Gone> {
+        let requester = caller.clone();
+        let decide = move |tx: &AccessTxContext<'_>, request: RemovePool| {
+            let pool = find_pool(tx.policy, &requester, &request.pool, MODIFY)?;
+            let mut edits = revoke_edits(tx, &requester, pool)?;
+            check_no_backup_job(tx, pool)?;
+
+            let ended = u32::try_from(edits.len()).unwrap_or(u32::MAX);
+            edits.push(pool.remove_edit(tx.audit_stamp));
+            edits.extend(ExpectedVm::removal_edits(tx.replica, pool.id));
+            Ok((Gone { name: pool.name.shown.clone(), id: pool.id.to_string(), ended }, edits))
+        };
+        let committed = commit_access_edits(self, caller, request, decide).await;
+        Ok(committed.map_err(RequestError::into_plain)?.0)
+    }
+}
+
+impl Agent {
+    /// Names the members that run a version without pools, if there are any.
+    pub(in crate::api) fn nodes_without_pools(&self) -> Option<String> {
+        let membership = self.node.membership()?;
+        let roster = membership.roster();
+        let older =
+            roster.current().filter(|member| membership.lacks_feature(&member.id, Feature::Pools));
+        let mut names: Vec<&str> = older.map(|member| member.name.as_str()).collect();
+        names.sort_unstable();
+        if names.len() > NODES_LISTED_MAX {
+            names.truncate(NODES_LISTED_MAX);
+            names.push("...");
+        }
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+
+    /// Returns the warning that older members ignore the grants, or the deny rules, of pools.
+    pub(super) fn older_nodes_warning(&self, is_deny_rule: bool) -> Option<String> {
+        let nodes = self.nodes_without_pools()?;
+        Some(if is_deny_rule {
+            format!(
+                "deny rules on pools protect nothing on these nodes until you upgrade them: {nodes}"
+            )
+        } else {
+            format!("grants on pools have no effect on these nodes until you upgrade them: {nodes}")
+        })
+    }
+}
+
+impl VisibilityFilter {
+    /// Looks up a pool on which the caller needs `privilege`.
+    pub(in crate::api) fn find_pool(&self, name: &str, privilege: Privilege) -> ApiResult<&Pool> {
+        find_pool(&self.policy, &self.caller, name, privilege)
+    }
+}
+
+/// Looks up a pool on which the caller needs `privilege`.
+pub(super) fn find_pool<'p>(
+    policy: &'p Policy,
+    caller: &Caller,
+    name: &str,
+    privilege: Privilege,
+) -> ApiResult<&'p Pool> {
+    let pool = policy.access.pools().named(name).ok_or_else(|| not_found_error("pool", name))?;
+    authorize(policy, caller, privilege.on(Resource::Path(&pool.path())))?;
+    Ok(pool)
+}
+
+fn check_comment(comment: Option<&str>) -> RequestResult<()> {
+    check_length("the comment", comment, COMMENT_CHARS_MAX).at_field("comment")
+}
+
+/// Returns the edits that revoke the grants on a pool, if the caller may end all that applies through
+/// it. A removal never lifts a deny rule.
+fn revoke_edits(tx: &AccessTxContext<'_>, caller: &Caller, pool: &Pool) -> ApiResult<Edits> {
+    let access = tx.access;
+    let has_guests = access.pools().entries().any(|entry| {
+        let guest = &entry.guest;
+        access.pools_of(entry.node, guest.engine, &guest.key).sure == Some(pool.id)
+    });
+
+    let mut edits = Vec::new();
+    for rule in access.grants() {
+        let Some(id) = rule.id else { continue };
+        let is_on_pool = rule.place.pool() == Some(pool.id);
+        let is_on_all_pools = rule.place.as_str() == POOLS_PATH && rule.propagate;
+        let is_affected = is_on_pool || (is_on_all_pools && has_guests);
+        if !is_affected {
+            continue;
+        }
+        authorize(tx.policy, caller, Privilege::AccessModify.on(Resource::Path(&pool.path())))?;
+        if rule.forbid && !rule.is_over_at(tx.policy.now_ms) {
+            let description = rule.describe(access, &tx.policy.roster);
+            let message =
+                format!("a deny rule depends on it and must be removed first: {description}");
+            let id = id.short();
+            let hint = format!("to allow it, remove the deny rule: `peerage grant remove {id}`");
+            return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
+        }
+        if is_on_pool {
+            edits.push((Subject::Grant(id).path(), Grant::revoke_edit(tx.audit_stamp)));
+        }
+    }
+    Ok(edits)
+}
+
+/// Checks that no backup job names a pool, since the job would silently select other VMs without it.
+fn check_no_backup_job(tx: &AccessTxContext<'_>, pool: &Pool) -> ApiResult<()> {
+    let pool_id = pool.id.to_string();
+    for (id, job) in BackupJob::all(tx.replica) {
+        if let Ok(filter) = JobFilter::of(&job)
+            && filter.named_pools().any(|named| named == pool_id)
+        {
+            let message = format!("the backup job {id} names the pool {}", pool.name.shown);
+            let hint = format!(
+                "first change its filters with `peerage guest backup-job set {id}`, or remove it"
+            );
+            return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! Chooses and authorizes the pool of a new VM.
+//!
+//! `guest.create` on a pool allows creating its VMs on any node on which no rule denies that.
+
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
+use peerage_model::access::{Caller, Pool, Privilege, Resource};
+use peerage_model::guests::Engine;
+use peerage_types::features::Feature;
+use peerage_types::id::{NodeId, PoolId};
+
+use super::AUDIT;
+use crate::api::{Agent, ApiResult, VisibilityFilter};
+
+const CREATE: Privilege = Privilege::GuestCreate;
+
+/// Maximum number of pools that an error names.
+const POOLS_LISTED_MAX: usize = 12;
+
+/// What a request says about a new VM.
+#[derive(Clone, Copy)]
+pub(super) struct NewVm<'a> {
+    /// The name or ID of its node.
+    pub(super) node: &'a str,
+    /// The pool that the request names. An empty name stands for none.
+    pub(super) pool: Option<&'a str>,
+    /// Whether it is started now, or when its host boots.
+    pub(super) starts: bool,
+}
+
+impl VisibilityFilter {
+    /// Authorizes a new VM, and returns its pool. If the request names none and the caller may not
+    /// create VMs on the node, that is `preferred` or the only pool in which the caller may.
+    pub(super) fn place_new_vm(
+        &self,
+        vm: NewVm<'_>,
+        preferred: Option<PoolId>,
+    ) -> RequestResult<Option<PoolId>> {
+        let pool = match vm.pool {
+            Some("") => None,
+            Some(name) => Some(self.find_pool(name, CREATE).at_field("pool")?),
+            None if self.is_allowed(CREATE.on(Resource::Node(vm.node))) => None,
+            None => self.default_pool(vm.node, preferred)?,
+        };
+        match pool {
+            Some(pool) => self.authorize_new_vm_in(pool, vm.node, vm.starts)?,
+            None => self.authorize_new_vm(vm.node, vm.starts)?,
+        }
+        Ok(pool.map(|pool| pool.id))
+    }
+
+    /// Returns the pools in which the caller may create a VM on `node`.
+    pub(super) fn pools_for_new_vms(&self, node: &str) -> Vec<&Pool> {
+        let starts = false;
+        let pools = self.policy.access.pools().all();
+        pools.filter(|pool| self.authorize_new_vm_in(pool, node, starts).is_ok()).collect()
+    }
+
+    /// Returns whether the caller may create a VM on `node` in some pool.
+    pub(in crate::api) fn may_create_in_pool(&self, node: &str) -> bool {
+        let starts = false;
+        let mut pools = self.policy.access.pools().all();
+        pools.any(|pool| self.authorize_new_vm_in(pool, node, starts).is_ok())
+    }
+
+    /// Returns the pool of a VM that has run on the node with this ID.
+    pub(super) fn pool_of_vm(&self, node_id: &str, uuid: &str) -> Option<PoolId> {
+        self.policy.access.pools_of(node_id.parse().ok()?, Engine::Libvirt, uuid).sure
+    }
+
+    fn default_pool(&self, node: &str, preferred: Option<PoolId>) -> RequestResult<Option<&Pool>> {
+        let pools = self.pools_for_new_vms(node);
+        if let Some(pool) = pools.iter().find(|pool| Some(pool.id) == preferred) {
+            return Ok(Some(pool));
+        }
+        if pools.len() <= 1 {
+            return Ok(pools.first().copied());
+        }
+        let mut names: Vec<&str> = pools.iter().map(|pool| pool.name.shown.as_str()).collect();
+        names.sort_unstable();
+        names.truncate(POOLS_LISTED_MAX);
+        let names = names.join(", ");
+        let message = format!("the VM needs a pool: choose one of {names} with --pool");
+        Err(ApiError::new(ErrorCode::BadRequest, message).at("pool"))
+    }
+
+    fn authorize_new_vm_in(&self, pool: &Pool, node: &str, starts: bool) -> ApiResult<()> {
+        let path = pool.path();
+        let of_pool = Resource::Path(&path);
+        // The VM has no UUID yet, so a wildcard stands for it.
+        let vm = Resource::Guest { node, engine: Engine::Libvirt.as_str(), key: "*" };
+        self.authorize(CREATE.on(of_pool))?;
+        self.check_not_denied(CREATE.on(Resource::Node(node)))?;
+        self.check_not_denied(CREATE.on(vm))?;
+        if starts {
+            let power = Privilege::GuestPower;
+            if !self.is_allowed(power.on(vm)) {
+                self.authorize(power.on(of_pool))?;
+            }
+            self.check_not_denied(power.on(of_pool))?;
+            self.check_not_denied(power.on(vm))?;
+        }
+        self.check_not_denied(AUDIT.on(of_pool))?;
+        self.check_not_denied(AUDIT.on(vm))
+    }
+}
+
+impl Agent {
+    /// Returns the sorted names of the pools in which the caller may create a VM on `node`.
+    #[doc(hidden)]
+    pub fn pool_names_for_new_vms(&self, caller: &Caller, node: &str) -> Vec<String> {
+        let visibility = self.visibility_filter(caller);
+        let pools = visibility.pools_for_new_vms(node).into_iter();
+        let mut names: Vec<String> = pools.map(|pool| pool.name.shown.clone()).collect();
+        names.sort_unstable();
+        names
+    }
+
+    /// Returns the field `pool` of a request that is forwarded to `node`, if that knows pools.
+    pub(super) fn pool_to_forward(
+        &self,
+        pool: Option<PoolId>,
+        node: &NodeId,
+    ) -> ApiResult<Option<String>> {
+        if pool.is_none() || !self.lacks_pools(node) {
+            return Ok(pool.map(|id| id.to_string()));
+        }
+        let name = self.sign_in.rights().policy().roster.name_of(node);
+        let message = format!("{name} runs an older version, which has no pools: upgrade it");
+        Err(ApiError::new(ErrorCode::Refused, message))
+    }
+
+    /// Returns whether a member is known to run a version without pools.
+    pub(super) fn lacks_pools(&self, node: &NodeId) -> bool {
+        let membership = self.node.membership();
+        membership.is_some_and(|membership| membership.lacks_feature(node, Feature::Pools))
+    }
+}

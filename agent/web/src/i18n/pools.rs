@@ -1,0 +1,28 @@
+//! Messages for pools of guests.
+
+texts! {
+    /// Messages for pools of guests.
+    Pools {
+        pools: "Pools", "資源集區";
+        pool: "Pool", "資源集區";
+        intro: "The guests of a pool share its permissions and backup jobs.", "資源集區中的客體共用其權限與備份工作。";
+        none: "There are no pools.", "沒有資源集區。";
+        add_pool: "Add pool", "新增資源集區";
+        no_guests: "This pool has no guests.", "此資源集區沒有客體。";
+        add_guest: "Add guest", "加入客體";
+        add_guest_help: "Everyone with a permission on this pool gets it on the guest.", "對此資源集區具有權限的人，都會取得該客體的相同權限。";
+        in_pool(&str, &str): |guest, pool| format!("{guest} (moves from {pool})"), |guest, pool| format!("{guest}（從 {pool} 移入）");
+        in_list: "Show in the guest list", "在客體清單中顯示";
+        take_out: "Take out", "移出";
+        keep: "Keep here", "保留於此";
+        conflict: "In conflict: the pool's grants do not apply", "有衝突：不套用此資源集區的授權";
+        not_listed: "Not listed by its node", "其節點未列出";
+        details: "Name and comment", "名稱與備註";
+        remove_title(&str): |pool| format!("Remove the pool {pool}"), |pool| format!("移除資源集區 {pool}");
+        remove_means: "Its permissions are removed permanently. Its guests are kept.", "其權限會永久移除，其客體則會保留。";
+        no_pool: "None", "無";
+        pool_help: "Its permissions and backup jobs apply to the VM.", "其權限與備份工作會套用至此虛擬機。";
+        warning: "Warning", "警告";
+        no_usable_images: "You see only the images of storages on which you have the privilege `settings.use`. An administrator can give you the role `ResourceUser` on a storage.", "您只看得到具有 `settings.use` 權限之儲存空間上的映像檔。管理員可以在儲存空間上授予您 `ResourceUser` 角色。";
+    }
+}

@@ -1,0 +1,80 @@
+//! The pools in the sidebar's tree, below the nodes.
+
+use maud::{Markup, html};
+use peerage_api::guests::Branch;
+use peerage_api::pools::{Pool, PoolGuest};
+use peerage_api::text::url_encoded;
+
+use super::icons::Icon;
+use super::menu::Page;
+use super::state::guest_state_class;
+use super::view::View;
+
+/// Maximum number of pools in the tree, and of guests below the open one.
+const ENTRIES_MAX: usize = 30;
+
+/// Returns the address of a pool's page.
+pub(super) fn pool_url(id: &str) -> String {
+    format!("{}/{}", Page::Pools.path(), url_encoded(id, false))
+}
+
+/// Returns the address of the page of a guest in a pool.
+pub(super) fn member_url(guest: &PoolGuest) -> String {
+    format!("/guests/{}/{}/{}", guest.node_id, guest.engine, url_encoded(&guest.key, false))
+}
+
+impl View {
+    /// Renders a list item for each pool. Only the pool of this page lists its guests, since the nodes
+    /// list them too.
+    pub(super) fn render_pool_branches(&self, branches: &[Branch]) -> Markup {
+        let Ok(caller) = &self.request_context.who else { return Markup::default() };
+        let pools = self.agent.pools_of_tree(caller, branches);
+        html! {
+            @for pool in pools.iter().take(ENTRIES_MAX) { (self.render_pool_branch(pool)) }
+            @if pools.len() > ENTRIES_MAX {
+                li {
+                    a.soft href=(Page::Pools.path()) {
+                        ((self.messages().guests.more)(pools.len() - ENTRIES_MAX))
+                    }
+                }
+            }
+        }
+    }
+
+    fn render_pool_branch(&self, pool: &Pool) -> Markup {
+        let url = pool_url(&pool.id);
+        let is_open = self.current_path() == url;
+        let listed: Vec<_> = pool.guests.iter().filter(|guest| guest.name.is_some()).collect();
+        html! {
+            li data-key=(url) {
+                a href=(url) aria-current=[is_open.then_some("true")] {
+                    (Icon::POOL)
+                    span.vh { (self.messages().pools.pool) " " }
+                    span { (pool.name) }
+                    small title=(self.messages().guests.guests) { (pool.guests.len()) }
+                }
+                @if is_open && !listed.is_empty() {
+                    ul.guests {
+                        @for guest in listed.into_iter().take(ENTRIES_MAX) {
+                            (self.render_pool_leaf(guest))
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn render_pool_leaf(&self, guest: &PoolGuest) -> Markup {
+        let url = member_url(guest);
+        html! {
+            li data-key={ "pooled-" (url) } {
+                a href=(url) {
+                    i.g.(guest_state_class(guest.state)) role="img"
+                        aria-label=(self.guest_state_label(guest.state)) {}
+                    span { (guest.label()) }
+                    small { (guest.node) }
+                }
+            }
+        }
+    }
+}
