@@ -45,6 +45,7 @@ topics![
     "recovery",
     "consoles",
     "permissions",
+    "pools",
     "realms",
     "proxmox",
     "move-from-proxmox",

@@ -49,6 +49,8 @@ pub enum Feature {
     VmImport,
     /// Hot-plugs devices, moves disks, renames VMs, orders their starts, and restores single disks.
     LiveChanges,
+    /// Applies the permissions and the backup jobs of pools.
+    Pools,
 }
 
 /// The features of 0.2. Version 0.1 has none.
@@ -76,6 +78,7 @@ const ADVERTISED: &[Feature] = &[
     Feature::VmHardware,
     Feature::VmImport,
     Feature::LiveChanges,
+    Feature::Pools,
 ];
 
 impl Feature {
@@ -102,6 +105,7 @@ impl Feature {
             Self::VmHardware => "hw",
             Self::VmImport => "vma",
             Self::LiveChanges => "plug",
+            Self::Pools => "pools",
         }
     }
 }

@@ -13,6 +13,7 @@ use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
 use peerage_model::guests::{Engine, Guest, State};
 use peerage_model::tasks::TaskRecord;
+use peerage_types::id::PoolId;
 use peerage_types::released::warning_line;
 
 use super::Vms;
@@ -31,6 +32,8 @@ pub type FollowUp = Box<
 pub struct JobExtras {
     /// The start of the task's output. The worker does not know these warnings.
     pub warnings: Vec<String>,
+    /// The pool that a new VM joins.
+    pub pool: Option<PoolId>,
     /// The job's last step.
     pub follow_up: Option<FollowUp>,
 }
@@ -60,7 +63,7 @@ impl Vms {
         context: VmContext,
         plan: &VmDetails,
         user: &str,
-        JobExtras { warnings, follow_up }: JobExtras,
+        extras: JobExtras,
     ) -> String {
         let (action, privilege) = match request {
             VmRequest::Backup(ref restore) if restore.single_disk().is_some() => {
@@ -93,11 +96,11 @@ impl Vms {
         let task = TaskRecord::new(action, &target, task_subject(&plan.id)).by(user);
         let spec = JobSpec::cancellable(task, privilege, CANCEL_EFFECT);
         let job = self.0.guests.jobs().start(spec, |job| {
-            for warning in &warnings {
+            for warning in &extras.warnings {
                 job.report(&warning_line(warning));
             }
             let preparation = preparation(job.clone());
-            let work = self.clone().run_job(request, context, follow_up, job);
+            let work = self.clone().run_job(request, context, extras, job);
             async move {
                 preparation.await?;
                 work.await
@@ -110,7 +113,7 @@ impl Vms {
         self,
         request: VmRequest,
         context: VmContext,
-        follow_up: Option<FollowUp>,
+        JobExtras { pool, follow_up, .. }: JobExtras,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
         let _cause_guard = expected_change(&request)
@@ -126,6 +129,9 @@ impl Vms {
         };
         // Only now is the UUID of a new VM known.
         job.set_subject(task_subject(&vm.id));
+        if let Some(pool) = pool {
+            self.join_pool(&vm.id, pool).await?;
+        }
         if let Err(error) = self.record_for_health(&request, vm.id.clone()).await {
             job.report(&format!("the record of restored copies cannot be updated: {error}"));
         }

@@ -40,7 +40,6 @@ impl Agent {
     ) -> RequestResult<FollowUp> {
         let visibility = self.visibility_filter(caller);
         let node = target.to_string();
-        visibility.authorize_new_vm(&node, options.start)?;
         let name = require_membership(&self.node)?.roster().name_of(&target);
         self.check_clone_target(caller, source, options, target, &name).await?;
 
