@@ -27,6 +27,12 @@ pub(super) trait GuestEngine: Send + Sync {
         Err(EngineError::failed("its guests are read-only in peerage"))
     }
 
+    /// Resets a running VM.
+    async fn reset(&self, guest: &GuestRef) -> Result<(), EngineError> {
+        let engine = guest.source.engine;
+        Err(EngineError::failed(format!("{engine} guests cannot be reset")))
+    }
+
     /// Reads lines of a guest's log.
     async fn read_log(&self, query: &GuestLogQuery) -> Result<LogPage, EngineError> {
         let engine = query.source.engine;

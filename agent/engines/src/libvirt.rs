@@ -38,6 +38,7 @@ const GET_VERSION: u32 = 157;
 const CREATE: u32 = 196;
 const GET_STATE: u32 = 212;
 const DESTROY: u32 = 234;
+const RESET: u32 = 245;
 const SHUTDOWN: u32 = 258;
 const PM_WAKEUP: u32 = 267;
 const LIST: u32 = 273;
@@ -214,6 +215,14 @@ async fn apply_power_action(
     let done = rpc.call_procedure(procedure, arguments).await?;
     let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
     done.map(|_| outcome)
+}
+
+async fn reset_domain(site: &EngineSite, id: &str) -> Result<(), EngineError> {
+    let (mut rpc, domain) = open_domain(site, id).await?;
+    let done = rpc.call_procedure(RESET, domain.encode().put_u32(0)).await?;
+    // The result is known, so a failure to close changes nothing.
+    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    done.map(drop)
 }
 
 /// Opens a read-write connection, and finds the domain with this UUID.

@@ -50,6 +50,10 @@ pub async fn perform_with_output(
     let outcome = async {
         Ok(match operation {
             GuestOperation::Power(order) => GuestOutcome::Power(engine.power(order).await?),
+            GuestOperation::Reset(guest) => {
+                engine.reset(guest).await?;
+                GuestOutcome::Reset
+            }
             GuestOperation::ReadLog(query) => GuestOutcome::ReadLog(engine.read_log(query).await?),
             GuestOperation::ListAddresses(guest) => {
                 GuestOutcome::ListAddresses(engine.list_addresses(guest).await?)

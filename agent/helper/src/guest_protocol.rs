@@ -35,6 +35,9 @@ impl GuestRequest {
     /// Returns the feature without which a helper cannot parse this request.
     pub(super) fn feature(&self) -> Option<Feature> {
         match self {
+            Self::GuestOperation { operation: GuestOperation::Reset(_), .. } => {
+                Some(Feature::GuestReset)
+            }
             Self::GuestOperation { .. } => Some(Feature::GuestOperations),
             Self::Console { .. } => Some(Feature::Consoles),
             Self::Vm { request: VmRequest::Ownership(_), .. } => Some(Feature::VmOwners),

@@ -239,6 +239,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     spawn(agent.sign_in().realms().clone().run_syncs());
     spawn(agent.clone().run_host_registration());
     spawn(agent.vms().clone().run_recovery());
+    spawn(agent.vms().clone().resume_restarts());
     spawn(agent.vms().clone().run_owner_checks());
     spawn(agent.vms().clone().run_health_monitor());
     spawn(agent.vms().clone().run_ballooning());

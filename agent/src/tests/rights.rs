@@ -49,6 +49,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "guests/{node}/{engine}/{key}", "guest.audit", "/nodes/x/guests/x"),
     ("POST", "guests/{node}/{engine}/{key}/power", "guest.power", "/nodes/x/guests/x"),
     ("POST", "guests/{node}/{engine}/{key}/power-task", "guest.power", "/nodes/x/guests/x"),
+    ("POST", "guests/{node}/{engine}/{key}/reset", "guest.power", "/nodes/x/guests/x"),
     ("PATCH", "guests/{node}/{engine}/{key}/tags", "node.modify", "/nodes/x/guests/x"),
     ("GET", "links", "node.audit", "/nodes/self"),
     ("GET", "links/{node}", "node.audit", "/nodes/x"),

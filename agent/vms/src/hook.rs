@@ -178,8 +178,9 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
     if spec.template {
         fail!(
             Refused,
-            "{} is a template, which cannot start: clone it with `peerage guest clone`",
-            domain.name
+            "{name} is a template, which cannot start: clone it with `peerage guest clone {name} \
+             NEW`",
+            name = domain.name
         );
     }
 

@@ -134,7 +134,7 @@ impl Vm {
             Some(edits) if on_edits == ExternalEdits::Refuse => fail!(
                 NeedsForce,
                 "{name} was changed outside of peerage ({edits}): keep that with `peerage guest \
-                 adopt`, or discard it with `peerage guest set --force`"
+                 adopt {name}`, or discard it with `peerage guest set {name} --force`"
             ),
             _ => Ok(()),
         }
@@ -165,10 +165,10 @@ impl Vm {
         match drives.find(|drive| self.spec.disk_with_source(&drive.path).is_none()) {
             Some(drive) => fail!(
                 Refused,
-                "the disk {} of {} was added or replaced outside of peerage: undo that with \
-                 virsh, or run `peerage guest adopt`",
+                "the disk {} of {name} was added or replaced outside of peerage: undo that with \
+                 virsh, or run `peerage guest adopt {name}`",
                 drive.target,
-                self.spec.name
+                name = self.spec.name
             ),
             None => Ok(()),
         }

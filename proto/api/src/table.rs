@@ -53,6 +53,7 @@ macro_rules! operations {
             $crate::guests::GetGuest,
             $crate::guests::PowerGuest,
             $crate::guests::StartPowerTask,
+            $crate::guests::ResetGuest,
             $crate::Detailed<$crate::guests::TagGuest>,
             $crate::consoles::ListConsoles,
             $crate::vms::GetVmHost,

@@ -21,6 +21,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(8);
 /// Extra time that an engine gets to finish a power action, after the agent has stopped waiting.
 const POWER_GRACE: Duration = Duration::from_secs(20);
 
+/// Timeout for a reset. libvirt waits up to 30 s for another operation on the same VM.
+const RESET_TIMEOUT: Duration = Duration::from_secs(45);
+
 /// Identifies a guest to its engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestRef {
@@ -107,6 +110,8 @@ impl EngineSnapshot {
 pub enum GuestOperation {
     /// Starts, stops or pauses the guest.
     Power(PowerOrder),
+    /// Resets a running VM, without a shutdown.
+    Reset(GuestRef),
     /// Reads lines of its log.
     ReadLog(GuestLogQuery),
     /// Lists its consoles.
@@ -127,6 +132,8 @@ pub enum GuestOperation {
 pub enum GuestOutcome {
     /// How far the action has come.
     Power(PowerOutcome),
+    /// The VM was reset.
+    Reset,
     /// The lines.
     ReadLog(LogPage),
     /// The consoles, in order of preference.
@@ -146,6 +153,7 @@ impl GuestOperation {
     pub fn source(&self) -> Source {
         match self {
             Self::Power(order) => order.source,
+            Self::Reset(guest) => guest.source,
             Self::ReadLog(query) => query.source,
             Self::ListConsoles(guest) | Self::ListAddresses(guest) | Self::ListSnapshots(guest) => {
                 guest.source
@@ -158,7 +166,7 @@ impl GuestOperation {
     /// Returns the name with which `peerage helper allow` permits the operation.
     pub fn capability(&self) -> &'static str {
         match self {
-            Self::Power(_) | Self::ListAddresses(_) => "guests",
+            Self::Power(_) | Self::Reset(_) | Self::ListAddresses(_) => "guests",
             Self::ReadLog(_) => "logs",
             Self::ListConsoles(_) => "consoles",
             Self::Migrate(_) => "migration",
@@ -169,13 +177,14 @@ impl GuestOperation {
     /// Returns whether the allowlist must permit the operation even if the agent's own user has
     /// access to the engine.
     pub fn needs_helper(&self) -> bool {
-        !matches!(self, Self::Power(_) | Self::ReadLog(_))
+        !matches!(self, Self::Power(_) | Self::Reset(_) | Self::ReadLog(_))
     }
 
     /// Returns how long the engine may take.
     pub fn timeout(&self) -> Duration {
         match self {
             Self::Power(order) => order.response_timeout() + POWER_GRACE,
+            Self::Reset(_) => RESET_TIMEOUT,
             Self::Migrate(migration) if !migration.is_dry_run => EngineMigration::TIMEOUT,
             Self::ChangeSnapshots(_) => EngineSnapshot::TIMEOUT,
             _ => READ_TIMEOUT,
@@ -196,6 +205,7 @@ impl GuestOperation {
                 check_argument(&order.name)?;
                 check_argument(&order.id)
             }
+            Self::Reset(guest) => guest.validate(),
             Self::ReadLog(query) => {
                 check_file_name(&query.name)?;
                 check_file_name(&query.id)

@@ -43,6 +43,8 @@ pub enum Feature {
     CloudInitChanges,
     /// Observes the addresses of VMs in their traffic.
     VmAddresses,
+    /// Resets a VM.
+    GuestReset,
     /// Takes the hardware options that 0.3 lacks, such as sockets and the bus of a disk.
     VmHardware,
     /// Imports the VMs of Proxmox VE, VMware and VirtualBox.
@@ -71,6 +73,7 @@ const ADVERTISED: &[Feature] = &[
     Feature::VmHealth,
     Feature::CloudInitChanges,
     Feature::VmAddresses,
+    Feature::GuestReset,
     Feature::VmHardware,
     Feature::VmImport,
 ];
@@ -96,6 +99,7 @@ impl Feature {
             Self::VmHealth => "health",
             Self::CloudInitChanges => "seed",
             Self::VmAddresses => "ips",
+            Self::GuestReset => "reset",
             Self::VmHardware => "hw",
             Self::VmImport => "vma",
         }

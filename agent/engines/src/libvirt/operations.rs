@@ -9,7 +9,7 @@ use peerage_guest::{GuestError, GuestRef};
 use peerage_model::guests::{PowerOrder, PowerOutcome};
 use peerage_model::logs::{GuestLogQuery, LogPage};
 
-use super::{apply_power_action, console, guest_agent};
+use super::{apply_power_action, console, guest_agent, reset_domain};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::engine::{ConsoleResult, GuestEngine};
@@ -21,6 +21,10 @@ pub(crate) struct LibvirtEngine<'s>(pub(crate) &'s EngineSite);
 impl GuestEngine for LibvirtEngine<'_> {
     async fn power(&self, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
         apply_power_action(self.0, order).await
+    }
+
+    async fn reset(&self, guest: &GuestRef) -> Result<(), EngineError> {
+        reset_domain(self.0, &guest.id).await
     }
 
     async fn read_log(&self, query: &GuestLogQuery) -> Result<LogPage, EngineError> {

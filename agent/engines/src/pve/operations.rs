@@ -22,6 +22,10 @@ impl GuestEngine for PveEngine<'_> {
         power::apply_power_action(self.0, order).await
     }
 
+    async fn reset(&self, guest: &GuestRef) -> Result<(), EngineError> {
+        power::reset_vm(self.0, &guest.id).await
+    }
+
     async fn list_consoles(
         &self,
         guest: &GuestRef,

@@ -51,6 +51,13 @@ pub(crate) async fn apply_power_action(
     Ok(PowerOutcome::Begun)
 }
 
+pub(crate) async fn reset_vm(site: &EngineSite, id: &str) -> Result<(), EngineError> {
+    if kind_of(site, id).await? != Kind::Vm {
+        return Err(EngineError::failed("a container cannot be reset"));
+    }
+    run_command(None, &["qm", "reset", id]).await.map(drop)
+}
+
 /// Waits until a container has stopped. `pct shutdown` does so itself, except for an HA guest.
 async fn wait_for_container_exit(id: &str, deadline: Instant) -> Result<(), EngineError> {
     loop {

@@ -6,7 +6,7 @@ use peerage_base::descriptor::send_fd;
 use peerage_base::task::spawn_blocking;
 use peerage_engines::OutputSink;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
-use peerage_model::guests::Action;
+use peerage_model::guests::{Action, Source};
 use peerage_types::features::Features;
 use tokio::net::UnixStream;
 use tokio::process::Child;
@@ -87,31 +87,20 @@ impl HelperServer {
         output: &OutputSink,
     ) -> Result<GuestOutcome, GuestError> {
         let access = match operation {
-            GuestOperation::Power(order) if is_frozen(&self.allowlist_path, &order.id) => {
-                return Err(GuestError::failed(
-                    "another node has taken the VM over, and ending or resuming this copy could \
-                     damage its disks: see `peerage guide recovery`",
-                ));
+            GuestOperation::Power(order) => {
+                if order.action != Action::Kill {
+                    self.check_not_migrating(&order.id)?;
+                }
+                self.power_access(order.source, &order.id)?
             }
-            // Resuming a copy that does not own the VM would run it twice.
-            GuestOperation::Power(order)
-                if order.action != Action::Kill
-                    && is_migrating(&self.allowlist_path, &order.id) =>
-            {
-                return Err(GuestError::failed(
-                    "the VM is being migrated: see `peerage guest migration list`",
-                ));
+            GuestOperation::Reset(guest) => {
+                self.check_not_migrating(&guest.id)?;
+                self.power_access(guest.source, &guest.id)?
             }
             GuestOperation::Migrate(_) => EngineAccess::Migration,
             GuestOperation::ListSnapshots(_) | GuestOperation::ChangeSnapshots(_) => {
                 EngineAccess::Snapshots
             }
-            GuestOperation::Power(order)
-                if is_managed(&self.allowlist_path, order.source, &order.id) =>
-            {
-                EngineAccess::ManagedPower
-            }
-            GuestOperation::Power(_) => EngineAccess::Power,
             GuestOperation::ReadLog(_) => EngineAccess::Logs,
             GuestOperation::ListConsoles(_) => EngineAccess::Consoles,
             GuestOperation::ListAddresses(guest)
@@ -125,14 +114,46 @@ impl HelperServer {
             }
         };
         let site = self.authorize_engine(access, operation.source(), configured_path).await;
-        if let GuestOperation::Power(order) = operation {
-            match &site {
-                Ok(_) => info!("asks {} to {} {:?}", order.source, order.action, order.name),
-                Err(why) => warn!("not done: {why}"),
+        match (operation, &site) {
+            (GuestOperation::Power(order), Ok(_)) => {
+                info!("asks {} to {} {:?}", order.source, order.action, order.name);
             }
+            (GuestOperation::Reset(guest), Ok(_)) => {
+                info!("asks {} to reset {:?}", guest.source, guest.id);
+            }
+            (GuestOperation::Power(_) | GuestOperation::Reset(_), Err(why)) => {
+                warn!("not done: {why}");
+            }
+            _ => {}
         }
         let site = site.map_err(GuestError::NotAllowed)?;
         peerage_engines::perform_with_output(&site, operation, output).await
+    }
+
+    /// Refuses a VM that is being migrated. Resuming a copy that does not own the VM would run it
+    /// twice.
+    fn check_not_migrating(&self, id: &str) -> Result<(), GuestError> {
+        if is_migrating(&self.allowlist_path, id) {
+            return Err(GuestError::failed(
+                "the VM is being migrated: see `peerage guest migration list`",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns what the allowlist must permit for a power action. Refuses a frozen VM.
+    fn power_access(&self, source: Source, id: &str) -> Result<EngineAccess, GuestError> {
+        if is_frozen(&self.allowlist_path, id) {
+            return Err(GuestError::failed(
+                "another node has taken the VM over, and ending or resuming this copy could \
+                 damage its disks: see `peerage guide recovery`",
+            ));
+        }
+        if is_managed(&self.allowlist_path, source, id) {
+            Ok(EngineAccess::ManagedPower)
+        } else {
+            Ok(EngineAccess::Power)
+        }
     }
 
     async fn start_console(

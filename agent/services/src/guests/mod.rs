@@ -6,6 +6,7 @@
 //! cannot be fetched now is shown as last known, with its age.
 
 mod agent_addresses;
+mod boot_id;
 mod cache;
 mod collector;
 mod dispatch;
@@ -54,11 +55,13 @@ use self::observed_addresses::ObserverTask;
 use self::remote::RemoteInventories;
 use self::replication::InventoryReplicator;
 
+pub(crate) use boot_id::read_boot_id;
 pub(crate) use collector::MigrationSummary;
 pub use drain::Drains;
 pub use drain_request::Drain;
 pub(crate) use evacuation::{Departure, Migrator, StopCheck};
 pub use observed_addresses::ObservedAddresses;
+pub(crate) use power::PendingCheck;
 pub use power::{Power, PowerCounts, PowerRequest};
 pub use remote::NodeGuests;
 

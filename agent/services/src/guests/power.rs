@@ -1,6 +1,9 @@
 //! Starts and stops this node's guests. Operations are deduplicated by id, so each runs at most
 //! once.
 
+mod reset;
+mod restart;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,12 +18,15 @@ use peerage_helper::HelperClient;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
 use peerage_model::access::Privilege;
 use peerage_model::guests::{
-    Action, Engine, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, State,
+    Action, Engine, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, Source,
+    State,
 };
 use peerage_model::tasks::TaskRecord;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
+pub(crate) use self::restart::PendingCheck;
+use self::restart::Restarts;
 use super::cache::FileCache;
 use super::collector::CollectorRequest;
 use super::dispatch;
@@ -102,6 +108,7 @@ pub struct Power {
     stop_requests: watch::Sender<BTreeSet<GuestKey>>,
     /// The VMs that are frozen after a takeover. libvirt lists them as running.
     frozen: watch::Sender<BTreeSet<GuestKey>>,
+    restarts: Restarts,
     /// Held while the operations file is read and written.
     file_lock: tokio::sync::Mutex<()>,
     done: AtomicU64,
@@ -128,6 +135,7 @@ impl Power {
         Self {
             local_guests,
             helper,
+            restarts: Restarts::new(cache.clone()),
             cache,
             history,
             collector,
@@ -246,15 +254,7 @@ impl Power {
             }
             None => {}
         }
-        let permit = self.permits.clone().try_acquire_owned().map_err(|_| {
-            ApiError::new(
-                ErrorCode::Busy,
-                format!(
-                    "{CONCURRENT_OPERATIONS_MAX} guests of this node are being started or stopped"
-                ),
-            )
-            .hint("try again in a moment")
-        })?;
+        let permit = self.acquire_permit()?;
         let oldest = operations
             .iter()
             .filter(|(_, operation)| has_ended(operation))
@@ -266,15 +266,38 @@ impl Power {
         }
         let guest = guest?;
         let action = request.action;
-        let task = TaskRecord::new(
-            &format!("guest.{action}"),
-            &self.history.qualified_name(&guest),
-            format!("guest/{engine}/{key}", engine = request.guest.engine, key = request.guest.key),
-        );
+        let task = self.new_task(action.as_str(), &guest);
         let spec = describe(task.by(&request.by));
         let job = self.jobs.start(spec, |job| self.clone().run_job(guest, request, job, permit));
         operations.insert(key, PowerOperation { action, at_ms, job: job.clone() });
         Ok(job)
+    }
+
+    fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        self.permits.clone().try_acquire_owned().map_err(|_| {
+            ApiError::new(
+                ErrorCode::Busy,
+                format!(
+                    "{CONCURRENT_OPERATIONS_MAX} guests of this node are being started or stopped"
+                ),
+            )
+            .hint("try again in a moment")
+        })
+    }
+
+    fn new_task(&self, action: &str, guest: &Guest) -> TaskRecord {
+        let subject = format!("guest/{engine}/{key}", engine = guest.engine, key = guest.key());
+        TaskRecord::new(&format!("guest.{action}"), &self.history.qualified_name(guest), subject)
+    }
+
+    /// Counts an operation, and records its message or its error in the guest's events.
+    fn record_end(&self, guest: &Guest, operation: &str, result: Result<&str, &ApiError>) {
+        let (count, step, text) = match result {
+            Ok(text) => (&self.done, "done", text),
+            Err(error) => (&self.failed, "failed", error.message.as_str()),
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        self.history.record_power_step(guest, operation, step, text);
     }
 
     async fn find_guest(&self, key: &GuestKey) -> Result<Guest, ApiError> {
@@ -338,12 +361,7 @@ impl Power {
         );
         let name = self.history.qualified_name(guest);
         let done = self.execute_action(guest, request, job, on_send).await;
-        let (count, step, text) = match &done {
-            Ok((_, text)) => (&self.done, "done", text),
-            Err(error) => (&self.failed, "failed", &error.message),
-        };
-        count.fetch_add(1, Ordering::Relaxed);
-        self.history.record_power_step(guest, operation, step, text);
+        self.record_end(guest, operation, done.as_ref().map(|(_, text)| text.as_str()));
         let (changed, message) =
             done.map_err(|error| ApiError { message: format!("{name}: {error}"), ..error })?;
         let now = self.local_guests.borrow();
@@ -380,18 +398,15 @@ impl Power {
         on_send: oneshot::Sender<()>,
     ) -> Result<(bool, String), ApiError> {
         self.check_not_frozen(guest)?;
-        // The helper refuses too, but the agent may have access to libvirt without it.
-        if guest.is_migrating() && request.action != Action::Kill {
-            return Err(ApiError::new(
-                ErrorCode::Busy,
-                "the VM is being migrated: see `peerage guest migration list`",
-            ));
+        if request.action != Action::Kill {
+            check_not_migrating(guest)?;
         }
-        self.persist_operation(request).await?;
+        self.persist_operation(guest, request).await?;
         let action = request.action;
         let engine = guest.engine;
         if matches!(action, Action::Stop | Action::Kill) {
             self.note_stop_request(request.guest.clone());
+            self.restarts.cancel(&request.guest).await;
         }
         let need = |local_guests: &LocalGuests| {
             let now = local_guests
@@ -418,10 +433,17 @@ impl Power {
 
             PowerRequirement::Engine => {}
         }
+        let has_pending_changes = match action {
+            Action::Restart => self.has_pending_changes(before).await,
+            _ => Ok(false),
+        };
         if job.is_cancelled() {
             return Err(cancelled_error());
         }
         let _ = on_send.send(());
+        if has_pending_changes == Ok(true) {
+            return Ok((true, self.power_cycle(before, request, job).await?));
+        }
         job.report(&format!("waiting for {engine} to {action} the guest"));
         let order = PowerOrder::new(before, action, request.timeout);
         let allowed = order.response_timeout();
@@ -430,14 +452,9 @@ impl Power {
         let is_deferred =
             before.is_ha_managed() || (engine == Engine::Pve && action == Action::Restart);
         let deadline = Instant::now() + if is_deferred { allowed } else { order.deadline() };
-        let taken =
-            timeout(allowed, self.send_order(&local_guests, order)).await.map_err(|_| {
-                ApiError::new(
-                    ErrorCode::Failed,
-                    format!("{engine} has not answered within {given}"),
-                )
-                .hint("the action may still complete: `peerage guest show` shows the state")
-            })??;
+        let taken = timeout(allowed, self.send_order(&local_guests, order))
+            .await
+            .map_err(|_| self.no_answer_error(guest, given.0))??;
         if taken == PowerOutcome::NoUnit {
             let _ = self.collector.try_send(CollectorRequest::RemoveUnit(request.guest.clone()));
             return Err(ApiError::new(
@@ -452,10 +469,17 @@ impl Power {
             &format!("{engine} has accepted the {action}"),
         );
         if taken == PowerOutcome::Untold {
-            return Ok((
-                true,
-                format!("the reboot was requested; {engine} does not report whether it happened"),
-            ));
+            let message = match has_pending_changes {
+                Ok(_) => {
+                    format!(
+                        "the reboot was requested; {engine} does not report whether it happened"
+                    )
+                }
+                Err(error) => format!(
+                    "only a reboot was requested, because its pending changes are unknown: {error}"
+                ),
+            };
+            return Ok((true, message));
         }
         let is_seen = |local_guests: &LocalGuests| {
             action.has_taken_effect(before, local_guests.inventory.guest(&request.guest))
@@ -515,7 +539,7 @@ impl Power {
                      running"
             );
             return Err(ApiError::new(ErrorCode::Failed, message)
-                .hint("`peerage guest show` shows the state"));
+                .hint(state_hint(&self.history.qualified_name(guest))));
         }
         Ok((true, action.outcome(taken, before, now)))
     }
@@ -535,36 +559,57 @@ impl Power {
             .hint("free space on its storage or repair it, and resume the guest again"))
     }
 
-    /// Sends a power command to the guest's engine. If the agent is denied access, sends it through
-    /// the privileged helper.
+    fn no_answer_error(&self, guest: &Guest, limit: Duration) -> ApiError {
+        let engine = guest.engine;
+        let given = HumanDuration(limit);
+        let name = self.history.qualified_name(guest);
+        ApiError::new(ErrorCode::Failed, format!("{engine} has not answered within {given}")).hint(
+            format!("the action may still complete: `peerage guest show {name}` shows the state"),
+        )
+    }
+
     async fn send_order(
         &self,
         local_guests: &LocalGuests,
         order: PowerOrder,
     ) -> Result<PowerOutcome, ApiError> {
         let source = order.source;
-        let failed =
-            |why: &str| ApiError::new(ErrorCode::Failed, format!("{source} reports: {why}"));
+        match self.send(local_guests, &GuestOperation::Power(order)).await? {
+            GuestOutcome::Power(outcome) => Ok(outcome),
+            _ => Err(unexpected_error(source)),
+        }
+    }
+
+    /// Sends a power command to the guest's engine. If the agent is denied access, sends it through
+    /// the privileged helper.
+    async fn send(
+        &self,
+        local_guests: &LocalGuests,
+        operation: &GuestOperation,
+    ) -> Result<GuestOutcome, ApiError> {
+        let source = operation.source();
         let site = local_guests
             .sites
             .iter()
             .find(|site| site.source == source)
-            .ok_or_else(|| failed("it is not installed"))?;
-        match dispatch::perform(&self.helper, site, &GuestOperation::Power(order)).await {
-            Ok(GuestOutcome::Power(outcome)) => Ok(outcome),
-            Err(GuestError::NotAllowed(remedy)) => {
+            .ok_or_else(|| engine_error(source, "it is not installed"))?;
+        dispatch::perform(&self.helper, site, operation).await.map_err(|error| match error {
+            GuestError::NotAllowed(remedy) => {
                 let message = format!("this node may not start and stop the guests of {source}");
-                Err(ApiError::new(ErrorCode::Refused, message).hint(remedy))
+                ApiError::new(ErrorCode::Refused, message).hint(remedy)
             }
-            other => {
-                Err(failed(&other.err().unwrap_or(GuestError::UnexpectedResponse).to_string()))
-            }
-        }
+            GuestError::HelperOutdated => ApiError::new(ErrorCode::Refused, error.to_string()),
+            _ => engine_error(source, &error.to_string()),
+        })
     }
 
     /// Persists an operation's id before it begins, so that it is not repeated after an agent
     /// crash.
-    async fn persist_operation(&self, request: &PowerRequest) -> Result<(), ApiError> {
+    async fn persist_operation(
+        &self,
+        guest: &Guest,
+        request: &PowerRequest,
+    ) -> Result<(), ApiError> {
         let _turn = self.file_lock.lock().await;
         let now_ms = self.history.node.now().wall_ms;
         let mut all: Vec<(GuestKey, String, u64)> = self.cache.read_items(OPERATIONS_FILE).await;
@@ -576,7 +621,7 @@ impl Power {
             let message =
                 "this operation started before the agent restarted, and will not be repeated";
             return Err(ApiError::new(ErrorCode::Failed, message)
-                .hint("`peerage guest show` shows its current state"));
+                .hint(state_hint(&self.history.qualified_name(guest))));
         }
         all.push((request.guest.clone(), request.operation.clone(), now_ms));
         self.cache
@@ -601,10 +646,31 @@ pub(super) fn cancelled_error() -> ApiError {
     ApiError::new(ErrorCode::Failed, "the task was cancelled, and nothing was done")
 }
 
+fn state_hint(name: &str) -> String {
+    format!("`peerage guest show {name}` shows the state")
+}
+
+fn engine_error(source: Source, why: &str) -> ApiError {
+    ApiError::new(ErrorCode::Failed, format!("{source} reports: {why}"))
+}
+
+fn unexpected_error(source: Source) -> ApiError {
+    engine_error(source, &GuestError::UnexpectedResponse.to_string())
+}
+
+/// The helper refuses too, but the agent may have access to libvirt without it.
+fn check_not_migrating(guest: &Guest) -> Result<(), ApiError> {
+    if guest.is_migrating() {
+        let message = "the VM is being migrated: see `peerage guest migration list`";
+        return Err(ApiError::new(ErrorCode::Busy, message));
+    }
+    Ok(())
+}
+
 fn abandoned_error(name: &str, action: Action) -> ApiError {
     let message =
         format!("the task was cancelled, but the {action} of {name} may still take effect");
-    ApiError::new(ErrorCode::Failed, message).hint("`peerage guest show` shows the state")
+    ApiError::new(ErrorCode::Failed, message).hint(state_hint(name))
 }
 
 /// Returns whether the listing of a guest's engine is up to date.

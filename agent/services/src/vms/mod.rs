@@ -13,6 +13,7 @@ mod job;
 mod migration;
 mod migration_options;
 mod owner_checks;
+mod pending;
 mod recovery;
 mod settings;
 mod snapshots;
@@ -62,6 +63,10 @@ impl Vms {
             migrations: migration::Tracker::default(),
         });
         shared.guests.drains.set_migrator(Box::new(migration::WeakVms(Arc::downgrade(&shared))));
+        shared
+            .guests
+            .power
+            .set_pending_check(Box::new(migration::WeakVms(Arc::downgrade(&shared))));
         Self(shared)
     }
 }

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use peerage_model::access::{Privilege, Resource};
-use peerage_model::guests::{Action, DEADLINE, DEADLINE_MAX, Engine, State};
+use peerage_model::guests::{Action, DEADLINE, DEADLINE_MAX, Engine, Kind, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::snapshots::AcceptedJob;
 use crate::{JsonResponse, Method, Operation, Recording, Span, WRITE_TIMEOUT};
 
 /// Starts, stops, restarts, kills, pauses or resumes a guest, and waits for completion. A guest
 /// that does not stop in time is reported as a failure. Only Docker and Podman kill it in that
-/// case, which the response reports.
+/// case, which the response reports. A restart shuts down and starts a VM that has pending changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PowerGuest {
@@ -50,6 +51,10 @@ impl Operation for PowerGuest {
             // The guest may have a timeout of its own, and HA acts with a delay.
             Engine::Pve | Engine::Docker | Engine::Podman => {
                 self.timeout.map_or(DEADLINE_MAX, Span::duration) + 2 * WRITE_TIMEOUT
+            }
+            // With pending changes, a start follows the shutdown.
+            Engine::Libvirt if self.action == Action::Restart => {
+                self.timeout.map_or(DEADLINE, Span::duration) + DEADLINE + 2 * WRITE_TIMEOUT
             }
             _ => self.timeout.map_or(DEADLINE, Span::duration) + WRITE_TIMEOUT,
         }
@@ -103,6 +108,38 @@ impl From<StartPowerTask> for PowerGuest {
     fn from(request: StartPowerTask) -> Self {
         let StartPowerTask { node, engine, key, action, timeout, operation } = request;
         Self { node, engine, key, action, timeout, operation }
+    }
+}
+
+/// Resets a running VM of libvirt or Proxmox VE, like the reset button of a computer. Unsaved data
+/// is lost, and pending changes stay pending. Nodes of version 0.3 or older lack this route.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResetGuest {
+    /// The node that runs the VM.
+    pub node: String,
+    /// The engine that runs the VM.
+    pub engine: Engine,
+    /// The VM's key, which is its id.
+    pub key: String,
+}
+
+impl ResetGuest {
+    /// Returns whether guests of this engine and kind can be reset.
+    pub fn is_offered(engine: Engine, kind: Kind) -> bool {
+        matches!(engine, Engine::Libvirt | Engine::Pve) && kind == Kind::Vm
+    }
+}
+
+impl Operation for ResetGuest {
+    type Answer = JsonResponse<AcceptedJob>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "guests/{node}/{engine}/{key}/reset";
+    const PRIVILEGE: Privilege = Privilege::GuestPower;
+    const TASK: Recording = Recording::ByHandler;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
     }
 }
 

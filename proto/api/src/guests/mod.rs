@@ -7,7 +7,9 @@ mod actions;
 mod maintenance;
 mod query;
 
-pub use actions::{PowerGuest, PowerTask, Powered, StartPowerTask, TagGuest, TagNode, Tagged};
+pub use actions::{
+    PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask, TagGuest, TagNode, Tagged,
+};
 pub use maintenance::{
     DrainDetails, DrainNode, DrainReport, DrainStep, EndMaintenance, ResumeNode, StartDrain,
     StepOutcome,

@@ -181,6 +181,11 @@ impl Action {
             (Self::Stop, ..) => {
                 format!("{engine} asks the guest to shut down, and does not force it")
             }
+            (Self::Restart, _, Engine::Libvirt) => {
+                "libvirt asks the guest to reboot, and does not force it; since version 0.4, a VM \
+                 with pending changes is shut down and started instead"
+                    .to_owned()
+            }
             (Self::Restart, ..) => {
                 format!("{engine} asks the guest to reboot, and does not force it")
             }

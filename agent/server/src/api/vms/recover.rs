@@ -119,8 +119,8 @@ impl Agent {
         let refuse = |message: String| Err(ApiError::new(ErrorCode::Refused, message).into());
         if let Some(holder) = &candidate.holder {
             return refuse(format!(
-                "{holder} is online and has {name}: move it with `peerage guest migrate`, or see \
-                 `peerage guest migration list`"
+                "{holder} is online and has {name}: move it with `peerage guest migrate \
+                 {holder}/{name}`, or see `peerage guest migration list`"
             ));
         }
         if !owner.eq_ignore_ascii_case(&request.owner) {

@@ -1,8 +1,7 @@
 //! The task that derives the problems of this node's VMs. On a node without VMs it only sleeps.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{Outage, Outages, VmProblem, VmProblemKind};
@@ -14,10 +13,10 @@ use super::inspector::{Inputs, Inspector};
 use super::reporter::Reporter;
 use super::starter::Starter;
 use super::status::HealthStatus;
+use crate::guests::read_boot_id;
 use crate::vms::Vms;
 
 const OUTAGES_FILE: &str = "outages";
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The time between two passes without a change. Such a pass reads only this node's memory.
 const IDLE_INTERVAL: Duration = Duration::from_secs(15);
@@ -77,15 +76,6 @@ impl Vms {
             sleep(DEBOUNCE).await;
         }
     }
-}
-
-/// Returns a text that changes with each boot. In a container, the agent's own `/proc` has the boot
-/// ID of the outer host, so the time at which `/run` was mounted is added.
-fn read_boot_id() -> String {
-    let kernel_id = fs::read_to_string(BOOT_ID).unwrap_or_default();
-    let mounted = fs::metadata("/run").and_then(|run| run.created()).unwrap_or(UNIX_EPOCH);
-    let mounted_ms = mounted.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    format!("{} {mounted_ms}", kernel_id.trim())
 }
 
 impl Monitor {

@@ -31,6 +31,11 @@ pub(in crate::vms) struct HealthState {
 }
 
 impl HealthState {
+    /// Returns whether the last inspection found that peerage manages a VM.
+    pub(in crate::vms) fn is_managed(&self, id: &VmId) -> bool {
+        self.status.borrow().warnings.contains_key(id)
+    }
+
     /// Has the VMs inspected soon, without waiting for the result.
     pub(in crate::vms) fn request_check(&self) {
         self.requests.send_modify(|count| *count += 1);
