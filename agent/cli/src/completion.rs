@@ -70,13 +70,23 @@ pub(super) fn grantee_completer() -> ArgValueCompleter {
 
 /// Completes guests as `NODE/NAME`.
 pub(super) fn guest_completer() -> ArgValueCompleter {
+    name_completer(guest_names)
+}
+
+pub(super) fn guest_or_node_completer() -> ArgValueCompleter {
     name_completer(|| {
-        let tree = query_agent(&GetTree { target: String::new(), bare: false })?;
-        let guests = tree.into_iter().flat_map(|branch| branch.guests);
-        let names =
-            BTreeSet::from_iter(guests.map(|guest| format!("{}/{}", guest.node, guest.name)));
-        Some(Vec::from_iter(names))
+        let mut names = guest_names().unwrap_or_default();
+        let members = query_agent(&ListMembers {}).unwrap_or_default();
+        names.extend(members.into_iter().map(|member| member.name));
+        Some(names)
     })
+}
+
+fn guest_names() -> Option<Vec<String>> {
+    let tree = query_agent(&GetTree { target: String::new(), bare: false })?;
+    let guests = tree.into_iter().flat_map(|branch| branch.guests);
+    let names = BTreeSet::from_iter(guests.map(|guest| format!("{}/{}", guest.node, guest.name)));
+    Some(Vec::from_iter(names))
 }
 
 /// Completes the names of the documents in a section.

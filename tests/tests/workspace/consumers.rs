@@ -34,7 +34,7 @@ const CONSUMERS: &[(&str, &[&str])] = &[
     (
         "options",
         &[
-            "agent/cli/src/guests/guest.rs",
+            "agent/cli/src/guests/batch.rs",
             "agent/services/src/apply/delivery.rs",
             "agent/services/src/vms/migration_options.rs",
             "agent/services/src/vms/settings.rs",

@@ -10,10 +10,10 @@ use crate::text::to_single_line;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Clone, Copy, Args)]
-pub struct DetachArgs {
+pub(super) struct DetachArgs {
     /// Print the ID of the task, and return without waiting for it
     #[arg(long, alias = "no-wait")]
-    detach: bool,
+    pub(super) detach: bool,
 }
 
 impl DetachArgs {

@@ -7,15 +7,16 @@ use futures_util::{StreamExt as _, stream};
 use peerage_api::guests::{
     Action, Engine, GetGuest, Guest, GuestDetail, PowerGuest, PowerRequirement, TagGuest,
 };
-use peerage_api::settings::GetDocument;
 use peerage_api::{ApiError, Detailed, ErrorCode, Span};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::batch::fetch_concurrency;
 use super::health::{acknowledge, print_health};
 use super::migrate::{MigrateArgs, MigrationCommand, migrate_guest, run_migration_command};
 use super::power_task::{PowerReport, run_power_task};
+use super::reset::{ResetVmArgs, reset_vms};
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
 use super::selector;
 use super::snapshot::{SnapshotCommand, run_snapshot_command};
@@ -29,10 +30,6 @@ use crate::table::Table;
 use crate::text::{format_count, or_unknown, to_single_line};
 use crate::vm_warnings::print_vm_warnings;
 use crate::{CliError, CliResult, Client, Console};
-
-/// Maximum number of start, stop and other power requests in flight at once. `max_workers` in
-/// the `options` setting can lower it.
-const CONCURRENCY: usize = 8;
 
 #[derive(Debug, Subcommand)]
 pub enum GuestCommand {
@@ -82,20 +79,30 @@ pub enum GuestCommand {
     /// Docker and Podman are the exception: they kill a container that is still running after its
     /// stop timeout, and the output reports that it was killed.
     Stop(PowerArgs),
-    /// Shut down guests and start them again
+    /// Restart guests, and apply the pending changes of VMs
+    ///
+    /// A VM with pending changes is shut down and started again. If it does not shut down in time,
+    /// the command reports a failure and leaves it running. Any other VM of libvirt is asked to reboot.
     Restart(PowerArgs),
+    /// Reset running VMs without a shutdown; unwritten data is lost
+    ///
+    /// This is the reset button of a computer, for a VM that hangs. Pending changes stay pending.
+    Reset(ResetVmArgs),
     /// Force-stop guests; unwritten data is lost
     Kill(PowerArgs),
     /// Pause guests
     Pause(PowerArgs),
     /// Resume paused guests
     Resume(PowerArgs),
-    /// Move a VM to another node, live if it runs
+    /// Move VMs to another node, live if they run
     ///
     /// Disks are copied unless both nodes share their storage. Root on both hosts must have run
     /// `peerage helper allow migration`. Proxmox VE and Incus migrate their own guests. See `peerage
     /// guide migration`.
-    #[command(alias = "move")]
+    #[command(
+        alias = "move",
+        override_usage = "peerage guest migrate [OPTIONS] <GUESTS>... [TARGET]"
+    )]
     Migrate(MigrateArgs),
     /// List migrations, or decide one that is in doubt
     #[command(subcommand)]
@@ -185,6 +192,7 @@ pub(crate) async fn run_guest_command(
             let guest = selector::select_guest(&args.guest, client).await;
             return exec_in_guest(guest, args, client, console).await;
         }
+        GuestCommand::Reset(args) => return reset_vms(args, client, console).await,
         GuestCommand::Migrate(args) => return migrate_guest(args, client, console).await,
         GuestCommand::Migration(command) => {
             return run_migration_command(command, client, console).await;
@@ -389,20 +397,6 @@ async fn wait_until_ready(
     };
     let vm = AwaitedVm { node: &guest.node, name: &guest.name, uuid, key: None, started };
     ready.wait_and_print(&vm, client, console).await
-}
-
-/// Returns how many power requests may be in flight at once.
-async fn fetch_concurrency(client: &Client) -> usize {
-    let request = GetDocument { path: "options".to_owned(), ..GetDocument::default() };
-    match client.call(&request).await {
-        Ok(options) => {
-            let limit = options.fields.get("max_workers").and_then(serde_json::Value::as_u64);
-            limit.map_or(CONCURRENCY, |limit| limit.clamp(1, CONCURRENCY as u64) as usize)
-        }
-        Err(error) if error.code == ErrorCode::NotFound => CONCURRENCY,
-        // The caller may not read the limit, and one at a time is within any limit.
-        Err(_) => 1,
-    }
 }
 
 async fn tag_guests(

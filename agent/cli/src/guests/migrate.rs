@@ -2,7 +2,8 @@
 //! list and resolve migrations.
 
 use clap::{ArgGroup, Args, Subcommand};
-use peerage_api::guests::Engine;
+use peerage_api::guests::{Engine, Guest, Kind};
+use peerage_api::members::ListMembers;
 use peerage_api::migration::{
     CheckResult, ListMigrations, MigrateGuest, Migration, MigrationResult, MigrationTask,
     Resolution, ResolveMigration, explain_no_target,
@@ -10,8 +11,10 @@ use peerage_api::migration::{
 use peerage_api::vms::ByteSize;
 use peerage_api::{ApiError, ErrorCode};
 
-use super::selector::{select_guest, select_vm};
-use crate::completion::{guest_completer, node_completer};
+use super::batch::{Batch, BatchArgs, JobCost, Submission};
+use super::selector::{only_name, select_guest, select_vm};
+use super::unique_name::Risk;
+use crate::completion::{guest_completer, guest_or_node_completer};
 use crate::confirm::Confirmation;
 use crate::jobs::{follow_job, print_follow_hint};
 use crate::table::Table;
@@ -20,12 +23,12 @@ use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]
 pub struct MigrateArgs {
-    /// The guest, as [NODE/][ENGINE:]NAME
-    #[arg(add = guest_completer())]
-    guest: String,
-    /// The node to move it to [default: the one with the most free memory that passes the checks]
-    #[arg(add = node_completer())]
-    target: Option<String>,
+    /// Guests as [NODE/][ENGINE:]NAME or a filter such as node:pve-1, and then the target node
+    ///
+    /// The last of several arguments is the target, unless it has a slash or a colon. The default is
+    /// the node with the most free memory that passes the checks.
+    #[arg(required = true, value_name = "GUESTS", add = guest_or_node_completer())]
+    arguments: Vec<String>,
     /// Copy the disks to this storage [default: each keeps the ID of its storage]
     #[arg(long, value_name = "ID", aliases = ["targetstorage", "target-storage"])]
     storage: Option<String>,
@@ -38,6 +41,8 @@ pub struct MigrateArgs {
     /// Print the ID of the task, and return without waiting for it
     #[arg(long, alias = "no-wait")]
     detach: bool,
+    #[command(flatten)]
+    batch: BatchArgs,
     /// Accepted from `qm migrate` and `virsh migrate`: a running VM is always migrated live
     #[arg(long, hide = true, aliases = ["live"])]
     online: bool,
@@ -86,22 +91,41 @@ fn parse_rate(text: &str) -> Result<u64, String> {
     }
 }
 
+impl MigrateArgs {
+    fn request_for(&self, guest: &Guest, target: Option<&str>) -> MigrateGuest {
+        MigrateGuest {
+            node: guest.node_id.clone(),
+            engine: guest.engine,
+            key: guest.key.clone(),
+            target: target.map(str::to_owned),
+            storage: self.storage.clone(),
+            bwlimit: self.bwlimit,
+            dry_run: self.dry_run,
+        }
+    }
+}
+
+/// Splits the arguments into the guests and the target. No node has a slash or a colon in its name.
+fn split_target(arguments: &[String]) -> (&[String], Option<&str>) {
+    match arguments.split_last() {
+        Some((last, guests)) if !guests.is_empty() && !last.contains(['/', ':']) => {
+            (guests, Some(last))
+        }
+        _ => (arguments, None),
+    }
+}
+
 pub(super) async fn migrate_guest(
     args: MigrateArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let MigrateArgs { guest, target, storage, bwlimit, dry_run, detach, .. } = args;
-    let guest = select_guest(&guest, client).await?;
-    let request = MigrateGuest {
-        node: guest.node_id,
-        engine: guest.engine,
-        key: guest.key,
-        target,
-        storage,
-        bwlimit,
-        dry_run,
+    let (selectors, target) = split_target(&args.arguments);
+    let Some(name) = only_name(selectors) else {
+        return migrate_selection(&args, client, console).await;
     };
+    let detach = args.detach;
+    let request = args.request_for(&select_guest(name, client).await?, target);
     let accepted =
         console.with_progress("checking", client.clone().through(None).call(&request)).await?;
     // Only a dry run has no task.
@@ -127,11 +151,67 @@ pub(super) async fn migrate_guest(
     if console.wants_json() { console.print_json(&result) } else { Ok(()) }
 }
 
+async fn migrate_selection(
+    args: &MigrateArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let (selectors, target) = split_target(&args.arguments);
+    let mut batch =
+        Batch::select(selectors, Risk::Destructive, args.batch, client, console).await?;
+    batch.skip_in_filter("its engine cannot migrate it", |guest| match guest.engine {
+        Engine::Libvirt => guest.kind != Kind::Vm,
+        engine => !matches!(engine, Engine::Pve | Engine::Incus),
+    });
+    // This lets a user repeat the command after some migrations have failed.
+    if let Some(target) = target {
+        let target_id = find_node_id(target, client).await;
+        batch.skip("it is already on the target", |guest| {
+            guest.node.eq_ignore_ascii_case(target) || Some(&guest.node_id) == target_id.as_ref()
+        });
+    }
+    if !args.dry_run {
+        batch.confirm_filter("migrate", console)?;
+    }
+
+    let submit = async |guest: &Guest, client: &Client| {
+        let accepted = client.call(&args.request_for(guest, target)).await?;
+        match &accepted.task {
+            Some(task) => Ok(Submission::Task(task.clone())),
+            None => describe_dry_run(&accepted).map(Submission::Checked),
+        }
+    };
+    batch.run(JobCost::Heavy, args.detach && !args.dry_run, submit, client, console).await
+}
+
+/// Returns the ID of the node with this name, or else of the only one whose ID starts so.
+async fn find_node_id(text: &str, client: &Client) -> Option<String> {
+    let mut members = client.call(&ListMembers {}).await.ok()?;
+    members.retain(|member| !member.state.is_gone());
+    if let Some(member) = members.iter().find(|member| member.name.eq_ignore_ascii_case(text)) {
+        return Some(member.id.clone());
+    }
+    members.retain(|member| member.id.starts_with(text));
+    match &members[..] {
+        [member] => Some(member.id.clone()),
+        _ => None,
+    }
+}
+
+/// Says where a dry run would move its guest. Fails if no node passes the checks.
+fn describe_dry_run(plan: &MigrationTask) -> Result<String, ApiError> {
+    let MigrationTask { node, name, target, candidates, .. } = plan;
+    let Some(target) = target else {
+        let message = format!("{name} cannot be migrated: {}", explain_no_target(candidates));
+        return Err(ApiError::new(ErrorCode::Refused, message));
+    };
+    Ok(format!("dry run: {node}/{name} would be migrated to {target}"))
+}
+
 /// Prints the checks of a dry run. Fails if no node passes them.
 fn print_checks(plan: &MigrationTask, console: &mut Console) -> CliResult {
-    let MigrationTask { node, name, target, candidates, .. } = plan;
     let mut table = Table::new(&["NODE", "CHECK", "RESULT", "MESSAGE"]);
-    for candidate in candidates {
+    for candidate in &plan.candidates {
         for check in &candidate.checks.checks {
             let result = match check.result {
                 CheckResult::Ok => "ok",
@@ -147,11 +227,7 @@ fn print_checks(plan: &MigrationTask, console: &mut Console) -> CliResult {
         console.print_table(&table)?
     }
 
-    let Some(target) = target else {
-        let message = format!("{name} cannot be migrated: {}", explain_no_target(candidates));
-        return Err(ApiError::new(ErrorCode::Refused, message).into());
-    };
-    console.print_info(format_args!("dry run: {node}/{name} would be migrated to {target}"));
+    console.print_info(describe_dry_run(plan)?);
     Ok(())
 }
 
@@ -230,7 +306,22 @@ async fn list_migrations(client: &Client, console: &mut Console) -> CliResult {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_rate;
+    use super::{parse_rate, split_target};
+
+    #[test]
+    fn last_argument_is_the_target_unless_it_is_a_guest_or_a_filter() {
+        for (line, guests, target) in [
+            ("web", 1, None),
+            ("web pve-2", 1, Some("pve-2")),
+            ("web pve-1/db pve-2", 2, Some("pve-2")),
+            ("tag:prod pve-2", 1, Some("pve-2")),
+            ("pve-1/web pve-1/db", 2, None),
+            ("node:pve-1 state:running", 2, None),
+        ] {
+            let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(split_target(&arguments), (&arguments[..guests], target), "{line}");
+        }
+    }
 
     #[test]
     fn rate_is_in_kibibytes_unless_it_has_a_unit() {

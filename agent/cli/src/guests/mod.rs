@@ -2,12 +2,14 @@
 //! `guest`, `who-has` and `node`.
 
 mod accepted_job;
+mod batch;
 pub(super) mod guest;
 mod health;
 pub(super) mod list;
 mod migrate;
 pub(super) mod node;
 mod power_task;
+mod reset;
 mod rows;
 mod selector;
 mod snapshot;

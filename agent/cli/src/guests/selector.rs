@@ -63,8 +63,14 @@ pub(super) async fn select_vm_at_risk(
     let (vms, others): (Vec<_>, Vec<_>) =
         name.find_matches(&guests).into_iter().partition(|guest| guest.engine == Engine::Libvirt);
     let guest = only_match(text, &name, if vms.is_empty() { &others } else { &vms })?;
+    let uuid = vm_id(&guest, text)?;
+    Ok((guest.node_id, uuid))
+}
+
+/// Returns the UUID of a libvirt VM. The error for any other guest calls it `text`.
+pub(super) fn vm_id(guest: &Guest, text: &str) -> Result<VmId, ApiError> {
     match (guest.engine, guest.key.parse()) {
-        (Engine::Libvirt, Ok(uuid)) => Ok((guest.node_id, uuid)),
+        (Engine::Libvirt, Ok(uuid)) => Ok(uuid),
         (engine, _) => Err(usage_error(format!(
             "{text} is a guest of {engine}, and this command is only for VMs of libvirt"
         ))),
@@ -87,6 +93,20 @@ fn only_match(text: &str, name: &GuestName, matches: &[&Guest]) -> Result<Guest,
             let all = several.iter().map(full).collect::<Vec<_>>().join(" or ");
             Err(usage_error(format!("{text} matches {} guests: use {all}", several.len())))
         }
+    }
+}
+
+/// Returns whether a word is `NODE/NAME`. A slash alone does not make it one: a `key:value` filter
+/// term can contain one too, as in an image name.
+fn has_node(word: &str) -> bool {
+    word.split_once('/').is_some_and(|(node, _)| !node.contains(':'))
+}
+
+/// Returns the name, if the arguments are exactly one, and not a filter.
+pub(super) fn only_name(selectors: &[String]) -> Option<&str> {
+    match selectors {
+        [word] if has_node(word) || is_bare_name(word) => Some(word),
+        _ => None,
     }
 }
 
@@ -128,9 +148,7 @@ pub(super) async fn select_guests(
     client: &Client,
     console: &mut Console,
 ) -> Result<GuestSelection, ApiError> {
-    // A slash alone does not make an argument a `NODE/NAME`: a `key:value` filter term can contain
-    // one too, as in an image name.
-    let is_name = |word: &String| word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
+    let is_name = |word: &String| has_node(word);
     // A pattern is not a name, and as a filter it needs a key.
     let is_bare = |word: &String| is_bare_name(word) && !word.contains(['*', '?', ',', ' ']);
     if selectors.iter().all(|word| is_name(word) || is_bare(word)) {

@@ -3,14 +3,16 @@
 use clap::{Args, Subcommand};
 use peerage_api::guests::Guest;
 use peerage_api::snapshots::{
-    AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SnapshotName, format_time_ms,
+    AcceptedJob, AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SNAPSHOT_ENGINES,
+    SnapshotName, format_time_ms,
 };
+use peerage_api::{JsonResponse, Operation};
 
 use super::accepted_job::DetachArgs;
-use super::selector::select_guest_at_risk;
+use super::batch::{Batch, BatchArgs, JobCost, Submission, is_template};
+use super::selector::{only_name, select_guest, select_guest_at_risk};
 use super::unique_name::Risk;
 use crate::completion::guest_completer;
-use crate::confirm::Confirmation;
 use crate::table::Table;
 use crate::{CliResult, Client, Console};
 
@@ -18,9 +20,8 @@ use crate::{CliResult, Client, Console};
 pub enum SnapshotCommand {
     /// Take a snapshot of a guest's disks and hardware
     Add {
-        /// The guest, as [NODE/]NAME
-        #[arg(add = guest_completer())]
-        guest: String,
+        #[command(flatten)]
+        selection: SelectionArgs,
         /// The name of the snapshot
         name: SnapshotName,
         /// Also save the memory; the guest is paused meanwhile
@@ -29,8 +30,6 @@ pub enum SnapshotCommand {
         /// A description
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
-        #[command(flatten)]
-        job: DetachArgs,
     },
     /// Show the tree of a guest's snapshots
     List {
@@ -49,24 +48,62 @@ pub enum SnapshotCommand {
 
 #[derive(Debug, Args)]
 pub struct SnapshotArgs {
-    /// The guest, as [NODE/]NAME
-    #[arg(add = guest_completer())]
-    guest: String,
+    #[command(flatten)]
+    selection: SelectionArgs,
     /// The name of the snapshot
     name: String,
+}
+
+#[derive(Debug, Args)]
+pub struct SelectionArgs {
+    /// Guests as [NODE/]NAME, or a filter that selects them, such as tag:prod
+    #[arg(required = true, add = guest_completer())]
+    guests: Vec<String>,
+    /// Only show the selected guests
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
-    confirmation: Confirmation,
+    batch: BatchArgs,
     #[command(flatten)]
     job: DetachArgs,
 }
 
-impl SnapshotCommand {
-    /// Returns the guest as the user named it.
-    fn guest(&self) -> &str {
-        match self {
-            Self::Add { guest, .. } | Self::List { guest } => guest,
-            Self::Rollback(args) | Self::Remove(args) => &args.guest,
+impl SelectionArgs {
+    /// Sends a request for each guest. `loss` describes what is lost for the given guests, if
+    /// anything is, and the user must then confirm it.
+    async fn run<O: Operation<Answer = JsonResponse<AcceptedJob>>>(
+        &self,
+        request_for: impl Fn(Guest) -> O,
+        loss: impl Fn(&str) -> Option<String>,
+        client: &Client,
+        console: &mut Console,
+    ) -> CliResult {
+        let confirmation = self.batch.confirmation;
+        if let (Some(name), false) = (only_name(&self.guests), self.dry_run) {
+            let guest = select_guest(name, client).await?;
+            if let Some(loss) = loss(name) {
+                confirmation.require(&loss, console)?;
+            }
+            return self.job.run(&request_for(guest), client, console).await;
         }
+
+        let mut batch =
+            Batch::select(&self.guests, Risk::Destructive, self.batch, client, console).await?;
+        batch.skip_in_filter("its engine has no snapshots", |guest| {
+            !SNAPSHOT_ENGINES.contains(&guest.engine)
+        });
+        batch.skip_in_filter("it is a template", is_template);
+        if self.dry_run {
+            return batch.print_selection(console);
+        }
+        match loss(&batch.describe()) {
+            Some(loss) => confirmation.require(&loss, console)?,
+            None => batch.confirm_filter("take a snapshot of", console)?,
+        }
+        let submit = async |guest: &Guest, client: &Client| {
+            Ok(Submission::Task(client.call(&request_for(guest.clone())).await?.task))
+        };
+        batch.run(JobCost::Light, self.job.detach, submit, client, console).await
     }
 }
 
@@ -75,31 +112,43 @@ pub(super) async fn run_snapshot_command(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let is_list = matches!(command, SnapshotCommand::List { .. });
-    let risk = if is_list { Risk::Harmless } else { Risk::Destructive };
-    let Guest { node_id: node, engine, key, .. } =
-        select_guest_at_risk(command.guest(), risk, client).await?;
     match command {
         SnapshotCommand::List { guest } => {
+            let Guest { node_id: node, engine, key, .. } =
+                select_guest_at_risk(&guest, Risk::Harmless, client).await?;
             list_snapshots(&guest, &ListSnapshots { node, engine, key }, client, console).await
         }
-        SnapshotCommand::Add { name: snapshot, memory, description, job, .. } => {
-            let description = description.unwrap_or_default();
-            let request = AddSnapshot { node, engine, key, snapshot, memory, description };
-            job.run(&request, client, console).await
+        SnapshotCommand::Add { selection, name, memory, description } => {
+            let request_for = |Guest { node_id: node, engine, key, .. }| {
+                let description = description.clone().unwrap_or_default();
+                AddSnapshot { node, engine, key, snapshot: name.clone(), memory, description }
+            };
+            selection.run(request_for, |_| None, client, console).await
         }
-        SnapshotCommand::Rollback(SnapshotArgs { guest, name: snapshot, confirmation, job }) => {
-            let loss = format!(
-                "this discards all changes to {guest} since the snapshot {snapshot}, and closes \
-                 its consoles"
-            );
-            confirmation.require(&loss, console)?;
-            job.run(&RollBackSnapshot { node, engine, key, snapshot }, client, console).await
+        SnapshotCommand::Rollback(SnapshotArgs { selection, name }) => {
+            let request_for = |Guest { node_id: node, engine, key, .. }| RollBackSnapshot {
+                node,
+                engine,
+                key,
+                snapshot: name.clone(),
+            };
+            let loss = |guests: &str| {
+                Some(format!(
+                    "this discards all changes to {guests} since the snapshot {name}, and closes \
+                     its consoles"
+                ))
+            };
+            selection.run(request_for, loss, client, console).await
         }
-        SnapshotCommand::Remove(SnapshotArgs { guest, name: snapshot, confirmation, job }) => {
-            let loss = format!("this deletes the snapshot {snapshot} of {guest}");
-            confirmation.require(&loss, console)?;
-            job.run(&RemoveSnapshot { node, engine, key, snapshot }, client, console).await
+        SnapshotCommand::Remove(SnapshotArgs { selection, name }) => {
+            let request_for = |Guest { node_id: node, engine, key, .. }| RemoveSnapshot {
+                node,
+                engine,
+                key,
+                snapshot: name.clone(),
+            };
+            let loss = |guests: &str| Some(format!("this deletes the snapshot {name} of {guests}"));
+            selection.run(request_for, loss, client, console).await
         }
     }
 }

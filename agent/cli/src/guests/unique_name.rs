@@ -141,7 +141,7 @@ fn distinct_name(guest: &Guest, matches: &[&Guest]) -> String {
     }
 }
 
-fn join_some(names: &[String], separator: &str) -> String {
+pub(super) fn join_some(names: &[String], separator: &str) -> String {
     match names.split_at_checked(LISTED_MAX) {
         Some((first, rest)) if !rest.is_empty() => {
             format!("{} (and {} more)", first.join(separator), rest.len())

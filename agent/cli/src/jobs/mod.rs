@@ -162,6 +162,14 @@ pub(super) async fn wait_for_outcome<T: DeserializeOwned>(
     id: &str,
     client: &Client,
 ) -> Result<Result<T, ApiError>, ApiError> {
+    wait_for_end(id, client).await.map(|(outcome, _)| outcome)
+}
+
+/// Like [`wait_for_outcome`], and also returns the last line of the output, which is its summary.
+pub(super) async fn wait_for_end<T: DeserializeOwned>(
+    id: &str,
+    client: &Client,
+) -> Result<(Result<T, ApiError>, String), ApiError> {
     let request = FollowTask::until_end(id);
     loop {
         let details = poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await?;
@@ -171,7 +179,10 @@ pub(super) async fn wait_for_outcome<T: DeserializeOwned>(
             Some(Err(error)) if has_agent_stopped => {
                 return Err(ApiError { code: ErrorCode::NodeUnreachable, ..error });
             }
-            Some(outcome) => return Ok(outcome),
+            Some(outcome) => {
+                let summary = details.task.record.output.lines().next_back();
+                return Ok((outcome, summary.unwrap_or_default().to_owned()));
+            }
             None => sleep(JOB_INTERVAL).await,
         }
     }

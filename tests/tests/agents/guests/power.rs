@@ -273,3 +273,23 @@ fn registered_tag_requires_data_center_permission() {
     };
     assert_eq!((give("mine"), give("backup")), (200, 403));
 }
+
+#[test]
+fn commands_for_vms_skip_the_containers_of_a_filter_and_fail_for_named_ones() {
+    let (fleet, dockerd) = fleet_with_containers(&["web", "db"]);
+    let run = |line: &str| run_cli_line(&fleet[0], line);
+    run("guest reset web").assert_exit(4).assert_stderr_contains(&["guest kill pve-2/docker:web"]);
+
+    for template in ["reset {}", "snapshot add {} first", "backup {}", "migrate {} pve-1"] {
+        let run_for = |guests| run(&format!("guest {} --json", template.replace("{}", guests)));
+        let statuses = |reports: Value| {
+            Vec::from_iter(
+                reports.as_array().unwrap().iter().map(|report| report["status"].clone()),
+            )
+        };
+        assert_eq!(statuses(run_for("node:pve-2").assert_exit(0).json()), ["skipped"; 2]);
+        assert_eq!(statuses(run_for("web pve-2/db").assert_exit(1).json()), ["failed"; 2]);
+        assert_eq!(run_for("web missing").assert_exit(3).stdout, "");
+    }
+    assert!(dockerd.requested_actions().is_empty());
+}

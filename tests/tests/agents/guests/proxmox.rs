@@ -303,6 +303,26 @@ esac
     }
 
     #[test]
+    fn reset_uses_qm_and_refuses_a_container() {
+        let Some(network) = private_host() else { return };
+        let pve = EtcPve::new("one");
+        let run = tempfile::tempdir().unwrap();
+        fs::write(run.path().join("qm"), MOCK).unwrap();
+        fs::set_permissions(run.path().join("qm"), fs::Permissions::from_mode(0o755)).unwrap();
+        pve.set_guests(&[(100, "qemu", "running", ""), (101, "lxc", "running", "")]);
+        let agent = pve.agent("pve-1").in_network(&network).args(&["--listen", "127.0.0.1:4747"]);
+        let agent = agent.with_mount(run.path(), "/run").env("PATH", "/run:/usr/bin:/bin");
+        let agent = &Fleet::create_from_agents(vec![agent])[0];
+        wait_for_guest(agent, "g100", Value::is_object);
+
+        run_cli_line(agent, "guest reset g101")
+            .assert_exit(4)
+            .assert_stderr_contains(&["only VMs"]);
+        run_cli_line(agent, "guest reset g100").assert_exit(0);
+        assert_eq!(fs::read_to_string(run.path().join("commands")).unwrap(), "qm reset 100\n");
+    }
+
+    #[test]
     fn snapshots_are_read_from_the_configuration_and_changed_with_qm() {
         let Some(network) = private_host() else { return };
         let (pve, run) = (EtcPve::new("one"), tempfile::tempdir().unwrap());

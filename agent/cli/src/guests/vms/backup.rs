@@ -1,6 +1,7 @@
 //! `peerage guest backup`, which makes, lists, verifies and deletes the backups of VMs.
 
 use clap::{Args, Subcommand};
+use peerage_api::guests::{Engine, Guest};
 use peerage_api::snapshots::format_time_ms;
 use peerage_api::vm_backups::{
     BackUpVm, BackupRef, GetBackupCoverage, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup,
@@ -11,20 +12,21 @@ use super::backup_selector::{Choice, Nodes, select_backup, unique_label};
 use crate::completion::{guest_completer, node_completer, object_completer};
 use crate::confirm::Confirmation;
 use crate::guests::accepted_job::DetachArgs;
-use crate::guests::selector::{select_vm, select_vm_at_risk};
+use crate::guests::batch::{Batch, BatchArgs, JobCost, Submission};
+use crate::guests::selector::{only_name, select_vm, select_vm_at_risk, usage_error, vm_id};
 use crate::guests::unique_name::Risk;
 use crate::table::Table;
 use crate::text::or_unknown;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]
-#[command(subcommand_negates_reqs = true)]
+#[command(subcommand_negates_reqs = true, subcommand_precedence_over_arg = true)]
 pub struct VmBackupArgs {
     #[command(subcommand)]
     command: Option<VmBackupCommand>,
-    /// The VM, as [NODE/]NAME or [NODE/]UUID
+    /// VMs as [NODE/]NAME or [NODE/]UUID, or a filter that selects them, such as tag:prod
     #[arg(required = true, add = guest_completer())]
-    guest: Option<String>,
+    guests: Vec<String>,
     /// A storage with the content type backup [default: the node's only one]
     #[arg(long, value_name = "ID", add = object_completer("storage"))]
     storage: Option<String>,
@@ -34,6 +36,11 @@ pub struct VmBackupArgs {
     /// Do not have the guest agent freeze the file systems
     #[arg(long)]
     no_freeze: bool,
+    /// Only show the selected VMs
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    batch: BatchArgs,
     #[command(flatten)]
     job: DetachArgs,
 }
@@ -77,37 +84,61 @@ struct StoredBackupArgs {
 }
 
 pub(super) async fn run_backup_command(
-    args: VmBackupArgs,
+    mut args: VmBackupArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let VmBackupArgs { command, guest, storage, full, no_freeze, job } = args;
+    let Some(command) = args.command.take() else {
+        return back_up_vms(&args, client, console).await;
+    };
+    let VmBackupArgs { guests, storage, dry_run, .. } = args;
+    if dry_run {
+        return Err(usage_error("--dry-run applies only to making backups".to_owned()).into());
+    }
     match command {
-        None => {
-            // Without a subcommand, clap requires the VM.
-            let (node, uuid) =
-                select_vm_at_risk(&guest.unwrap_or_default(), Risk::Harmless, client).await?;
-            job.run(&BackUpVm { node, uuid, storage, full, no_freeze }, client, console).await
-        }
-        Some(VmBackupCommand::List { vm, storage: list_storage, on }) => {
+        VmBackupCommand::List { vm, storage: list_storage, on } => {
             // A forwarded request cannot be passed on to other nodes.
             let all_nodes = on.is_none() && !client.is_forwarding();
             // The arguments after `list` override those before it.
             let mut request = ListVmBackups {
                 node: on,
                 storage: list_storage.or(storage),
-                vm: vm.or(guest),
+                vm: vm.or(guests.into_iter().next()),
                 all_nodes,
             };
             resolve_existing_vm(&mut request, client).await?;
             list_backups(&request, client, console).await
         }
-        Some(VmBackupCommand::Status) => show_status(client, console).await,
-        Some(VmBackupCommand::Verify(args)) => verify_backup(args, client, console).await,
-        Some(VmBackupCommand::Remove { args, confirmation }) => {
+        VmBackupCommand::Status => show_status(client, console).await,
+        VmBackupCommand::Verify(args) => verify_backup(args, client, console).await,
+        VmBackupCommand::Remove { args, confirmation } => {
             remove_backup(args, confirmation, client, console).await
         }
     }
+}
+
+async fn back_up_vms(args: &VmBackupArgs, client: &Client, console: &mut Console) -> CliResult {
+    let request_for = |node, uuid| {
+        let storage = args.storage.clone();
+        BackUpVm { node, uuid, storage, full: args.full, no_freeze: args.no_freeze }
+    };
+    if let (Some(name), false) = (only_name(&args.guests), args.dry_run) {
+        let (node, uuid) = select_vm_at_risk(name, Risk::Harmless, client).await?;
+        return args.job.run(&request_for(node, uuid), client, console).await;
+    }
+
+    let mut batch =
+        Batch::select(&args.guests, Risk::Harmless, args.batch, client, console).await?;
+    batch.skip_in_filter("it is not a VM of libvirt", |guest| guest.engine != Engine::Libvirt);
+    if args.dry_run {
+        return batch.print_selection(console);
+    }
+    batch.confirm_filter("back up", console)?;
+    let submit = async |guest: &Guest, client: &Client| {
+        let request = request_for(guest.node_id.clone(), vm_id(guest, &guest.full_name())?);
+        Ok(Submission::Task(client.call(&request).await?.task))
+    };
+    batch.run(JobCost::Heavy, args.job.detach, submit, client, console).await
 }
 
 async fn verify_backup(

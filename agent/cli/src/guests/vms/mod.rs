@@ -66,7 +66,7 @@ pub enum VmCommand {
     /// lists the VMs on this node's storages that no living member has. See `peerage guide
     /// recovery`.
     Recover(Box<recover::RecoverArgs>),
-    /// Back up a running or stopped VM, or list, verify and delete backups
+    /// Back up running or stopped VMs, or list, verify and delete backups
     ///
     /// Root on its host must have run `peerage helper allow backups`. The files are not encrypted. See
     /// `peerage guide vm-backups`.

@@ -16,13 +16,13 @@ const WRITER: &[u8] = b"\x31\xc0\x8e\xd8\xfb\xf4\xbe\x18\x7c\x66\x81\x44\x08\x80
     \xcd\x13\xeb\xed\x10\0\x01\0\0\x7c";
 
 /// Enables the ACPI power button, waits for it, copies itself to the second sector, and powers off.
-const ACPI_GUEST: &[u8] = b"\x31\xc0\x8e\xc0\xba\x02\x06\xb8\0\x01\xef\
+pub(super) const ACPI_GUEST: &[u8] = b"\x31\xc0\x8e\xc0\xba\x02\x06\xb8\0\x01\xef\
     \xfb\xf4\xba\0\x06\xed\xf6\xc4\x01\x74\xf5\
     \xb8\x01\x03\xbb\0\x7c\xb9\x02\0\xba\x80\0\xcd\x13\
     \xba\x04\x06\xb8\0\x20\xef\xf4\xeb\xfd";
 
 /// Adds the image `nas1/guest.raw`, with this code in its boot sector.
-fn add_image(host: &Host, code: &[u8]) {
+pub(super) fn add_image(host: &Host, code: &[u8]) {
     let mut disk = code.to_vec();
     disk.resize(1 << 20, 0);
     disk[510..512].copy_from_slice(b"\x55\xaa");

@@ -1,0 +1,291 @@
+//! Runs one job for each guest of a selection, a few at a time. A failure does not stop the others.
+
+use clap::Args;
+use futures_util::{StreamExt as _, stream};
+use peerage_api::guests::Guest;
+use peerage_api::settings::GetDocument;
+use peerage_api::vms::TEMPLATE_STATUS;
+use peerage_api::{ApiError, ErrorCode};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::rows::guests_table;
+use super::selector::{GuestSelection, select_guests, usage_error};
+use super::unique_name::{Risk, join_some};
+use crate::confirm::Confirmation;
+use crate::jobs::wait_for_end;
+use crate::text::{format_count, to_single_line};
+use crate::{CliError, CliResult, Client, Console};
+
+/// Maximum number of requests or jobs in flight at once. `max_workers` in the `options` setting can
+/// lower it.
+const CONCURRENCY: u8 = 8;
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(super) struct BatchArgs {
+    /// How many guests to work on at once, up to 8 and to max_workers in options [default: 1 for
+    /// migrations and backups, otherwise 4]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(CONCURRENCY)))]
+    parallel: Option<u8>,
+    #[command(flatten)]
+    pub(super) confirmation: Confirmation,
+}
+
+/// What a job costs, which decides how many run at once by default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum JobCost {
+    Light,
+    /// It copies disks or memory.
+    Heavy,
+}
+
+/// What a request has led to.
+pub(super) enum Submission {
+    /// A job runs under this task ID.
+    Task(String),
+    /// A dry run has passed, with this message.
+    Checked(String),
+}
+
+/// The guests of a command, and how their jobs are run.
+pub(super) struct Batch {
+    selection: GuestSelection,
+    skipped: Vec<GuestReport>,
+    args: BatchArgs,
+}
+
+/// The outcome for one guest, and an item of `--json`.
+#[derive(Serialize)]
+struct GuestReport {
+    guest: String,
+    status: Status,
+    message: String,
+    task: Option<String>,
+    result: Value,
+    error: Option<ApiError>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Status {
+    Ok,
+    Failed,
+    /// The job was started, and its end could not be observed.
+    Unknown,
+    Running,
+    Skipped,
+}
+
+impl GuestReport {
+    fn new(guest: &Guest, status: Status, message: String) -> Self {
+        let guest = guest.full_name();
+        Self { guest, status, message, task: None, result: Value::Null, error: None }
+    }
+
+    fn from_error(guest: &Guest, status: Status, error: ApiError) -> Self {
+        let prefix = format!("{}: ", guest.full_name());
+        let message = error.message.trim_start_matches(&prefix).to_owned();
+        Self { error: Some(error), ..Self::new(guest, status, message) }
+    }
+
+    fn print(&self, console: &mut Console) -> CliResult {
+        let label = match self.status {
+            Status::Ok | Status::Running => "",
+            Status::Failed => "FAILED: ",
+            Status::Unknown => "UNKNOWN: ",
+            Status::Skipped => "skipped: ",
+        };
+        let hint = self.error.as_ref().and_then(|error| error.hint.as_ref());
+        let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+        console.print_info(format_args!("{}: {label}{}{hint}", self.guest, self.message));
+        match &self.task {
+            Some(task) if self.status == Status::Running && !console.wants_json() => {
+                console.print_line(&to_single_line(task))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Batch {
+    /// Resolves names or a filter. If one name is wrong, nothing is done.
+    pub(super) async fn select(
+        selectors: &[String],
+        risk: Risk,
+        args: BatchArgs,
+        client: &Client,
+        console: &mut Console,
+    ) -> Result<Self, ApiError> {
+        let selection = select_guests(selectors, risk, client, console).await?;
+        Ok(Self { selection, skipped: Vec::new(), args })
+    }
+
+    /// Leaves out the guests that match, and reports them as skipped.
+    pub(super) fn skip(&mut self, reason: &str, matches: impl Fn(&Guest) -> bool) {
+        for guest in self.selection.guests.extract_if(.., |guest| matches(guest)) {
+            self.skipped.push(GuestReport::new(&guest, Status::Skipped, reason.to_owned()));
+        }
+    }
+
+    /// Like [`skip`](Self::skip), but only for a filter. A guest that the user has named must fail.
+    pub(super) fn skip_in_filter(&mut self, reason: &str, matches: impl Fn(&Guest) -> bool) {
+        if self.selection.is_target {
+            self.skip(reason, matches);
+        }
+    }
+
+    /// Prints the guests that the command would act on.
+    pub(super) fn print_selection(&self, console: &mut Console) -> CliResult {
+        for report in &self.skipped {
+            report.print(console)?;
+        }
+        console.print_info(format_args!("dry run: this selects {}", self.format_count()));
+        if console.wants_json() {
+            console.print_json(&self.selection.guests)
+        } else {
+            console.print_table(&guests_table(&self.selection.guests))
+        }
+    }
+
+    /// On a terminal, shows what a filter has selected and asks whether to `verb` those guests.
+    pub(super) fn confirm_filter(&self, verb: &str, console: &mut Console) -> CliResult {
+        let GuestSelection { guests, is_target, .. } = &self.selection;
+        let needs_answer = *is_target && !guests.is_empty() && !self.args.confirmation.yes;
+        let question = format!("{verb} {}?", self.format_count());
+        if needs_answer
+            && console.can_prompt()
+            && !console.confirm(&guests_table(guests), &question)?
+        {
+            return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
+        }
+        Ok(())
+    }
+
+    /// Returns the number and the names of the guests, for a confirmation.
+    pub(super) fn describe(&self) -> String {
+        let names: Vec<String> = self.selection.guests.iter().map(Guest::full_name).collect();
+        format!("{} ({})", self.format_count(), join_some(&names, ", "))
+    }
+
+    fn format_count(&self) -> String {
+        format_count(self.selection.guests.len() as u64, "guest")
+    }
+
+    /// Calls `submit` for each guest, waits for its job unless `detach` is set, and prints each
+    /// outcome. Fails if any job does.
+    pub(super) async fn run(
+        self,
+        cost: JobCost,
+        detach: bool,
+        submit: impl AsyncFn(&Guest, &Client) -> Result<Submission, ApiError>,
+        client: &Client,
+        console: &mut Console,
+    ) -> CliResult {
+        let guests = &self.selection.guests;
+        if detach && cost == JobCost::Heavy && guests.len() > 1 {
+            let message = "with --detach, the jobs of all these guests would run at once";
+            let hint = "leave it out, or run the command once for each guest";
+            return Err(usage_error(message.to_owned()).hint(hint).into());
+        }
+        for report in &self.skipped {
+            report.print(console)?;
+        }
+
+        // Each request and each task ID names its node, so `--node` has nothing to add.
+        let client = &client.clone().through(None);
+        let wanted = self.args.parallel.unwrap_or(if cost == JobCost::Heavy { 1 } else { 4 });
+        let concurrency = fetch_concurrency(client).await.min(wanted.into());
+        let mut outcomes = stream::iter(guests)
+            .map(async |guest| follow(guest, submit(guest, client).await, detach, client).await)
+            .buffer_unordered(concurrency);
+        let mut reports = Vec::new();
+        loop {
+            let activity = format!(
+                "{} of {} done (Ctrl-C starts no more, and does not cancel those that run)",
+                reports.len(),
+                guests.len()
+            );
+            let Some(report) = console.with_progress(&activity, outcomes.next()).await else {
+                break;
+            };
+            // A closed stdout must not leave the remaining guests out.
+            match report.print(console) {
+                Ok(()) | Err(CliError::PipeClosed) => reports.push(report),
+                Err(error) => return Err(error),
+            }
+        }
+
+        if console.wants_json() {
+            console.print_json(&Vec::from_iter(reports.iter().chain(&self.skipped)))?;
+        } else if reports.is_empty() {
+            console.print_info("nothing to do");
+        }
+        check_reports(&reports)?;
+        self.selection.check_complete()
+    }
+}
+
+/// Returns whether a guest is a template, which takes no snapshots.
+pub(super) fn is_template(guest: &Guest) -> bool {
+    guest.engine_state == TEMPLATE_STATUS
+}
+
+/// Waits for the job that a request has started.
+async fn follow(
+    guest: &Guest,
+    submission: Result<Submission, ApiError>,
+    detach: bool,
+    client: &Client,
+) -> GuestReport {
+    let task = match submission {
+        Ok(Submission::Task(task)) => task,
+        Ok(Submission::Checked(message)) => return GuestReport::new(guest, Status::Ok, message),
+        Err(error) => return GuestReport::from_error(guest, Status::Failed, error),
+    };
+    if detach {
+        let message = "its task has started; `peerage task follow` waits for its end".to_owned();
+        let report = GuestReport::new(guest, Status::Running, message);
+        return GuestReport { task: Some(task), ..report };
+    }
+
+    let report = match wait_for_end(&task, client).await {
+        Ok((Ok(result), summary)) => {
+            GuestReport { result, ..GuestReport::new(guest, Status::Ok, summary) }
+        }
+        Ok((Err(error), _)) => GuestReport::from_error(guest, Status::Failed, error),
+        Err(error) => {
+            let hint = format!("the result is unknown; see `peerage task follow {task}`");
+            GuestReport::from_error(guest, Status::Unknown, error.hint(hint))
+        }
+    };
+    GuestReport { task: Some(task), ..report }
+}
+
+fn check_reports(reports: &[GuestReport]) -> Result<(), ApiError> {
+    let failures = reports.iter().filter(|report| report.error.is_some());
+    let names: Vec<String> = failures.map(|report| report.guest.clone()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let total = format_count(reports.len() as u64, "guest");
+    let message = format!(
+        "this has not succeeded for {} of {total}: {}",
+        names.len(),
+        join_some(&names, ", ")
+    );
+    Err(ApiError::new(ErrorCode::Failed, message))
+}
+
+/// Returns how many requests may be in flight at once.
+pub(super) async fn fetch_concurrency(client: &Client) -> usize {
+    let request = GetDocument { path: "options".to_owned(), ..GetDocument::default() };
+    match client.call(&request).await {
+        Ok(options) => {
+            let limit = options.fields.get("max_workers").and_then(Value::as_u64);
+            limit.unwrap_or(u64::MAX).clamp(1, CONCURRENCY.into()) as usize
+        }
+        Err(error) if error.code == ErrorCode::NotFound => CONCURRENCY.into(),
+        // The caller may not read the limit, and one at a time is within any limit.
+        Err(_) => 1,
+    }
+}
