@@ -5,6 +5,7 @@ mod installer;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use peerage::cli::config::{ConfigCommand, Setting};
 use peerage::cli::{self, AgentArgs, Command, Console, DemoArgs, GuideArgs, HelperArgs};
@@ -15,19 +16,22 @@ use peerage::host::log;
 use peerage::store::StoreError;
 use peerage::{apply, daemon, demo, helper};
 use peerage_base::transient_unit;
-use peerage_cli::{CommandLine, RootCommand};
+use peerage_cli::{ClientEnvironment, CommandLine, RootCommand};
 use peerage_proto::api::{ApiError, ErrorCode, Exit, text};
 use serde_json::Value;
 
 /// What `--version` prints after the name; see `build.rs`.
 const VERSION: &str = env!("PEERAGE_BUILD_VERSION");
 
+/// How long a command that has ended waits for its blocking calls.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
 fn main() -> ExitCode {
     if let Some(exit) = run_subprocess() {
         return exit;
     }
     let topics = TOPICS.iter().map(|topic| topic.name).collect();
-    peerage_cli::complete_with_topics(config::client_socket(None, &read_environment()), topics);
+    peerage_cli::complete_with_topics(client_environment, topics);
     let exit = match CommandLine::read_with_version(std::env::args_os(), VERSION) {
         Ok(line) => run_command(line),
         Err(exit) => exit,
@@ -91,7 +95,8 @@ fn run_command(line: CommandLine) -> Exit {
                 | Command::Demo(_)
                 | Command::Config(_)
                 | Command::Guide(_)
-        )
+        ) | RootCommand::Login(_)
+            | RootCommand::Logout(_)
     );
     if needs_no_agent && line.through.is_some() {
         let error = ApiError::new(ErrorCode::BadRequest, "this command does not use an agent");
@@ -174,11 +179,20 @@ fn run_command(line: CommandLine) -> Exit {
             });
             cli::print_identity_restore(outcome, &mut console)
         }
+        RootCommand::Login(args) => {
+            let exit = block_on(args.run(&client_environment(), &mut console));
+            exit.unwrap_or_else(|error| console.end_of(Err(error)))
+        }
+        RootCommand::Logout(args) => args.run(&client_environment(), &mut console),
         command => {
             let flags = Flags { socket: line.socket.clone(), ..Flags::default() };
-            let socket = config::client_socket(line.socket, &environment);
-            let node = line.through.as_deref();
-            let client = cli::Client::new(&socket).through(node).with_backups(daemon::BACKUPS);
+            let client_environment = client_environment().with_socket_flag(line.socket);
+            let client = match client_environment.client() {
+                Ok(client) => client,
+                Err(error) => return console.end_of(Err(error)),
+            };
+            client_environment.announce(&client, &mut console);
+            let client = client.through(line.through.as_deref()).with_backups(daemon::BACKUPS);
             let client = client.with_secrets_check(peerage::api::list_missing_secrets);
             let client = client.with_allowlist(daemon::open_allowlist);
             let client = client.with_installer(installer::INSTALLER);
@@ -203,16 +217,27 @@ fn run_command(line: CommandLine) -> Exit {
                 };
                 cli::doctor::run(args, Some(host), &client, &mut console).await
             };
-            // A CLI command does one thing at a time, so a single-threaded runtime is enough.
-            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime.block_on(command_future),
-                Err(error) => {
-                    drop(command_future);
-                    console.end_of(Err(to_api_error(error.into())))
-                }
-            }
+            block_on(command_future).unwrap_or_else(|error| console.end_of(Err(error)))
         }
     }
+}
+
+/// Runs a CLI command. It does one thing at a time, so a single-threaded runtime is enough.
+fn block_on(command: impl Future<Output = Exit>) -> Result<Exit, ApiError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| to_api_error(error.into()))?;
+    let exit = runtime.block_on(command);
+    // Dropping the runtime would wait for a name lookup that has timed out.
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    Ok(exit)
+}
+
+/// Returns what decides whether a command goes to the local agent or to a server.
+fn client_environment() -> ClientEnvironment {
+    let environment = read_environment();
+    let socket = config::client_socket(None, &environment);
+    let data_dir = peerage_host::config::client_data_dir(&environment);
+    ClientEnvironment::new(environment, socket, &data_dir)
 }
 
 /// Prints a topic of the guide, or lists the topics.

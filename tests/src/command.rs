@@ -17,6 +17,8 @@ pub fn peerage_command() -> Command {
 pub fn command_for_binary(binary: &Path) -> Command {
     let mut command = Command::new(binary);
     remove_inherited_env(&mut command);
+    // A developer's saved login must not take a test to a real cluster.
+    command.env("XDG_CONFIG_HOME", "/nonexistent");
     command
 }
 

@@ -31,6 +31,7 @@ pub mod helper;
 pub mod hosts;
 pub mod http2;
 pub mod https;
+pub mod laptop;
 pub mod netlab;
 pub mod ports;
 pub mod private_mounts;

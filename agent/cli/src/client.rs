@@ -1,4 +1,4 @@
-//! The HTTP client for the agent's Unix socket.
+//! The HTTP client for an agent: on its Unix socket, or over HTTPS.
 
 use std::error::Error as _;
 use std::io;
@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::allowlist_file::OpenAllowlist;
 use super::connect_error::connect_error;
+use super::https::Server;
 use super::installer::Installer;
 use super::offline::{Backups, ListMissingSecrets};
 use super::peer_process::{AgentPeerProcess, HANGING_HINT, invalid_response_error};
@@ -41,10 +42,17 @@ const CONNECT_EVERY: Duration = Duration::from_millis(50);
 /// Idle timeout while reading a response body.
 const IDLE_TIMEOUT: Duration = READ_TIMEOUT;
 
-/// A client for the agent on one socket. Opens a new connection for each operation.
+/// Where a client connects.
+#[derive(Debug, Clone)]
+enum Endpoint {
+    Socket(PathBuf),
+    Server(Arc<Server>),
+}
+
+/// A client for one agent. Opens a new connection for each operation.
 #[derive(Debug, Clone)]
 pub struct Client {
-    socket: PathBuf,
+    endpoint: Endpoint,
     /// The node to forward requests to, if it is not the agent's own.
     node: Option<String>,
     /// The functions that read backup files.
@@ -62,14 +70,39 @@ pub struct Client {
 impl Client {
     /// Creates a client for the agent on this socket. Does not connect yet.
     pub fn new(socket: &Path) -> Self {
+        Self::with_endpoint(Endpoint::Socket(socket.to_owned()))
+    }
+
+    /// Creates a client for the agent behind a URL. Does not connect yet.
+    pub(super) fn for_server(server: Server) -> Self {
+        Self::with_endpoint(Endpoint::Server(Arc::new(server)))
+    }
+
+    fn with_endpoint(endpoint: Endpoint) -> Self {
         Self {
-            socket: socket.to_owned(),
+            endpoint,
             node: None,
             backups: None,
             list_missing_secrets: None,
             open_allowlist: None,
             installer: None,
             file: None,
+        }
+    }
+
+    /// Returns the server, unless the agent is that of this host.
+    pub(super) fn server(&self) -> Option<&Server> {
+        match &self.endpoint {
+            Endpoint::Socket(_) => None,
+            Endpoint::Server(server) => Some(server),
+        }
+    }
+
+    /// Refuses `what`, which needs this host's files, if the agent is not that of this host.
+    pub(super) fn require_local(&self, what: &str) -> Result<(), ApiError> {
+        match self.server() {
+            Some(server) => Err(server.local_only_error(what, "the node that it concerns")),
+            None => Ok(()),
         }
     }
 
@@ -111,6 +144,7 @@ impl Client {
 
     /// Returns the function that opens the allowlist, or an error if none was set.
     pub(super) fn allowlist_opener(&self) -> Result<OpenAllowlist, ApiError> {
+        self.require_local("this command")?;
         let none = || ApiError::new(ErrorCode::Internal, "this program cannot edit the allowlist");
         self.open_allowlist.ok_or_else(none)
     }
@@ -124,6 +158,7 @@ impl Client {
 
     /// Returns the installer, or an error if none was set.
     pub(super) fn installer(&self) -> Result<Installer, ApiError> {
+        self.require_local("this command")?;
         let none = || ApiError::new(ErrorCode::Internal, "this program cannot install packages");
         self.installer.ok_or_else(none)
     }
@@ -235,13 +270,28 @@ impl Client {
     /// Sends a request. Returns the successful response and the agent process that sent it.
     async fn send_request(
         &self,
-        request: Request<Full<Bytes>>,
+        mut request: Request<Full<Bytes>>,
         time_limit: Duration,
     ) -> Result<(Response<Incoming>, AgentPeerProcess), ApiError> {
-        let stream = self.connect().await?;
-        let agent = AgentPeerProcess::from_stream(&stream, time_limit > READ_TIMEOUT);
-        let connection =
-            HttpConnection::handshake(stream).await.map_err(|e| self.disconnect_error(&e))?;
+        let writes = time_limit > READ_TIMEOUT;
+        let (agent, connection) = match &self.endpoint {
+            Endpoint::Socket(socket) => {
+                let stream = Self::connect(socket).await?;
+                let agent = AgentPeerProcess::from_stream(&stream, writes);
+                (agent, HttpConnection::handshake(stream).await)
+            }
+            Endpoint::Server(server) => {
+                // The future is boxed, or its TLS state would be part of every command's future.
+                let connecting = async {
+                    let stream = Box::new(server.connect().await?);
+                    Ok::<_, ApiError>(HttpConnection::handshake(stream).await)
+                };
+                let connection = Box::pin(connecting).await?;
+                server.add_headers(request.headers_mut());
+                (AgentPeerProcess::remote(server.url.to_string(), writes), connection)
+            }
+        };
+        let connection = connection.map_err(|e| self.disconnect_error(&e))?;
         let response = timeout(time_limit, connection.send_last_request(request))
             .await
             .map_err(|_| agent.timeout_error_through(self.node.as_deref(), time_limit))?
@@ -251,19 +301,23 @@ impl Client {
         }
         let status = response.status();
         let body = read_body(response.into_body(), &agent).await?;
-        Err(serde_json::from_slice(&body).unwrap_or_else(|_| {
-            ApiError::new(ErrorCode::Failed, format!("the agent answered {status}"))
-        }))
+        Err(match (self.server(), serde_json::from_slice(&body).ok()) {
+            (Some(server), error) => server.response_error(status, error),
+            (None, Some(error)) => error,
+            (None, None) => {
+                ApiError::new(ErrorCode::Failed, format!("the agent answered {status}"))
+            }
+        })
     }
 
     /// Connects to the socket. An agent whose accept queue stays full is treated as hung.
-    async fn connect(&self) -> Result<UnixStream, ApiError> {
+    async fn connect(socket: &Path) -> Result<UnixStream, ApiError> {
         let deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
-            match UnixStream::connect(&self.socket).await {
+            match UnixStream::connect(socket).await {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     if Instant::now() >= deadline {
-                        let socket = self.socket.display();
+                        let socket = socket.display();
                         let message = format!(
                             "the agent does not answer: the accept queue of the socket {socket} is \
                              full"
@@ -274,7 +328,7 @@ impl Client {
                     }
                     sleep(CONNECT_EVERY).await;
                 }
-                connected => return connected.map_err(|error| connect_error(&self.socket, &error)),
+                connected => return connected.map_err(|error| connect_error(socket, &error)),
             }
         }
     }

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsStr;
-use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -25,16 +24,22 @@ use super::Client;
 /// Timeout for a completion request to the agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The path of the agent's socket. It is a static because clap's completion callbacks cannot be
-/// given arguments.
-static SOCKET: OnceLock<PathBuf> = OnceLock::new();
+/// A function that returns the client for the agent.
+type ClientFactory = Box<dyn Fn() -> Option<Client> + Send + Sync>;
+
+/// It is a static because clap's completion callbacks cannot be given arguments.
+static CLIENT_FACTORY: OnceLock<ClientFactory> = OnceLock::new();
 
 /// The names of the guide's topics, which this crate does not contain.
 static TOPICS: OnceLock<Vec<&'static str>> = OnceLock::new();
 
 /// If the shell requested completions of these commands, prints them and exits the process.
-pub(super) fn complete(commands: fn() -> Command, socket: PathBuf, topics: Vec<&'static str>) {
-    let _ = (SOCKET.set(socket), TOPICS.set(topics));
+pub(super) fn complete(
+    commands: fn() -> Command,
+    client: ClientFactory,
+    topics: Vec<&'static str>,
+) {
+    let _ = (CLIENT_FACTORY.set(client), TOPICS.set(topics));
     CompleteEnv::with_factory(commands).complete();
 }
 
@@ -321,7 +326,7 @@ fn matching_candidates(
 
 /// Calls the agent. Returns `None` on an error or timeout.
 fn query_agent<O: Operation<Answer: FiniteResponse>>(operation: &O) -> Option<Output<O>> {
-    let client = Client::new(SOCKET.get()?);
+    let client = CLIENT_FACTORY.get()?()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     runtime.block_on(async {
         tokio::time::timeout(REQUEST_TIMEOUT, client.call(operation)).await.ok()?.ok()

@@ -12,7 +12,8 @@ use rustix::io::Errno;
 
 /// The hint to print when no agent is running.
 const START_HINT: &str = "start it with `systemctl start peerage` or `peerage agent`; if it uses \
-                     another socket, name it with --socket or PEERAGE_SOCKET";
+                     another socket, name it with --socket or PEERAGE_SOCKET; for a cluster \
+                     elsewhere, run `peerage login URL`";
 
 /// The hint to print when the path cannot be an agent's socket.
 const WRONG_PATH_HINT: &str = "name the agent's socket with --socket or PEERAGE_SOCKET; `peerage config show` shows the \

@@ -86,6 +86,11 @@ impl Console {
         self.terminal.out
     }
 
+    /// Returns whether stderr is a terminal.
+    pub(super) fn stderr_is_terminal(&self) -> bool {
+        self.terminal.err
+    }
+
     /// Returns whether the user can be prompted.
     pub(super) fn can_prompt(&self) -> bool {
         self.terminal.input && self.terminal.err

@@ -17,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Maintenance", &["updates", "rollout", "backup", "backup-schedule", "restore"]),
     ("Diagnosis", &["doctor", "task", "events", "logs"]),
     ("Certificates", &["cert", "acme", "ca"]),
-    ("Access", &["ui", "user", "group", "role", "grant", "token", "realm"]),
+    ("Access", &["ui", "login", "logout", "user", "group", "role", "grant", "token", "realm"]),
     ("Service", &["agent", "helper", "config", "reset", "demo", "guide"]),
 ];
 

@@ -36,6 +36,7 @@ mod guide;
 mod habits;
 mod help;
 mod helper;
+mod https;
 mod images;
 mod import;
 mod inspect;
@@ -57,6 +58,7 @@ mod qr;
 mod reachability;
 mod realm;
 mod reconnect;
+mod remote;
 mod reset;
 mod restore;
 mod rollout;
@@ -95,6 +97,7 @@ pub use help::command_tree;
 pub use helper::HelperArgs;
 pub use installer::{Installer, MissingSoftware};
 pub use offline::{Backups, ListMissingSecrets};
+pub use remote::ClientEnvironment;
 pub use reset::reset_stopped;
 pub use restore::{RestoreArgs, confirm_identity_restore, print_identity_restore};
 pub use source::BackupInput;
@@ -173,6 +176,14 @@ pub enum RootCommand {
     /// `local` and a bridge to the LAN. It shows its plan and asks first. Run it as root on each
     /// host, before or after the host joins. A second run changes nothing.
     Setup(setup::SetupArgs),
+    /// Use a cluster from this machine with an API token, or list the saved logins
+    ///
+    /// The token is asked for, or read from stdin or PEERAGE_TOKEN. It is sent only once the server's
+    /// certificate is trusted or pinned. Scripts can set PEERAGE_URL and PEERAGE_TOKEN instead of
+    /// logging in. See `peerage guide remote`.
+    Login(remote::login::LoginArgs),
+    /// Delete a saved login from this machine
+    Logout(remote::login::LogoutArgs),
 }
 
 /// A subcommand.
@@ -385,7 +396,13 @@ impl CommandLine {
 /// Runs a command against the agent of `client`. Commands that need no agent (`agent`, `demo`,
 /// `config`, `guide`) are rejected.
 pub async fn run_command(command: RootCommand, client: Client, console: &mut Console) -> Exit {
+    if let Err(error) = remote::check_command(&command, &client) {
+        return console.end_of(Err(error));
+    }
     let outcome = match command {
+        RootCommand::Login(_) | RootCommand::Logout(_) => {
+            Err(ApiError::new(ErrorCode::Internal, "this command does not use an agent").into())
+        }
         RootCommand::Base(command) => return run_base_command(command, client, console).await,
         RootCommand::Network(command) => {
             objects::run_object_command(objects::NETWORK, command, &client, console).await
@@ -474,12 +491,13 @@ async fn run_base_command(command: Command, client: Client, console: &mut Consol
 
 /// If the shell requested completions, prints them and exits the process. Otherwise does nothing.
 pub fn handle_shell_completion(socket: PathBuf) {
-    complete_with_topics(socket, Vec::new());
+    completion::complete(command_tree, Box::new(move || Some(Client::new(&socket))), Vec::new());
 }
 
-/// Like [`handle_shell_completion`], and also completes these topics of the guide.
-pub fn complete_with_topics(socket: PathBuf, topics: Vec<&'static str>) {
-    completion::complete(command_tree, socket, topics);
+/// Like [`handle_shell_completion`], and also completes these topics of the guide. It asks the agent
+/// that a command would use.
+pub fn complete_with_topics(environment: fn() -> ClientEnvironment, topics: Vec<&'static str>) {
+    completion::complete(command_tree, Box::new(move || environment().client().ok()), topics);
 }
 
 /// Prints the quick-start text, which lists the commands that set up a cluster.

@@ -10,11 +10,13 @@ use tokio::net::UnixStream;
 pub(super) const HANGING_HINT: &str = "it may be stopped (`kill -CONT`) or waiting for its disk; its unit restarts it after a \
      minute, `systemctl restart peerage` does so at once";
 
-/// The agent process at the other end of the socket.
-#[derive(Debug, Clone, Copy)]
+/// The agent process at the other end of a connection.
+#[derive(Debug, Clone)]
 pub(super) struct AgentPeerProcess {
     /// The agent's process id, if the kernel reports it.
     pid: Option<i32>,
+    /// The agent's URL, if it is reached over HTTPS.
+    url: Option<String>,
     /// Whether the request is a write, which might have been applied even if it timed out.
     writes: bool,
 }
@@ -22,7 +24,11 @@ pub(super) struct AgentPeerProcess {
 impl AgentPeerProcess {
     pub(super) fn from_stream(stream: &UnixStream, writes: bool) -> Self {
         let pid = stream.peer_cred().ok().and_then(|credentials| credentials.pid());
-        Self { pid: pid.filter(|pid| *pid > 0), writes }
+        Self { pid: pid.filter(|pid| *pid > 0), url: None, writes }
+    }
+
+    pub(super) fn remote(url: String, writes: bool) -> Self {
+        Self { pid: None, url: Some(url), writes }
     }
 
     /// Like [`Self::timeout_error`], for a request that the agent may have forwarded to `node`.
@@ -37,6 +43,13 @@ impl AgentPeerProcess {
 
     /// Returns the error for an agent that sent nothing for `silence`.
     pub(super) fn timeout_error(&self, silence: Duration) -> ApiError {
+        if let Some(url) = &self.url {
+            let message = format!("nothing came from {url} for {} s", silence.as_secs());
+            let applied =
+                if self.writes { "the request may have been applied anyway; " } else { "" };
+            return ApiError::new(ErrorCode::Unreachable, message)
+                .hint(format!("{applied}check the network, and the agent on that node"));
+        }
         let pid = self.pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default();
         let seconds = silence.as_secs();
         let message =

@@ -16,7 +16,11 @@ pub(super) async fn print_status(client: &Client, console: &mut Console) -> CliR
     if console.wants_json() {
         return console.print_json(&status);
     }
-    console.print_table(&status_table(&status))?;
+    let mut table = status_table(&status);
+    if let Some(server) = client.server() {
+        table.add_row(["Connection", &server.describe()]);
+    }
+    console.print_table(&table)?;
     for notice in &status.notices {
         console.print_info(format_args!("{}{}", notice.message, repeat_suffix(notice)));
         if let Some(hint) = &notice.hint {

@@ -51,6 +51,7 @@ topics![
     "tasks-and-logs",
     "resources",
     "monitoring",
+    "remote",
     "api",
     "security",
     "proxies",

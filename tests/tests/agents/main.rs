@@ -48,6 +48,7 @@ mod overlay;
 mod proxies;
 mod refusals;
 mod released_data;
+mod remote;
 mod resources;
 mod restarts;
 mod rollouts;

@@ -181,7 +181,7 @@ fn io_error(action: &str, error: &io::Error) -> ApiError {
 fn disconnect_error(error: SocketError) -> ApiError {
     ApiError::new(
         ErrorCode::Unreachable,
-        format!("the console was cut off from this host's agent: {error}"),
+        format!("the console was cut off from the agent: {error}"),
     )
     .hint("check the agent with `peerage status`, or connect from another node")
 }

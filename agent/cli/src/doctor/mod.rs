@@ -52,7 +52,8 @@ pub async fn run(
     client: &Client,
     console: &mut Console,
 ) -> Exit {
-    let outcome = diagnose(args, host.filter(|_| !client.is_forwarding()), client, console).await;
+    let is_local = !client.is_forwarding() && client.server().is_none();
+    let outcome = diagnose(args, host.filter(|_| is_local), client, console).await;
     console.report_outcome(outcome)
 }
 

@@ -15,4 +15,4 @@ mod selector;
 mod snapshot;
 pub(super) mod tree;
 mod unique_name;
-mod vms;
+pub(super) mod vms;

@@ -175,7 +175,7 @@ async fn next_message(socket: &MessageSocket) -> Result<Message, ApiError> {
         Ok(Message::Control(Control::Error(error))) => Err(error),
         Ok(message) => Ok(message),
         Err(error) => {
-            let message = format!("the upload was cut off from this host's agent: {error}");
+            let message = format!("the upload was cut off from the agent: {error}");
             Err(ApiError::new(ErrorCode::Unreachable, message)
                 .hint("check the agent with `peerage status`, and upload the file again"))
         }

@@ -38,7 +38,7 @@ impl Provider for Layer {
 
 pub(super) fn defaults_layer() -> Layer {
     let texts = [
-        ("data_dir", "/var/lib/peerage"),
+        ("data_dir", super::DATA_DIR),
         ("socket", SOCKET),
         ("listen", Listen::DEFAULT),
         ("log", "info"),

@@ -40,6 +40,9 @@ const FILE_VARIABLE: &str = "PEERAGE_CONFIG";
 /// The default path of the API socket.
 pub const SOCKET: &str = "/run/peerage/peerage.sock";
 
+/// The default data directory.
+const DATA_DIR: &str = "/var/lib/peerage";
+
 /// The default socket of the privileged helper. Only root can write to its directory, so it cannot
 /// be redirected.
 const HELPER_SOCKET: &str = "/run/peerage-hands.sock";
@@ -566,15 +569,23 @@ fn short_host_name(name: &str) -> &str {
 /// file, or else [`SOCKET`]. An unreadable file is skipped, because administrators can restrict it
 /// to protect the join token in it.
 pub fn client_socket(flag: Option<PathBuf>, environment: &Environment) -> PathBuf {
-    let variable = || environment.get("PEERAGE_SOCKET").filter(|path| !path.is_empty());
-    let in_file = || {
-        let named = config_file_from_env(environment).map_or(FILE, String::as_str);
-        let layer = layers::read_toml_layer(Path::new(named)).ok()?;
-        layer.values.get("socket")?.as_str().map(PathBuf::from)
-    };
-    flag.or_else(|| variable().map(PathBuf::from))
-        .or_else(in_file)
-        .unwrap_or_else(|| PathBuf::from(SOCKET))
+    flag.or_else(|| configured_path("socket", environment)).unwrap_or_else(|| PathBuf::from(SOCKET))
+}
+
+/// Returns the local agent's data directory, as far as a client can know it.
+pub fn client_data_dir(environment: &Environment) -> PathBuf {
+    configured_path("data_dir", environment).unwrap_or_else(|| PathBuf::from(DATA_DIR))
+}
+
+/// Returns a path from the environment, or else from the configuration file if that is readable.
+fn configured_path(key: &str, environment: &Environment) -> Option<PathBuf> {
+    let variable = environment.get(&format!("PEERAGE_{}", key.to_ascii_uppercase()));
+    if let Some(path) = variable.filter(|path| !path.is_empty()) {
+        return Some(PathBuf::from(path));
+    }
+    let named = config_file_from_env(environment).map_or(FILE, String::as_str);
+    let layer = layers::read_toml_layer(Path::new(named)).ok()?;
+    layer.values.get(key)?.as_str().map(PathBuf::from)
 }
 
 /// Returns the configuration file named by the environment. An empty variable counts as unset.

@@ -95,7 +95,7 @@ fn loss_of_any_process_on_the_way_is_an_error_and_ends_the_command() {
     cli.wait().unwrap();
     wait_until_gone(&pid);
     wait_for_task(&fleet[1], "node.exec", "interrupted");
-    for (node, message) in [(0, "this host's agent"), (1, "pve-2")] {
+    for (node, message) in [(0, "cut off from the agent"), (1, "pve-2")] {
         let (cli, pid) = start_script(&fleet[0], "sleep 600");
         fleet[node].kill();
         fleet[node].restart();

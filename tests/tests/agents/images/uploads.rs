@@ -3,8 +3,10 @@
 use std::fs;
 use std::io::Write as _;
 
+use peerage_tests::laptop::Laptop;
 use peerage_tests::process::anon_rss_bytes;
 use peerage_tests::terminal::TerminalSession;
+use peerage_tests::wait::{SOON, until};
 use peerage_tests::{Fleet, ProcessOutput};
 use serde_json::json;
 
@@ -191,4 +193,16 @@ fn upload_shows_its_progress_until_ctrl_c() {
     terminal.type_text("\x03");
     assert_eq!(site.wait_for_end(&task)["status"], "failed");
     site.wait_until_empty();
+}
+
+#[test]
+fn laptop_uploads_through_one_node_to_another() {
+    let site = ImageSite::new(Fleet::create(2));
+    let laptop = Laptop::logged_in(&site.fleet[0]);
+    let list = || laptop.run("image list store --node pve-2");
+    until("pve-2 knows the token", SOON, list, |output| output.code == 0);
+    let disk = raw_disk(3 * MIB);
+    fs::write(laptop.path("disk.raw"), &disk).unwrap();
+    laptop.run("image add store disk.raw").assert_exit(0);
+    site.assert_stored("disk.raw", disk.as_bytes());
 }

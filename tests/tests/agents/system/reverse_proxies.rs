@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use peerage::guide::Topic;
 use peerage_tests::acme::{Daemon, Nginx, private_host, temp_dir_with};
+use peerage_tests::helper::HelperProcess;
+use peerage_tests::laptop::{Laptop, create_admin_token};
 use peerage_tests::netlab::Namespace;
 use peerage_tests::skip::{is_installed, require_programs};
 use peerage_tests::wait::{SOON, until};
@@ -97,6 +99,38 @@ fn web_ui_works_behind_nginx() {
         let _nginx = Nginx::start(&host.network, 443, server);
         host.assert_web_ui_works();
     }
+}
+
+#[test]
+fn cli_works_behind_nginx() {
+    require_programs(&["nginx"]);
+    let Some(mut host) = ProxyHost::start() else { return };
+    let _helper = HelperProcess::start_for_agent(&host.fleet[0], "[shell]\n");
+    let token = create_admin_token(&host.fleet[0]);
+    let snippet = host.snippet("nginx");
+    let server = snippet.trim().strip_prefix("server {").unwrap().strip_suffix('}').unwrap();
+    let digest = host.shell("openssl x509 -in fullchain.pem -noout -fingerprint -sha256").stdout;
+    let (_, fingerprint) = digest.trim().split_once('=').unwrap();
+    let laptop = Laptop::default();
+    let network = host.network.clone();
+    let run = |line: &str| {
+        let mut command = laptop.command(line);
+        network.enter_on_spawn(&mut command);
+        ProcessOutput::run(&mut command, &token)
+    };
+
+    run("login https://127.0.0.1").assert_exit(5).assert_stderr_contains(&["127.0.0.1:4748"]);
+    let nginx = Nginx::start(&network, 443, server);
+    run(&format!("login https://127.0.0.1 --fingerprint {fingerprint}")).assert_exit(0);
+    run("settings set app/x n=1").assert_exit(0);
+    assert!(run("events").assert_exit(0).stdout.contains("app/x"));
+    assert_eq!(run("node shell -n pve-1 -- echo hi").assert_exit(0).stdout, "hi\n");
+    drop(nginx);
+
+    let _nginx = Nginx::start(&network, 443, &server.replace("$http_upgrade", "''"));
+    run("node shell pve-1").assert_exit(2).assert_stderr_contains(&["must pass the headers"]);
+    host.fleet[0].kill();
+    run("status").assert_exit(5).assert_stderr_contains(&["502", "reverse proxy"]);
 }
 
 #[test]

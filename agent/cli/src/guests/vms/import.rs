@@ -234,6 +234,7 @@ impl<'a> Import<'a> {
 
     /// Returns the name of this node, unless the VM is to go to another.
     async fn require_this_node(&self) -> Result<String, ApiError> {
+        self.client.require_local("the import of a VMID.conf")?;
         let host = self.client.call(&GetStatus {}).await?.node;
         match &self.node {
             Some(other) if !other.eq_ignore_ascii_case(&host.name) && *other != host.id => {

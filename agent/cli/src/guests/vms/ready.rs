@@ -177,7 +177,7 @@ impl Wait<'_> {
         let mut running_at = Instant::now();
         loop {
             // The error that is returned if this attempt is the last one.
-            let (error, is_final) = match client.call(&request).await {
+            let (error, is_final) = match fetch_ssh(&request, client).await {
                 Ok(ssh) if !ssh.has_network => {
                     let message = format!("{guest} has no network card");
                     let hint = format!(
@@ -269,6 +269,13 @@ impl Wait<'_> {
              with `peerage guest start {guest} --wait-ready`"
         ))
     }
+}
+
+async fn fetch_ssh(request: &GetVmSsh, client: &Client) -> Result<VmSsh, ApiError> {
+    let mut ssh = client.call(request).await?;
+    // Over HTTPS, this host is not the VM's node, even if that node has answered itself.
+    ssh.forwarded |= client.server().is_some();
+    Ok(ssh)
 }
 
 fn is_transient(error: &ApiError) -> bool {

@@ -18,6 +18,7 @@ mod node_operations;
 mod pages;
 mod power;
 mod readme;
+mod remote_cli;
 mod reports;
 mod selections;
 mod settings;
