@@ -53,6 +53,7 @@ topics![
     "tasks-and-logs",
     "resources",
     "monitoring",
+    "remote",
     "api",
     "security",
     "proxies",

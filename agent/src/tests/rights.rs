@@ -49,6 +49,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "guests/{node}/{engine}/{key}", "guest.audit", "/nodes/x/guests/x"),
     ("POST", "guests/{node}/{engine}/{key}/power", "guest.power", "/nodes/x/guests/x"),
     ("POST", "guests/{node}/{engine}/{key}/power-task", "guest.power", "/nodes/x/guests/x"),
+    ("POST", "guests/{node}/{engine}/{key}/reset", "guest.power", "/nodes/x/guests/x"),
     ("PATCH", "guests/{node}/{engine}/{key}/tags", "node.modify", "/nodes/x/guests/x"),
     ("GET", "pools", "guest.audit", "any"),
     ("GET", "pools/{pool}", "guest.audit", "any"),

@@ -2,6 +2,7 @@
 //! `guest`, `pool`, `who-has` and `node`.
 
 mod accepted_job;
+mod batch;
 pub(super) mod guest;
 mod health;
 pub(super) mod list;
@@ -10,9 +11,10 @@ pub(super) mod node;
 pub(super) mod pool;
 mod pool_names;
 mod power_task;
+mod reset;
 mod rows;
 mod selector;
 mod snapshot;
 pub(super) mod tree;
 mod unique_name;
-mod vms;
+pub(super) mod vms;

@@ -33,7 +33,7 @@ pub struct RestoreVmArgs {
     in_place: bool,
     /// Restore only this disk, such as disk0, as an additional disk of the original, which may be
     /// running
-    #[arg(long, value_name = "DISK", conflicts_with_all = ["name", "on", "in_place", "net", "start"])]
+    #[arg(long, value_name = "DISK", conflicts_with_all = ["name", "on", "in_place", "net", "start", "pool"])]
     disk: Option<String>,
     /// The VM that gets the disk of --disk, as [NODE/]NAME or [NODE/]UUID [default: the original]
     #[arg(long, value_name = "VM", requires = "disk", add = guest_completer())]
