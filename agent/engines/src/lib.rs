@@ -40,6 +40,7 @@ pub use driver::EngineError;
 pub use libvirt::admin::{DomainState, LibvirtAdmin};
 pub use libvirt::guest_agent::domains_with_guest_agent;
 pub use libvirt::migration::{MigrationParameters, RunState};
+pub use libvirt::statistics::{DeviceCounters, DomainStatistics, read_domain_statistics};
 pub use logs::read_journal;
 pub use operations::{open_console, perform, perform_with_output, power, read_guest_log};
 pub use output::OutputSink;

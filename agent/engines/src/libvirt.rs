@@ -7,6 +7,7 @@ pub(super) mod guest_agent;
 pub(super) mod migration;
 mod operations;
 mod snapshots;
+pub(super) mod statistics;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +24,7 @@ pub(super) use self::operations::LibvirtEngine;
 use super::discovery::EngineSite;
 use super::driver::{Driver, EngineError};
 use super::processes;
-use super::xdr::{LibvirtRpc, XdrWriter};
+use super::xdr::{LibvirtRpc, XdrReader, XdrWriter};
 
 /// Procedure numbers from libvirt's remote_protocol.x.
 const OPEN: u32 = 1;
@@ -81,6 +82,14 @@ struct Domain {
 }
 
 impl Domain {
+    fn decode(reply: &mut XdrReader) -> Result<Self, EngineError> {
+        Ok(Self {
+            name: reply.read_string()?,
+            uuid: reply.read_opaque(16)?.into(),
+            number: reply.read_u32()?,
+        })
+    }
+
     fn encode(&self) -> XdrWriter {
         XdrWriter::default().put_string(&self.name).put_opaque(&self.uuid).put_u32(self.number)
     }
@@ -248,14 +257,7 @@ async fn list_domains(rpc: &mut LibvirtRpc, flags: u32) -> Result<Vec<Domain>, E
     let mut reply =
         rpc.call_procedure(LIST, XdrWriter::default().put_u32(1).put_u32(flags)).await??;
     let count = (reply.read_u32()? as usize).min(GUESTS_MAX + 1);
-    let domain = |_| {
-        Ok(Domain {
-            name: reply.read_string()?,
-            uuid: reply.read_opaque(16)?.into(),
-            number: reply.read_u32()?,
-        })
-    };
-    let mut all = (0..count).map(domain).collect::<Result<Vec<_>, EngineError>>()?;
+    let mut all = (0..count).map(|_| Domain::decode(&mut reply)).collect::<Result<Vec<_>, _>>()?;
     all.sort();
     Ok(all)
 }

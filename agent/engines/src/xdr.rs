@@ -38,6 +38,21 @@ const CONTINUE: u32 = 2;
 /// libvirt error codes that mean permission denied (virterror.h).
 const DENIED: [u32; 5] = [29, 45, 79, 88, 94];
 
+/// The types of a typed parameter (`virTypedParameterType`).
+const TYPE_INT: u32 = 1;
+const TYPE_UINT: u32 = 2;
+const TYPE_LLONG: u32 = 3;
+const TYPE_ULLONG: u32 = 4;
+const TYPE_DOUBLE: u32 = 5;
+const TYPE_BOOLEAN: u32 = 6;
+pub(super) const TYPE_STRING: u32 = 7;
+
+/// The value of a typed parameter. A double is given as its bits.
+pub(super) enum TypedValue {
+    Number(u64),
+    Text(String),
+}
+
 /// An encoder for the arguments of a call.
 #[derive(Default)]
 pub(super) struct XdrWriter(Vec<u8>);
@@ -80,6 +95,19 @@ impl XdrReader {
     pub(super) fn read_string(&mut self) -> Result<String, EngineError> {
         let length = self.read_u32()? as usize;
         Ok(String::from_utf8_lossy(&self.read_opaque(length)?).into_owned())
+    }
+
+    /// Reads the type and the value of a typed parameter.
+    pub(super) fn read_typed_value(&mut self) -> Result<TypedValue, EngineError> {
+        Ok(match self.read_u32()? {
+            TYPE_INT | TYPE_UINT | TYPE_BOOLEAN => TypedValue::Number(self.read_u32()?.into()),
+            TYPE_LLONG | TYPE_ULLONG | TYPE_DOUBLE => TypedValue::Number(self.read_u64()?),
+            TYPE_STRING => TypedValue::Text(self.read_string()?),
+            kind => {
+                let why = format!("it has sent a value of the unknown type {kind}");
+                return Err(EngineError::failed(why));
+            }
+        })
     }
 }
 

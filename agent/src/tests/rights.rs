@@ -109,6 +109,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "vms/{node}/{uuid}/remove", "guest.modify", "/nodes/x/guests/x"),
     ("POST", "guests/{node}/{engine}/{key}/migrate", "guest.migrate", "/nodes/x/guests/x"),
     ("GET", "vm-health", "guest.audit", "any"),
+    ("GET", "vm-statistics", "guest.audit", "any"),
     ("POST", "vms/{node}/{uuid}/acknowledge", "guest.power", "/nodes/x/guests/x"),
     ("GET", "migrations", "guest.audit", "any"),
     ("POST", "vms/{node}/{uuid}/resolve-migration", "guest.migrate", "/nodes/x/guests/x"),

@@ -79,6 +79,7 @@ pub mod vm_import;
 pub mod vm_recovery;
 pub mod vm_setup;
 pub mod vm_ssh;
+pub mod vm_statistics;
 pub mod vms;
 pub mod wait;
 

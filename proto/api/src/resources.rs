@@ -192,7 +192,9 @@ impl Operation for GetStorageHistory {
     }
 }
 
-/// Shows the history of a guest: `cpu`, where 1 is one CPU, and `memory_used` in bytes.
+/// Shows the history of a guest: `cpu`, where 1 is one CPU, and `memory_used` in bytes, as the host
+/// sees it. A libvirt VM also has `guest_memory_used` in bytes, as the guest reports it, and
+/// `disk_read`, `disk_write`, `net_in` and `net_out` in bytes per second.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetGuestHistory {

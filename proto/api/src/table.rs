@@ -76,6 +76,7 @@ macro_rules! operations {
             $crate::migration::MigrateGuest,
             $crate::vm_health::GetVmHealth,
             $crate::vm_health::AcknowledgeVm,
+            $crate::vm_statistics::ListVmStatistics,
             $crate::migration::ListMigrations,
             $crate::migration::ResolveMigration,
             $crate::snapshots::ListSnapshots,

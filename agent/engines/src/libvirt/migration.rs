@@ -10,8 +10,7 @@ use peerage_guest::vm::VmId;
 
 use super::admin::{LibvirtAdmin, Result, domain};
 use super::{DESTROY, GET_STATE, RESUME};
-use crate::driver::EngineError;
-use crate::xdr::{XdrReader, XdrWriter};
+use crate::xdr::{TYPE_STRING, TypedValue, XdrReader, XdrWriter};
 
 /// Procedure numbers from libvirt's remote_protocol.x.
 const GET_HYPERVISOR_VERSION: u32 = 4;
@@ -44,15 +43,6 @@ const FLAGS: u32 = MIGRATE_LIVE
 /// The flag that copies disks. The guest's writes are mirrored in the background: with synchronous
 /// writes (`1 << 18`), QEMU 7.2 corrupts its heap if the mirror is cancelled during a write.
 const COPY_FLAG: u32 = 1 << 6;
-
-/// Values of `virTypedParameterType`.
-const TYPE_INT: u32 = 1;
-const TYPE_UINT: u32 = 2;
-const TYPE_LLONG: u32 = 3;
-const TYPE_ULLONG: u32 = 4;
-const TYPE_DOUBLE: u32 = 5;
-const TYPE_BOOLEAN: u32 = 6;
-const TYPE_STRING: u32 = 7;
 
 /// Values of `virDomainState`.
 const STATE_RUNNING: u32 = 1;
@@ -202,8 +192,9 @@ impl LibvirtAdmin {
         let count = reply.read_u32()?;
         for _ in 0..count {
             let name = reply.read_string()?;
-            let number = read_typed_number(&mut reply)?;
-            statistics.insert(name, number);
+            if let TypedValue::Number(number) = reply.read_typed_value()? {
+                statistics.insert(name, number);
+            }
         }
         if has_job { Ok(Some(statistics)) } else { Ok(None) }
     }
@@ -267,19 +258,6 @@ impl LibvirtAdmin {
 
 fn unix_uri(socket: &str) -> String {
     format!("unix://{socket}")
-}
-
-/// Reads the type and the value of a typed parameter. A double yields its bits, and a string 0.
-fn read_typed_number(reply: &mut XdrReader) -> Result<u64> {
-    match reply.read_u32()? {
-        TYPE_INT | TYPE_UINT | TYPE_BOOLEAN => reply.read_u32().map(u64::from),
-        TYPE_LLONG | TYPE_ULLONG | TYPE_DOUBLE => reply.read_u64(),
-        TYPE_STRING => {
-            reply.read_string()?;
-            Ok(0)
-        }
-        kind => Err(EngineError::failed(format!("it has sent a value of the unknown type {kind}"))),
-    }
 }
 
 /// Reads the cookie that a phase returns, without its terminating NUL.

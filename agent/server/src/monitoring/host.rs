@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use peerage_api::vm_statistics::VmStatistics;
 use peerage_model::resources::disks::{DiskReport, Health};
 use peerage_model::resources::{Figure, FileSystem, StorageUsage};
 use peerage_services::resources::{Measurement, Resources};
@@ -9,11 +10,12 @@ use peerage_services::resources::{Measurement, Resources};
 /// A label, which is empty if the metric has none, and a value.
 pub(super) type Sample = (String, String);
 
-/// The last periodic measurement, with the storages and disks.
+/// The last periodic measurement, with the storages, disks and VMs.
 pub(super) struct HostSnapshot {
     measurement: Arc<Measurement>,
     storages: Vec<StorageUsage>,
     disks: DiskReport,
+    vms: Vec<VmStatistics>,
 }
 
 impl HostSnapshot {
@@ -23,6 +25,7 @@ impl HostSnapshot {
             measurement: resources.sampled()?,
             storages: resources.storages(),
             disks: resources.disks(),
+            vms: resources.vm_statistics(),
         })
     }
 
@@ -54,6 +57,16 @@ impl HostSnapshot {
             .iter()
             .map(|storage| (storage.id.clone(), read(storage).to_string()))
             .collect()
+    }
+
+    /// Returns a sample for each VM that is on.
+    pub(super) fn vms(&self, read: fn(&VmStatistics) -> Option<u64>) -> Vec<Sample> {
+        let running = self.vms.iter().filter(|vm| vm.totals.is_some());
+        running.filter_map(|vm| Some((vm.name.clone(), read(vm)?.to_string()))).collect()
+    }
+
+    pub(super) fn vm_named(&self, name: &str) -> Option<&VmStatistics> {
+        self.vms.iter().find(|vm| vm.name == name)
     }
 
     pub(super) fn disk_health(&self) -> Vec<Sample> {

@@ -15,6 +15,9 @@ use peerage_types::notice::NoticeTopic;
 use super::host::{HostSnapshot, Sample};
 use crate::api::MetricsSnapshot;
 
+/// The label whose value is the name of a libvirt VM.
+pub(super) const VM_LABEL: &str = "vm";
+
 /// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
@@ -78,6 +81,20 @@ const fn host_gauge(
     read: fn(&HostSnapshot) -> Vec<Sample>,
 ) -> Metric {
     Metric { name, kind: MetricKind::Gauge, label, help, read: Source::Host(read) }
+}
+
+const fn vm_counter(
+    name: &'static str,
+    help: &'static str,
+    read: fn(&HostSnapshot) -> Vec<Sample>,
+) -> Metric {
+    Metric {
+        name,
+        kind: MetricKind::Counter,
+        label: Some(VM_LABEL),
+        help,
+        read: Source::Host(read),
+    }
 }
 
 const fn counter(
@@ -412,6 +429,41 @@ pub const METRICS: &[Metric] = &[
         Some("storage"),
         "Size of each active storage.",
         |h| h.storages(|usage| usage.total),
+    ),
+    host_gauge("peerage_vm_cores", Some(VM_LABEL), "Cores of each running libvirt VM.", |h| {
+        h.vms(|vm| Some(vm.cores.into()))
+    }),
+    host_gauge(
+        "peerage_vm_memory_total_bytes",
+        Some(VM_LABEL),
+        "Size of the memory of each running libvirt VM.",
+        |h| h.vms(|vm| Some(vm.memory_bytes)),
+    ),
+    host_gauge(
+        "peerage_vm_memory_used_bytes",
+        Some(VM_LABEL),
+        "Memory that the guest uses, without caches; absent if it reports none.",
+        |h| h.vms(|vm| vm.memory_used_bytes),
+    ),
+    vm_counter(
+        "peerage_vm_disk_read_bytes_total",
+        "Bytes that the VM has read from its disks.",
+        |h| h.vms(|vm| Some(vm.totals?.disk_read)),
+    ),
+    vm_counter(
+        "peerage_vm_disk_written_bytes_total",
+        "Bytes that the VM has written to its disks.",
+        |h| h.vms(|vm| Some(vm.totals?.disk_write)),
+    ),
+    vm_counter(
+        "peerage_vm_network_received_bytes_total",
+        "Bytes that the VM's network cards have received.",
+        |h| h.vms(|vm| Some(vm.totals?.net_in)),
+    ),
+    vm_counter(
+        "peerage_vm_network_sent_bytes_total",
+        "Bytes that the VM's network cards have sent.",
+        |h| h.vms(|vm| Some(vm.totals?.net_out)),
     ),
 ];
 

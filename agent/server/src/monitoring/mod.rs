@@ -2,7 +2,8 @@
 //!
 //! `/healthz` is for load balancers and unauthenticated clients, so it reveals no names. `/metrics`
 //! names the members, so it requires `dc.audit` on `/` unless the configuration makes it public.
-//! It leaves out the objects that a deny rule hides from the caller.
+//! It leaves out the objects that a deny rule hides from the caller, and the VMs on which the caller
+//! lacks `guest.audit`.
 
 mod host;
 mod metrics;
@@ -113,9 +114,12 @@ impl MonitoringState {
         };
         let CachedMetrics { agent, host, .. } = cache.insert(cached);
         let is_hidden = |label: &str, value: &str| {
-            visibility
-                .as_ref()
-                .is_some_and(|visibility| names_denied_object(visibility, label, value))
+            let Some(visibility) = &visibility else { return false };
+            if label != metrics::VM_LABEL {
+                return names_denied_object(visibility, label, value);
+            }
+            let vm = host.as_ref().and_then(|host| host.vm_named(value));
+            !vm.is_some_and(|vm| visibility.is_visible(vm))
         };
         let text = metrics::render_prometheus_text(agent, host.as_ref(), is_hidden);
         Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::arrivals::{ARRIVALS, Arrival, Arrivals};
 use super::cache::FileCache;
 use super::history::GuestHistory;
 use super::local::{InventoryStage, LocalGuests};
@@ -59,6 +60,8 @@ pub(super) enum CollectorRequest {
     SetRecoveryFailing(bool),
     /// Replaces what is known of migrations.
     SetMigrations(MigrationSummary),
+    /// Records the live migration of the VM with this UUID to this node.
+    AddArrival(String, Arrival),
 }
 
 /// What the list of guests and the node's health show of its migrations.
@@ -89,6 +92,7 @@ pub(super) fn spawn_collector(
         let task = CollectorTask {
             collector: GuestCollector::new(units.clone(), cache.read_items(LAST_KNOWN).await),
             saved_units: units,
+            arrivals: Arrivals::new(cache.read_items(ARRIVALS).await),
             engine_paths: Arc::new(engine_paths),
             helper,
             cache,
@@ -143,6 +147,7 @@ async fn save_guests_on_change(
 struct CollectorTask {
     collector: GuestCollector,
     saved_units: Vec<Guest>,
+    arrivals: Arrivals,
     engine_paths: Arc<EnginePaths>,
     helper: HelperClient,
     cache: FileCache,
@@ -277,6 +282,12 @@ impl CollectorTask {
                 self.migrations = summary;
                 self.update_notice(&self.local_guests.borrow().inventory);
             }
+            CollectorRequest::AddArrival(uuid, arrival) => {
+                let inventory = self.local_guests.borrow().inventory.clone();
+                let arrivals = self.arrivals.insert(uuid, arrival, &inventory);
+                let cache = self.cache.clone();
+                spawn(async move { cache.write_items(ARRIVALS, arrivals).await });
+            }
             CollectorRequest::SetRecoveryFailing(is_failing) => {
                 self.is_recovery_failing = is_failing;
                 self.update_notice(&self.local_guests.borrow().inventory);
@@ -392,6 +403,7 @@ impl CollectorTask {
             if let Some(status) = self.migrations.statuses.get(&guest.id) {
                 guest.word = (*status).to_owned();
             }
+            self.arrivals.restore_start_time(guest);
         }
         let before = self.local_guests.borrow().clone();
         let stage = match self.host.is_some()

@@ -6,6 +6,7 @@
 //! cannot be fetched now is shown as last known, with its age.
 
 mod agent_addresses;
+mod arrivals;
 mod cache;
 mod collector;
 mod dispatch;
@@ -25,6 +26,7 @@ mod replication;
 mod rpc;
 mod sampling;
 mod source;
+mod vm_statistics;
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -32,6 +34,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_api::vm_statistics::VmStatistics;
 use peerage_base::task::spawn;
 use peerage_engines::EnginePaths;
 use peerage_guest::vm::health::VmProblem;
@@ -39,7 +42,7 @@ use peerage_helper::HelperClient;
 use peerage_jobs::Jobs;
 use peerage_mesh::Session;
 use peerage_model::guests::Load;
-use peerage_model::guests::{Detail, GuestKey, HISTORY_MAX, Inventory, Moment};
+use peerage_model::guests::{Detail, Engine, GuestKey, HISTORY_MAX, Inventory, Moment};
 use peerage_node::node::Node;
 use peerage_types::id::NodeId;
 use tokio::sync::{mpsc, watch};
@@ -53,7 +56,9 @@ use self::local::LocalGuests;
 use self::observed_addresses::ObserverTask;
 use self::remote::RemoteInventories;
 use self::replication::InventoryReplicator;
+use self::vm_statistics::VmStatisticsPoller;
 
+pub(crate) use arrivals::Arrival;
 pub(crate) use collector::MigrationSummary;
 pub use drain::Drains;
 pub use drain_request::Drain;
@@ -77,6 +82,7 @@ pub struct Guests {
     history: GuestHistory,
     cache: FileCache,
     jobs: Jobs,
+    vm_statistics: VmStatisticsPoller,
     /// Counts changes to the known guests, on this node or others.
     change_count: watch::Sender<u64>,
     /// The components that run while the node is in a cluster.
@@ -119,6 +125,7 @@ impl Guests {
             collector: guests.collector.clone(),
         };
         spawn(observer.run(guests.cache.clone()));
+        spawn(guests.vm_statistics.clone().run(node, guests.local_guests.clone()));
         spawn(guests.clone().run_cluster_tasks(sessions));
         guests
     }
@@ -164,6 +171,7 @@ impl Guests {
             history,
             cache,
             jobs,
+            vm_statistics: VmStatisticsPoller::default(),
             change_count,
             cluster_tasks: watch::Sender::new(None),
             power,
@@ -282,6 +290,26 @@ impl Guests {
             .map(|guest| guest.full_key())
             .zip(local.loads.iter().copied())
             .collect()
+    }
+
+    /// Returns the latest statistics of this node's libvirt VMs, without asking libvirt.
+    pub(crate) fn vm_statistics(&self) -> Vec<VmStatistics> {
+        self.vm_statistics.latest()
+    }
+
+    /// Returns the statistics of this node's libvirt VMs. Waits up to a second for new ones.
+    #[doc(hidden)]
+    pub async fn fetch_vm_statistics(&self) -> Vec<VmStatistics> {
+        if !self.inventory().guests.iter().any(|guest| guest.engine == Engine::Libvirt) {
+            return Vec::new();
+        }
+        self.vm_statistics.fetch().await
+    }
+
+    /// Lets a VM that has arrived by a live migration keep its uptime.
+    pub(crate) async fn record_arrival(&self, uuid: String, arrival: Arrival) {
+        // The collector ends only with the agent.
+        let _ = self.collector.send(CollectorRequest::AddArrival(uuid, arrival)).await;
     }
 
     /// Returns this node's inventory.

@@ -1,8 +1,8 @@
-//! Loads and saves the history file.
+//! Loads and saves the history file, and beside it the file with the statistics of VMs.
 
 use std::fs;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use peerage_base::atomic_file::Replacement;
 use peerage_model::resources::history::{FILE_BYTES, History};
@@ -11,12 +11,27 @@ use tracing::warn;
 /// The name of the file in the data directory.
 pub const HISTORY_FILE: &str = "history";
 
-/// Loads the history. A damaged file is renamed, so that it is not overwritten.
+/// Maximum size of the file with the statistics of VMs, whose series are wider.
+const VM_FILE_BYTES_MAX: usize = 2 * FILE_BYTES;
+
+fn vm_file(path: &Path) -> PathBuf {
+    path.with_file_name("vm-history")
+}
+
+/// Loads the history at `path`, and that of the VMs' statistics.
+///
+/// # Errors
+/// As for [`load`].
+pub(super) fn load_all(path: &Path) -> io::Result<(History, History)> {
+    Ok((load(path, FILE_BYTES)?, load(&vm_file(path), VM_FILE_BYTES_MAX)?))
+}
+
+/// Loads one history. A damaged file is renamed, so that it is not overwritten.
 ///
 /// # Errors
 /// The file cannot be read or renamed, and must be left alone.
-pub(super) fn load(path: &Path) -> io::Result<History> {
-    let error = match read(path).map(|bytes| History::decode(&bytes)) {
+fn load(path: &Path, bytes_max: usize) -> io::Result<History> {
+    let error = match read(path, bytes_max).map(|bytes| History::decode(&bytes)) {
         Ok(Ok(history)) => return Ok(history),
         Ok(Err(error)) => error,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(History::default()),
@@ -32,12 +47,12 @@ pub(super) fn load(path: &Path) -> io::Result<History> {
     Ok(History::default())
 }
 
-fn read(path: &Path) -> io::Result<Vec<u8>> {
+fn read(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     if !fs::symlink_metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
     let mut bytes = Vec::new();
-    fs::File::open(path)?.take(FILE_BYTES as u64).read_to_end(&mut bytes)?;
+    fs::File::open(path)?.take(bytes_max as u64).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
@@ -47,4 +62,14 @@ pub(super) fn save(path: &Path, encoded: &[u8]) -> io::Result<()> {
         file.write_all(encoded)?;
         file.set_len(FILE_BYTES as u64)
     })
+}
+
+/// Replaces the file with the statistics of VMs, beside the history file at `path`. A node without
+/// any has no such file.
+pub(super) fn save_vm_history(path: &Path, history: &History) -> io::Result<()> {
+    let file = vm_file(path);
+    if *history != History::default() {
+        return Replacement::new(&file).write(&history.encode());
+    }
+    if file.exists() { fs::remove_file(&file) } else { Ok(()) }
 }

@@ -21,10 +21,11 @@ pub use alerts::ALERTS_FILE;
 pub use gossip::{Gossip, SendMessage};
 pub use history_file::HISTORY_FILE;
 use peerage_api::resources::{System, UsageHistory};
+use peerage_api::vm_statistics::VmStatistics;
 use peerage_base::task::{spawn, spawn_blocking};
 use peerage_helper::HelperClient;
 use peerage_mesh::Message;
-use peerage_model::guests::GuestKey;
+use peerage_model::guests::{Engine, GuestKey};
 use peerage_model::resources::history::{History, Range, Series};
 use peerage_model::resources::{Figure, Record, StorageUsage};
 use peerage_node::node::Node;
@@ -57,6 +58,10 @@ pub enum Subject<'s> {
 
 const GUEST_COLUMNS: [&str; 2] = ["cpu", "memory_used"];
 
+/// The columns from libvirt's statistics. They have a history and a file of their own, because the
+/// width of a guest's series is fixed by what older versions read and send.
+const VM_COLUMNS: [&str; 5] = ["guest_memory_used", "disk_read", "disk_write", "net_in", "net_out"];
+
 impl Subject<'_> {
     /// Returns its name in the history file.
     fn name(self) -> String {
@@ -76,24 +81,27 @@ impl Subject<'_> {
             Self::Storage(_) => vec!["used", "total"],
             Self::Guest(_) => GUEST_COLUMNS.to_vec(),
         };
-        let averages = |at| {
-            series.map_or_else(
-                || vec![None; range.points()],
-                |series| series.averages(at, range, now_s),
-            )
-        };
-        let series = columns
-            .into_iter()
-            .enumerate()
-            .map(|(at, name)| (name.to_owned(), averages(at)))
-            .collect();
         UsageHistory {
             start_s: range.start_s(now_s),
             step_s: range.step_s(),
-            series,
+            series: named_averages(&columns, series, range, now_s),
             partial: false,
         }
     }
+}
+
+/// Returns the averages of each column of a series, by the column's name.
+fn named_averages(
+    columns: &[&str],
+    series: Option<&Series>,
+    range: Range,
+    now_s: u64,
+) -> BTreeMap<String, Vec<Option<f64>>> {
+    let averages = |at| match series {
+        Some(series) => series.averages(at, range, now_s),
+        None => vec![None; range.points()],
+    };
+    columns.iter().enumerate().map(|(at, name)| ((*name).to_owned(), averages(at))).collect()
 }
 
 /// The service. Clones share their state.
@@ -120,6 +128,7 @@ struct State {
     /// The last measurement, periodic or live.
     latest: Option<Arc<Measurement>>,
     history: History,
+    vm_history: History,
     first_minutes: first_minutes::FirstMinutes,
     disks: DiskState,
     members: BTreeMap<NodeId, Gossiped>,
@@ -161,12 +170,13 @@ impl Resources {
         self.check_arrays().await;
         if let Some(path) = file {
             let file = path.clone();
-            match spawn_blocking(move || history_file::load(&file))
+            match spawn_blocking(move || history_file::load_all(&file))
                 .await
                 .unwrap_or_else(|error| Err(error.into()))
             {
-                Ok(history) => {
+                Ok((history, vm_history)) => {
                     self.state().history = history;
+                    self.state().vm_history = vm_history;
                     *self.0.file.lock().await = Some(path);
                 }
                 Err(error) => warn!(
@@ -218,7 +228,21 @@ impl Resources {
 
     /// Returns the history that this node has recorded.
     pub fn history(&self, subject: Subject<'_>, range: Range) -> UsageHistory {
-        subject.history(self.state().history.series(&subject.name()), range, self.now_s())
+        let now_s = self.now_s();
+        let name = subject.name();
+        let state = self.state();
+        let mut history = subject.history(state.history.series(&name), range, now_s);
+        if matches!(subject, Subject::Guest(guest) if guest.engine == Engine::Libvirt) {
+            let series = state.vm_history.series(&name);
+            history.series.extend(named_averages(&VM_COLUMNS, series, range, now_s));
+        }
+        history
+    }
+
+    /// Returns the latest statistics of this node's libvirt VMs.
+    #[doc(hidden)]
+    pub fn vm_statistics(&self) -> Vec<VmStatistics> {
+        self.0.guests.vm_statistics()
     }
 
     /// Returns what this node knows of the history on a node that does not respond: for the node
@@ -249,8 +273,19 @@ impl Resources {
         self.state().history.import(&Subject::Guest(guest).name(), bytes, GUEST_COLUMNS.len());
     }
 
+    pub(crate) fn export_vm_history(&self, vm: &GuestKey) -> Option<Vec<u8>> {
+        self.state().vm_history.export(&Subject::Guest(vm).name())
+    }
+
+    pub(crate) fn import_vm_history(&self, vm: &GuestKey, bytes: &[u8]) {
+        self.state().vm_history.import(&Subject::Guest(vm).name(), bytes, VM_COLUMNS.len());
+    }
+
     pub(crate) fn remove_guest_history(&self, guest: &GuestKey) {
-        self.state().history.remove(&Subject::Guest(guest).name());
+        let name = Subject::Guest(guest).name();
+        let mut state = self.state();
+        state.history.remove(&name);
+        state.vm_history.remove(&name);
     }
 
     async fn measure(&self, earlier: Option<Arc<Measurement>>) -> Option<Arc<Measurement>> {

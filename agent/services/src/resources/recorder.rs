@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use peerage_api::resources::{Range, UsageHistory};
 use peerage_base::task::spawn_blocking;
+use peerage_model::guests::{Engine, GuestKey};
 use peerage_model::resources::Figures;
 use peerage_node::membership::Membership;
 use peerage_types::address::Address;
@@ -33,8 +34,11 @@ impl Resources {
         let file = self.0.file.lock().await;
         let Some(path) = file.clone().filter(|_| self.sampled().is_some()) else { return };
         let encoded = self.state().history.encode();
+        let vm_history = self.state().vm_history.clone();
         let save = move || {
-            if let Err(error) = history_file::save(&path, &encoded) {
+            let saved = history_file::save(&path, &encoded)
+                .and_then(|()| history_file::save_vm_history(&path, &vm_history));
+            if let Err(error) = saved {
                 warn!("the history cannot be saved in {}: {error}", path.display());
             }
         };
@@ -80,6 +84,7 @@ impl Resources {
             }
             if let Some(measurement) = &earlier {
                 self.add_to_history(measurement);
+                self.add_to_vm_history(measurement.time_s);
                 self.0.sampled.send_replace(earlier.clone());
                 self.update_alerts(measurement).await;
             }
@@ -123,6 +128,25 @@ impl Resources {
             .first_minutes
             .history(cluster, self.now_s())
             .filter(|_| minutes <= YOUNG_MINUTES_MAX)
+    }
+
+    fn add_to_vm_history(&self, time_s: u64) {
+        let vms = self.vm_statistics();
+        let mut state = self.state();
+        for vm in vms {
+            // In the order of `VM_COLUMNS`.
+            let sample = [
+                vm.memory_used_bytes.map(|bytes| bytes as f64),
+                vm.rates.map(|rates| rates.disk_read),
+                vm.rates.map(|rates| rates.disk_write),
+                vm.rates.map(|rates| rates.net_in),
+                vm.rates.map(|rates| rates.net_out),
+            ];
+            if sample.iter().any(Option::is_some) {
+                let key = GuestKey { engine: Engine::Libvirt, key: vm.uuid.to_string() };
+                state.vm_history.add(&Subject::Guest(&key).name(), time_s, &sample);
+            }
+        }
     }
 
     fn add_to_history(&self, measurement: &Measurement) {

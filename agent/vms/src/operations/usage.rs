@@ -57,14 +57,15 @@ fn read_usage(worker: &Worker, id: VmId, bridges: &[HostBridge]) -> Result<VmUsa
 fn spec_volumes(worker: &Worker, spec: &VmSpec) -> Vec<VolumeUsage> {
     let mut volumes = Vec::new();
     for disk in &spec.disks {
-        volumes.push(match &disk.chain.volume {
+        let usage = match &disk.chain.volume {
             Volume::File(file) => file_usage(worker, file),
             Volume::Logical(volume) => VolumeUsage {
                 storage: volume.storage.clone(),
                 path: Some(volume.path()),
                 ..VolumeUsage::default()
             },
-        });
+        };
+        volumes.push(VolumeUsage { size: Some(disk.chain.size), ..usage });
     }
     for cd in spec.cd_images() {
         volumes.push(VolumeUsage { is_cd: true, ..file_usage(worker, cd) });

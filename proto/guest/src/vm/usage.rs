@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::details::VmDetails;
 use super::names::{ImageRef, VmId};
+use super::size::ByteSize;
 
 /// What a VM of libvirt needs to run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,6 +28,9 @@ pub struct VolumeUsage {
     pub storage: Option<String>,
     /// Its file or device, if that is known.
     pub path: Option<String>,
+    /// The size that the guest sees, if it is a disk of a VM that peerage manages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<ByteSize>,
     /// Whether it is a CD.
     pub is_cd: bool,
     /// Whether the VM expects another directory or mount point than its storage has.
@@ -62,8 +66,12 @@ impl From<VmDetails> for VmUsage {
         let images: Vec<ImageRef> = vm.cd_images().filter_map(|iso| iso.parse().ok()).collect();
         let mut usage = Self { id: Some(vm.id), name: vm.name, ..Self::default() };
         for disk in vm.disks {
-            let path = Some(disk.path);
-            usage.volumes.push(VolumeUsage { storage: disk.storage, path, ..Default::default() });
+            usage.volumes.push(VolumeUsage {
+                storage: disk.storage,
+                path: Some(disk.path),
+                size: Some(disk.size),
+                ..Default::default()
+            });
         }
         for image in images {
             let storage = Some(image.storage().to_owned());

@@ -23,6 +23,9 @@ const AGENT_CHANNEL: &str =
 const SPICE_CHANNEL: &str =
     "<channel type='spicevmc'><target type='virtio' name='com.redhat.spice.0'/></channel>";
 
+/// Has the guest report its memory usage every 10 seconds. The guest's hardware is the same without it.
+const BALLOON_STATISTICS: &str = "<stats period='10'/>";
+
 /// VNC listens on no port, because libvirt hands each console a file descriptor.
 const VNC: &str = "<graphics type='vnc'><listen type='none'/></graphics>";
 
@@ -146,4 +149,5 @@ fn balloon(settings: &MachineSettings) -> Element {
     element("memballoon")
         .set("model", if settings.balloon { "virtio" } else { "none" })
         .set_some("freePageReporting", settings.free_page_reporting.then_some("on"))
+        .markup_if(settings.balloon, BALLOON_STATISTICS)
 }

@@ -33,6 +33,7 @@ mod relocate;
 mod restore;
 mod setup;
 mod ssh;
+mod statistics;
 mod storage_move;
 mod usage;
 

@@ -126,7 +126,7 @@ impl Agent {
                 continue;
             }
             for volume in vm.volumes {
-                let volume = VolumeUsage { path: None, ..volume };
+                let volume = VolumeUsage { path: None, size: None, ..volume };
                 let storage = volume.storage.as_deref().map(storage_path);
                 let is_readable = storage.is_some_and(|path| visibility.can_read(&path));
                 if is_readable && !hidden.volumes.contains(&volume) {

@@ -25,6 +25,7 @@ use super::protocol::{Control, Frame, Request, Returned, VmHistory, read};
 use super::proxy::Meter;
 use super::session::{Role, Session};
 use super::tracker::check_not_drained;
+use crate::guests::Arrival;
 use crate::vms::Vms;
 use crate::vms::identity::guest_key;
 
@@ -106,6 +107,8 @@ impl Vms {
         history: VmHistory,
     ) {
         let peer = control.bulk.peer;
+        let begun_ms = self.0.node.now().wall_ms;
+        let started_ms = history.uptime_ms.and_then(|uptime_ms| begun_ms.checked_sub(uptime_ms));
         // The node must count as migrating from now on, but the migration is tracked only once the
         // worker reports its first phase. This guard covers the time in between.
         let mut arrival_guard =
@@ -143,15 +146,24 @@ impl Vms {
         if !is_dry_run {
             self.end_session(migration_id.as_ref());
         }
+        // Without an ID, the worker has refused the VM before it started a process.
+        if let Some(started_ms) = started_ms
+            && migration_id.is_some()
+        {
+            let arrival = Arrival { started_ms, begun_ms, ended_ms: self.0.node.now().wall_ms };
+            self.0.guests.record_arrival(vm.to_string(), arrival).await;
+        }
     }
 
     fn import_vm_history(&self, vm: &VmId, history: VmHistory) {
-        let VmHistory { events, graphs, addresses } = history;
+        let VmHistory { events, graphs, statistics, addresses, .. } = history;
         self.0.guests.observed_addresses.set_hints(vm.clone(), addresses);
         let key = guest_key(vm);
         self.0.guests.import_history(&key, events);
         let graphs = BASE64.decode(graphs.as_bytes()).unwrap_or_default();
         self.0.resources.import_guest_history(&key, &graphs);
+        let statistics = BASE64.decode(statistics.as_bytes()).unwrap_or_default();
+        self.0.resources.import_vm_history(&key, &statistics);
     }
 
     /// Extends a VM's permissions to this node, and starts the worker that receives the VM from

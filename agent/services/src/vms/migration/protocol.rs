@@ -63,6 +63,10 @@ pub(super) struct VmHistory {
     pub(super) events: Vec<Moment>,
     /// Its graphs, in Base64.
     pub(super) graphs: String,
+    /// Its graphs from libvirt's statistics, in Base64.
+    pub(super) statistics: String,
+    /// For how long it has been running. Unlike a time, this does not depend on the sender's clock.
+    pub(super) uptime_ms: Option<u64>,
     /// Its addresses, for which the target asks the guest.
     pub(super) addresses: Vec<IpAddr>,
 }

@@ -141,7 +141,12 @@ impl Vms {
         let key = guest_key(vm);
         let graphs = self.0.resources.export_guest_history(&key).unwrap_or_default();
         let addresses = self.0.guests.observed_addresses.vm(vm).unwrap_or_default().addresses;
+        let statistics = self.0.resources.export_vm_history(&key).unwrap_or_default();
+        let inventory = self.0.guests.inventory();
+        let started_ms = inventory.guest(&key).and_then(|guest| guest.since_ms);
         VmHistory {
+            statistics: BASE64.encode(&statistics),
+            uptime_ms: started_ms.and_then(|ms| self.0.node.now().wall_ms.checked_sub(ms)),
             events: self.0.guests.export_history(&key),
             graphs: BASE64.encode(&graphs),
             addresses,

@@ -80,7 +80,8 @@ fn definitions(host: &Host) -> [String; VMS.len()] {
 /// libvirt reorders the controllers when it loads one.
 fn comparable_parts(definition: &str) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
-    for line in definition.lines() {
+    // The period of the balloon's statistics is not part of the guest's hardware.
+    for line in definition.lines().filter(|line| !line.contains("<stats period=")) {
         let is_inside_part = line.starts_with("      ") || line.starts_with("    </");
         match parts.last_mut() {
             Some(part) if is_inside_part => part.push_str(line),
