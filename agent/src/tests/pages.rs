@@ -83,7 +83,7 @@ async fn backup_downloads_and_start_page_explains_restore() {
     let here = agent.sign_in_as_root().await;
     assert!(agent.get_page("/", &here).await.body.contains("<code>peerage restore FILE</code>"));
     agent.run_cli_ok("create lab").await;
-    let settings = agent.get_page("/backup", &here).await.body;
+    let settings = agent.get_page("/backup-schedule", &here).await.body;
     assert!(
         settings.contains("action=\"/backup\"") && settings.contains("id=\"schedule\""),
         "{settings}"

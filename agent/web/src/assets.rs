@@ -27,6 +27,7 @@ pub(super) static STYLE: LazyLock<Asset> = LazyLock::new(|| {
             include_str!("assets/forms.css"),
             include_str!("assets/charts.css"),
             include_str!("assets/images.css"),
+            include_str!("assets/guests.css"),
             include_str!("assets/console.css")
         ),
     )

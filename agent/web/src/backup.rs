@@ -1,4 +1,4 @@
-//! The Backup page, and the download of a backup of the cluster.
+//! The Backup page, with a tab for VMs and one for the configuration, and the download of a backup of the cluster.
 
 use axum::extract::rejection::FormRejection;
 use axum::http::HeaderMap;
@@ -32,35 +32,55 @@ struct BackupForm {
 
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
-        .route(PATH, get(show_page).post(download_backup))
-        .route(backup_schedule::PATH, get(show_page).post(save_schedule))
+        .route(PATH, get(show_vms).post(download_backup))
+        .route(backup_schedule::PATH, get(show_configuration).post(save_schedule))
 }
 
 async fn save_schedule(view: View, Form(form): Form<ScheduleForm>) -> Response {
     let Err(error) = backup_schedule::save_or_remove(&view, &form).await else {
-        return Redirect::to(PATH).into_response();
+        return Redirect::to(backup_schedule::PATH).into_response();
     };
     let panels = backup_schedule::render_panels(&view, Some((form, &error))).await;
     with_error_status(Some(&error), render_page(&view, &panels, None))
 }
 
-async fn show_page(view: View) -> Response {
-    let (vms, schedule) =
-        tokio::join!(render_backup_panels(&view), backup_schedule::render_panels(&view, None));
-    render_page(&view, &html! { (vms) (schedule) }, None)
+async fn show_vms(view: View) -> Response {
+    let panels = render_backup_panels(&view).await;
+    // The user may see nothing of the VMs.
+    if panels.0.is_empty() {
+        return show_configuration(view).await;
+    }
+    render_tab(&view, PATH, &panels)
 }
 
-/// Renders the page with the panels of the schedule, and with the error of a download.
+async fn show_configuration(view: View) -> Response {
+    render_page(&view, &backup_schedule::render_panels(&view, None).await, None)
+}
+
+/// Renders the tab that has this path.
+fn render_tab(view: &View, current: &str, panels: &Markup) -> Response {
+    let labels = &view.messages().guest_pages;
+    let tabs =
+        [(PATH, labels.backup_vms_tab), (backup_schedule::PATH, labels.backup_configuration_tab)];
+    let content = html! {
+        nav.tabs #backup-tabs aria-label=(Page::Backup.label(view.language)) {
+            @for (path, label) in tabs {
+                a href=(path) aria-current=[(path == current).then_some("page")] { (label) }
+            }
+        }
+        div.stack { (panels) }
+    };
+    let facts = html! { li { (view.messages().backup_schedule.fact) } };
+    view.render_section_page(Page::Backup, &facts, &Markup::default(), &content)
+}
+
+/// Renders the configuration's tab with the panels of the schedule, and with the error of a download.
 fn render_page(view: &View, schedule: &Markup, error: Option<&ApiError>) -> Response {
     let download = render_download_panel(view, error);
     // The panel with the error comes first, so that it is seen.
     let panels = if error.is_some() { [&download, schedule] } else { [schedule, &download] };
-    let content = html! { div.stack { @for panel in panels { (panel) } } };
-    let facts = html! { li { (view.messages().backup_schedule.fact) } };
-    with_error_status(
-        error,
-        view.render_section_page(Page::Backup, &facts, &Markup::default(), &content),
-    )
+    let panels = html! { @for panel in panels { (panel) } };
+    with_error_status(error, render_tab(view, backup_schedule::PATH, &panels))
 }
 
 fn render_download_panel(view: &View, error: Option<&ApiError>) -> Markup {

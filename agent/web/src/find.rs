@@ -222,7 +222,7 @@ fn page_links(view: &View) -> Vec<Link> {
         (Page::Certs, "/acme/accounts", |messages| messages.certs.accounts),
         (Page::Certs, "/acme/plugins", |messages| messages.certs.plugins),
         (Page::Certs, "/ca", |messages| messages.certs.ca),
-        (Page::Backup, "/backup#backup", |messages| messages.settings.backup_save),
+        (Page::Backup, "/backup-schedule#backup", |messages| messages.settings.backup_save),
     ];
     let parts = parts.into_iter().filter(|(page, ..)| view.can_open(*page));
     links.extend(parts.map(|(page, url, name)| {

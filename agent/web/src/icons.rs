@@ -35,6 +35,9 @@ impl Icon {
         Self("M5.5 3.5H14M5.5 8H14M5.5 12.5H14M2.3 3.5h.1M2.3 8h.1M2.3 12.5h.1");
     pub(super) const AUDIT: Self = Self("M7 2.5a4.5 4.5 0 1 0 .01 0M10.3 10.3 14 14");
     pub(super) const COPY: Self = Self("M6 6h7.5v7.5H6zM10 6V2.5H2.5V10H6");
+    pub(super) const CONTAINER: Self = Self("M8 2l5.5 3v6L8 14l-5.5-3V5zM2.5 5 8 8l5.5-3M8 8v6");
+    pub(super) const TEMPLATE: Self = Self("M3.5 2H10l2.5 2.5V14h-9zM6 8h4M6 11h4");
+    pub(super) const POWER: Self = Self("M8 2v6M5 4.2a5 5 0 1 0 6 0");
     pub(super) const PLUS: Self = Self("M8 3v10M3 8h10");
     pub(super) const OUT: Self = Self("M9 3h4v4M13 3 7.5 8.5M12 9v4H3V4h4");
 }

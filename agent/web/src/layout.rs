@@ -37,7 +37,7 @@ impl View {
         self.render_layout(title, topic, node, &menu, content)
     }
 
-    /// Renders a page of a guest.
+    /// Renders a page of a guest, below the header with its state and actions.
     pub(super) fn render_guest_layout(&self, guest: &Guest, content: &Markup) -> Response {
         let topic = Page::Guests.guide_topic();
         self.render_layout(
@@ -45,7 +45,7 @@ impl View {
             topic,
             Some(&guest.node_id),
             &self.render_guest_menu(guest),
-            content,
+            &html! { (self.render_guest_header(guest)) (content) },
         )
     }
 

@@ -17,6 +17,7 @@ mod backup_schedule;
 mod certs;
 mod change;
 mod cluster;
+mod command_links;
 mod conflicts;
 mod console;
 mod document;

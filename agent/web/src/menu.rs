@@ -302,10 +302,20 @@ impl View {
 
     /// Renders the menu of a guest.
     pub(super) fn render_guest_menu(&self, guest: &Guest) -> Markup {
+        let entries = self.object_entries(&guest_url(guest), &self.guest_tabs(guest));
+        self.render_menu(self.messages().guests.guest, &guest.name, &[entries])
+    }
+
+    /// Returns the tabs of a guest: the last segment of each one's path, its label, its icon, and
+    /// whether the guest has it for this user.
+    pub(super) fn guest_tabs(
+        &self,
+        guest: &Guest,
+    ) -> [(&'static str, &'static str, Icon, bool); 8] {
         let labels = &self.messages().shell;
         let may_see_grants =
             self.denial_reason(Privilege::AccessAudit.on(guest.resource())).is_none();
-        let entries = [
+        [
             ("", labels.summary, Icon::SUMMARY, true),
             (
                 "console",
@@ -340,12 +350,7 @@ impl View {
             ),
             ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
             ("permissions", labels.permissions, Icon::PERMISSIONS, may_see_grants),
-        ];
-        self.render_menu(
-            self.messages().guests.guest,
-            &guest.name,
-            &[self.object_entries(&guest_url(guest), &entries)],
-        )
+        ]
     }
 
     /// Returns the entries below `base` that are shown. The first is current unless another is.

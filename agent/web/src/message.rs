@@ -137,7 +137,7 @@ impl View {
     fn render_translation(&self, text: &str, original: &str, has_english: bool) -> Markup {
         let rendered = html! {
             @for (index, part) in truncate(text, CHARS_MAX).split('`').enumerate() {
-                @if index % 2 == 0 { (self.render_with_times(part)) } @else { code { (part) } }
+                @if index % 2 == 0 { (self.render_with_times(part)) } @else { (self.render_code(part, original)) }
             }
         };
         match has_english {

@@ -1,11 +1,14 @@
 //! Renders member and guest states as an icon, a label and a colour.
 
 use maud::{Markup, html};
-use peerage_api::guests::{Guest, State};
+use peerage_api::guests::{Guest, Kind, State};
 use peerage_api::members::{Member, MemberState};
+use peerage_api::migration::MIGRATING_STATUS;
 use peerage_api::text::url_encoded;
+use peerage_api::vms::TEMPLATE_STATUS;
 use peerage_types::released;
 
+use super::icons::Icon;
 use super::view::View;
 
 impl View {
@@ -34,6 +37,15 @@ impl View {
             State::Paused => labels.paused,
             State::Crashed => labels.crashed,
             State::Unknown => labels.unknown,
+        }
+    }
+
+    /// Returns the icon and the label of what a guest is.
+    pub(super) fn guest_kind(&self, guest: &Guest) -> (Icon, &'static str) {
+        match guest.kind {
+            Kind::Vm if is_template(guest) => (Icon::TEMPLATE, self.messages().vms.template),
+            Kind::Vm => (Icon::GUESTS, self.messages().guests.vm),
+            Kind::Container => (Icon::CONTAINER, self.messages().guests.container),
         }
     }
 
@@ -70,6 +82,19 @@ pub(super) fn guest_state_class(state: State) -> &'static str {
         State::Unknown => "stale",
         state => state.as_str(),
     }
+}
+
+pub(super) fn is_template(guest: &Guest) -> bool {
+    guest.engine_state == TEMPLATE_STATUS
+}
+
+/// Returns the guests of which a list shows another copy. During a migration both nodes list the
+/// VM, and it is shown only where it runs.
+pub(super) fn migration_duplicates<'g>(guests: impl Iterator<Item = &'g Guest>) -> Vec<&'g Guest> {
+    let mut copies = Vec::from_iter(guests.filter(|guest| guest.engine_state == MIGRATING_STATUS));
+    copies.sort_by_key(|guest| (&guest.key, guest.state != State::Running));
+    let later_copies = copies.windows(2).filter(|pair| pair[0].key == pair[1].key);
+    later_copies.map(|pair| pair[1]).collect()
 }
 
 /// Returns the URL path of a guest's page.

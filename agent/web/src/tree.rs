@@ -1,15 +1,20 @@
-//! The resource tree in the sidebar: the Data Center, its nodes and their guests.
+//! The resource tree in the sidebar: the Data Center, its nodes with their guests, and its storages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
-use peerage_api::guests::{Branch, Guest};
+use peerage_api::guests::{Branch, Engine, Guest};
 use peerage_api::members::{Member, MemberState};
+use peerage_api::migration::MIGRATING_STATUS;
 use peerage_api::target::Target;
+use peerage_api::text::url_encoded;
 use peerage_server::api::NodeOutline;
 
-use super::icons::render_logo;
-use super::state::{guest_state_class, guest_url, member_state_class, render_state_icon};
+use super::icons::{Icon, render_logo};
+use super::state::{
+    guest_state_class, guest_url, is_template, member_state_class, migration_duplicates,
+    render_state_icon,
+};
 use super::table::SortKey;
 use super::view::View;
 
@@ -24,6 +29,9 @@ const RUN_MIN: usize = 4;
 /// [`GUESTS_MAX`] limits the guests listed per node.
 const OPEN_MAX: usize = 100;
 const GUESTS_MAX: usize = 30;
+
+/// Maximum number of storages in the tree.
+const STORAGES_MAX: usize = 20;
 
 /// An entry of the tree.
 enum SidebarEntry<'m> {
@@ -42,6 +50,8 @@ struct Tree<'t> {
     members: BTreeMap<&'t str, &'t Member>,
     /// The guests of the expanded nodes, by node id.
     open: BTreeMap<&'t str, &'t [Guest]>,
+    /// The second copies of migrating VMs, which are left out.
+    duplicates: Vec<&'t Guest>,
 }
 
 impl View {
@@ -59,6 +69,7 @@ impl View {
             view: self,
             current,
             members: self.current_members().map(|member| (member.id.as_str(), member)).collect(),
+            duplicates: migration_duplicates(open.clone().flat_map(|branch| &branch.guests)),
             open: open.map(|branch| (branch.id.as_str(), &branch.guests[..])).collect(),
         };
         let shown = tree.open.values().flat_map(|guests| guests.iter().take(GUESTS_MAX));
@@ -80,7 +91,7 @@ impl View {
                     aria-label=(labels.filter_tree) data-filters="branches";
                 ul {
                     li {
-                        a href="/" aria-current=[current.is_none().then_some("true")] {
+                        a href="/" aria-current=[(current.is_none() && self.current_storage().is_none()).then_some("true")] {
                             (render_logo())
                             span { (labels.datacenter) }
                             small { (count) }
@@ -103,7 +114,31 @@ impl View {
                                     }
                                 }
                             }
+                            (self.render_tree_storages())
                         }
+                    }
+                }
+            }
+            // The script fills this with the menu of the guest that is right-clicked.
+            div.context-menu #context-menu popover data-keep role="dialog" aria-label=(self.messages().lists.actions) {}
+        }
+    }
+
+    /// Returns the ID of the storage that the page is about, as it is in the URL.
+    fn current_storage(&self) -> Option<&str> {
+        Some(self.current_path().strip_prefix("/storage/")?.split_once('/')?.0)
+    }
+
+    fn render_tree_storages(&self) -> Markup {
+        html! {
+            @for (id, _) in self.storages().take(STORAGES_MAX) {
+                @let segment = url_encoded(id, false);
+                @let is_here = self.current_storage() == Some(&segment);
+                li.storage data-key={ "storage-" (id) } {
+                    a href={ "/storage/" (segment) "/content" } aria-current=[is_here.then_some("true")] {
+                        (Icon::STORAGE)
+                        span { (id) }
+                        span.vh { " " (self.messages().shell.storage) }
                     }
                 }
             }
@@ -148,7 +183,9 @@ impl Tree<'_> {
                 }
                 @if !guests.is_empty() {
                     ul.guests {
-                        @for guest in guests.iter().take(GUESTS_MAX) { (self.render_guest(guest)) }
+                        @for guest in guests.iter().take(GUESTS_MAX) {
+                            @if !self.duplicates.contains(&guest) { (self.render_guest(guest)) }
+                        }
                         @if guests.len() > GUESTS_MAX {
                             li { a.soft href={ "/guests?q=node:" (member.name) } { ((view.messages().guests.more)(guests.len() - GUESTS_MAX)) } }
                         }
@@ -161,14 +198,42 @@ impl Tree<'_> {
     fn render_guest(&self, guest: &Guest) -> Markup {
         let view = self.view;
         let page = guest_url(guest);
-        let section = view.current_path().strip_prefix(&page);
-        let is_here = section.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        let (icon, kind) = view.guest_kind(guest);
+        let is_migrating = guest.engine_state == MIGRATING_STATUS;
+        let glyph = if guest.age_s.is_some() { "stale" } else { guest_state_class(guest.state) };
+
+        // The path of a guest's page is /guests/NODE/ENGINE/KEY/TAB. After a migration it still has
+        // the former node.
+        let path = Vec::from_iter(view.current_path().split('/').skip(1));
+        let (shown_guest, tab) = match path[..] {
+            ["guests", _, engine, key, ref rest @ ..] => (Some((engine, key)), rest.first()),
+            _ => (None, None),
+        };
+        let is_here = self.current == Some(&guest.node_id)
+            && shown_guest == Some((guest.engine.as_str(), &url_encoded(&guest.key, false)));
+        let has_tab =
+            |tab: &&&str| view.guest_tabs(guest).iter().any(|own| own.0 == **tab && own.3);
+        let url = match tab.filter(has_tab) {
+            Some(tab) if !is_here => format!("{page}/{tab}"),
+            _ => page.clone(),
+        };
         html! {
             li data-key=(page) {
-                a href=(page) aria-current=[is_here.then_some("true")] {
-                    i.g.(if guest.age_s.is_some() { "stale" } else { guest_state_class(guest.state) }) role="img" aria-label=(view.guest_state_label(guest.state)) {}
+                a href=(url) data-menu={ (page) "/menu" } aria-current=[is_here.then_some("true")] {
+                    span.kind role="img" aria-label=(kind) title=(kind) { (icon) }
                     span { (guest.name) }
-                    small { @match guest.age_s { Some(age_s) => { (view.render_age(age_s)) (view.messages().shell.ago) } None => (guest.engine) } }
+                    small {
+                        @if let Some(age_s) = guest.age_s {
+                            (view.render_age(age_s)) (view.messages().shell.ago)
+                        } @else if is_migrating {
+                            (view.messages().migration.migrating)
+                        } @else if guest.engine != Engine::Libvirt {
+                            (guest.engine)
+                        }
+                    }
+                    @if !is_template(guest) {
+                        i.g.(glyph) role="img" aria-label=(view.guest_state_label(guest.state)) {}
+                    }
                 }
                 @if let Some(inside) = view.permitted_nodes().iter().find(|member| Some(&member.name) == guest.member.as_ref()) {
                     ul.inside { (self.render_node(inside)) }

@@ -1,5 +1,6 @@
 //! The per-request context for rendering a page: caller, language and theme.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use axum::extract::rejection::ExtensionRejection;
@@ -7,10 +8,11 @@ use axum::extract::{Extension, FromRequestParts, Query};
 use axum::http::Method;
 use axum::http::header::ACCEPT_LANGUAGE;
 use axum::http::request::Parts;
-use peerage_api::guests::Branch;
+use peerage_api::guests::{Branch, GetGuest, Guest, GuestDetail};
+use peerage_api::jobs::{FollowTask, TaskDetails};
 use peerage_api::members::Member;
 use peerage_api::node::{GetStatus, Status};
-use peerage_api::settings::{Fields, SetFields};
+use peerage_api::settings::{Document, Fields, ListDocuments, SetFields};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Item, Listed, Operation, RequestResult};
 use peerage_model::access::{Caller, Privilege, RealmType, Requirement, Resource, decide};
@@ -49,6 +51,16 @@ impl Theme {
     }
 }
 
+/// What the header of a guest's page needs besides the guest.
+pub(super) struct GuestContext {
+    /// The path of the guest's Summary.
+    pub(super) url: String,
+    /// What each power action does to the guest, by the action's name.
+    pub(super) effects: BTreeMap<String, String>,
+    /// The guest's task that the URL's parameter `task` names.
+    pub(super) task: Option<TaskDetails>,
+}
+
 /// The context of a page request: the caller and their display preferences.
 pub(super) struct View {
     pub(super) agent: Agent,
@@ -73,6 +85,10 @@ pub(super) struct View {
     pub(super) branches: OnceLock<Vec<Branch>>,
     /// For a response to a form that updates live: the page from which the script takes updates.
     pub(super) refresh_url: OnceLock<String>,
+    /// Set by [`load_guest`](Self::load_guest).
+    pub(super) guest_context: OnceLock<GuestContext>,
+    /// The documents of the storages that the user may see.
+    storages: Vec<Document>,
     members: OnceLock<Vec<Member>>,
     permitted_nodes: OnceLock<Vec<NodeOutline>>,
     status: Option<Status>,
@@ -104,22 +120,69 @@ impl FromRequestParts<Agent> for View {
             is_form_response: parts.method != Method::GET,
             is_still: false,
             branches: OnceLock::new(),
+            guest_context: OnceLock::new(),
+            storages: Vec::new(),
             members: OnceLock::new(),
             refresh_url: OnceLock::new(),
             permitted_nodes: OnceLock::new(),
             status: None,
         };
         view.status = view.call(GetStatus {}).await.ok();
+        let storages = ListDocuments { prefix: "storage/".to_owned(), ..ListDocuments::default() };
+        view.storages = view.visible_items(storages).await;
         Ok(view)
     }
 }
 
 impl View {
-    /// Turns live updates off, for a form whose choices are expensive to list.
+    /// Turns live updates off, for a form whose choices are expensive to list. A page that follows a
+    /// task keeps them.
     pub(super) fn without_live_updates(self) -> Self {
-        Self { is_still: true, ..self }
+        Self { is_still: self.query_value("task").is_none(), ..self }
     }
 
+    /// Fetches the guest of a page, and what its header shows.
+    pub(super) async fn load_guest(&self, request: GetGuest) -> ApiResult<GuestDetail> {
+        // Read the task first, so that nothing on the page is older than the task's state.
+        let subject = format!("guest/{}/{}", request.engine, request.key);
+        let task = self.followed_task().await;
+        let task = task.filter(|details| details.task.record.subject == subject);
+
+        let detail = self.call(request).await?;
+        let Guest { node_id, engine, key, .. } = &detail.guest;
+        let url = format!("/guests/{node_id}/{engine}/{}", url_encoded(key, false));
+        self.guest_context.get_or_init(|| GuestContext {
+            url,
+            effects: detail.effects.clone(),
+            task,
+        });
+        Ok(detail)
+    }
+
+    /// Fetches the task that the URL's parameter `task` names.
+    pub(super) async fn followed_task(&self) -> Option<TaskDetails> {
+        self.call(FollowTask::after(&self.query_value("task")?, 0)).await.ok()
+    }
+
+    /// Returns the ID and the fields of each storage that the user may see.
+    pub(super) fn storages(&self) -> impl Iterator<Item = (&str, &Fields)> {
+        let storages = self.storages.iter();
+        storages
+            .filter_map(|storage| Some((storage.path.strip_prefix("storage/")?, &storage.fields)))
+    }
+
+    /// Returns the IDs of the enabled storages that have a content type, such as `backup`.
+    pub(super) fn storages_for(&self, content_type: &str) -> Vec<String> {
+        let mut ids = Vec::new();
+        for (id, fields) in self.storages() {
+            let content = fields.get("content").and_then(serde_json::Value::as_array);
+            let is_disabled = fields.get("disable") == Some(&true.into());
+            if !is_disabled && content.is_some_and(|types| types.contains(&content_type.into())) {
+                ids.push(id.to_owned());
+            }
+        }
+        ids
+    }
     /// Returns the type of the realm through which the user signs in.
     pub(super) fn own_realm_type(&self) -> Option<RealmType> {
         let user = self.request_context.who.as_ref().ok()?.user()?;

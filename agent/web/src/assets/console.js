@@ -165,7 +165,7 @@ async function createTerminal() {
 // --- Graphical consoles. ------------------------------------------------------------------------------
 
 /** @type {Record<string, number>} X11 keysyms. That of a printable ASCII character is its code. */
-const KEYSYMS = { '\n': 0xff0d, '\t': 0xff09, shift: 0xffe1 };
+const KEYSYMS = { '\n': 0xff0d, '\t': 0xff09, '\b': 0xff08, shift: 0xffe1 };
 
 /**
  * The part of noVNC's RFB class that is used here.
@@ -323,12 +323,43 @@ setInterval(() => {
 const pasteDialog = /** @type {HTMLDialogElement} */ (byId('console-paste'));
 const pasteText = /** @type {HTMLTextAreaElement} */ (byId('console-text'));
 
+// On-screen keyboards send no usable key events, and rewrite the word that is being typed. So each
+// change of a hidden field is typed: a Backspace for each character that is gone, then the new ones.
+const keys = /** @type {HTMLTextAreaElement | null} */ (document.getElementById('console-keys'));
+const KEYS_PADDING = ' '.repeat(64); // something to delete, without which Backspace changes nothing
+let typedKeys = '';
+/** @type {Promise<unknown>} */
+let typing = Promise.resolve();
+
+function showKeyboard() {
+  if (!keys) return;
+  keys.value = typedKeys = KEYS_PADDING;
+  keys.focus();
+  keys.setSelectionRange(typedKeys.length, typedKeys.length);
+}
+
+keys?.addEventListener('input', () => {
+  let common = 0;
+  while (common < typedKeys.length && typedKeys[common] === keys.value[common]) common++;
+  const isTypeable = (/** @type {string} */ character) => /[ -~\n]/.test(character);
+  const removed = [...typedKeys.slice(common)].filter(isTypeable);
+  const added = [...keys.value.slice(common)].filter(isTypeable);
+  const text = '\b'.repeat(removed.length) + added.join('');
+  typedKeys = keys.value;
+  typing = typing.then(() => display.paste(text));
+  if (!typedKeys) showKeyboard();
+});
+
+// The field may hold a password.
+keys?.addEventListener('blur', () => { keys.value = typedKeys = ''; });
+
 /** @type {Record<string, () => unknown>} */
 const actions = {
   connect: () => connect(),
   force: () => connect(true),
   disconnect: () => connection?.end({ type: 'closed' }),
   'ctrl-alt-del': () => display.sendCtrlAltDel?.(),
+  keyboard: showKeyboard,
   paste: () => pasteDialog.showModal(),
   fullscreen: () => (document.fullscreenElement ? document.exitFullscreen() : panel.requestFullscreen()),
 };
@@ -365,7 +396,7 @@ area.addEventListener('keydown', (event) => {
 // Working in a console keeps the session alive: the console's own ticket, and the browser's cookie.
 let activeAt = performance.now();
 for (const type of ['keydown', 'pointerdown']) {
-  area.addEventListener(type, () => {
+  panel.addEventListener(type, () => {
     if (performance.now() - activeAt < ACTIVITY_INTERVAL_MS) return;
     activeAt = performance.now();
     connection?.sendControl({ type: 'activity' });

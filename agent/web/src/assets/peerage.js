@@ -543,6 +543,27 @@ document.addEventListener('keydown', (event) => {
   }
 });
 
+// A right click on a guest in the tree opens its menu. With Shift, it opens the browser's own.
+
+document.addEventListener('contextmenu', async (event) => {
+  const link = /** @type {HTMLElement | null} */ (/** @type {Element} */ (event.target).closest('[data-menu]'));
+  const menu = document.getElementById('context-menu');
+  if (!link || !menu || event.shiftKey) return;
+  event.preventDefault();
+  // Some systems send this event at the press of the button, whose release would dismiss the menu.
+  const released = event.buttons ? new Promise((resolve) => { addEventListener('pointerup', () => setTimeout(resolve), { once: true }); }) : undefined;
+  const query = new URLSearchParams({ back: location.pathname + location.search });
+  const response = await fetch(`${link.dataset.menu}?${query}`, { headers: { accept: 'text/html' } }).catch(() => undefined);
+  if (!response?.ok || response.redirected) return link.click();
+  menu.replaceChildren(...new DOMParser().parseFromString(await response.text(), 'text/html').body.childNodes);
+  await released;
+  menu.togglePopover(true);
+  const { left, bottom } = link.getBoundingClientRect();
+  menu.style.left = `${Math.max(0, Math.min(Math.max(left, event.clientX), innerWidth - menu.offsetWidth))}px`;
+  menu.style.top = `${Math.max(0, Math.min(bottom, innerHeight - menu.offsetHeight))}px`;
+  /** @type {HTMLElement} */ (menu.firstElementChild).focus();
+});
+
 // The legend of a chart shows the values under the pointer, and otherwise the latest.
 
 /**
@@ -603,6 +624,6 @@ async function loadTaskBar() {
 loadTaskBar();
 setInterval(loadTaskBar, TASK_BAR_INTERVAL_MS);
 setInterval(() => {
-  if (document.querySelector('[data-tasks="always"][open] [data-running]')) loadTaskBar();
+  if (document.querySelector('[data-tasks="always"][open] [data-running], [data-tasks="always"] #task-summary [data-running]')) loadTaskBar();
 }, RUNNING_TASK_INTERVAL_MS);
 document.querySelector('[data-tasks]')?.addEventListener('toggle', loadTaskBar);

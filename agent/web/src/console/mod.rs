@@ -20,7 +20,7 @@ use self::libraries::Library;
 use super::assets::CONSOLE_SCRIPT;
 use super::page::with_inline_code;
 use super::setup::{Need, notice_for_node};
-use super::state::guest_url;
+use super::state::{guest_url, is_template};
 use super::view::View;
 
 pub(super) fn routes() -> Router<Agent> {
@@ -35,7 +35,7 @@ async fn show_guest_console(
     view: View,
     Path((node, engine, key)): Path<(String, Engine, String)>,
 ) -> Response {
-    let guest = match view.call(GetGuest { node, engine, key }).await {
+    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
         Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
@@ -75,9 +75,7 @@ async fn show_guest_console(
         _ => None,
     };
     let content = html! {
-        header.head #console-head data-run=[run] {
-            div { h1 { (labels.console) } ul.facts { li { (guest.name) } li { (guest.node) } } }
-        }
+        div #console-head data-run=[run] {}
         @if offered.len() > 1 {
             nav.tabs #console-kinds aria-label=(labels.console) {
                 @for kind in offered {
@@ -87,9 +85,28 @@ async fn show_guest_console(
                 }
             }
         }
+        @if guest.state.is_off() { (render_off_notice(&view, &guest)) }
         (panel)
     };
     with_console_policy(view.render_guest_layout(&guest, &content))
+}
+
+/// Renders the notice that takes the place of the console's own error while the guest is off.
+fn render_off_notice(view: &View, guest: &Guest) -> Markup {
+    let labels = &view.messages().guest_pages;
+    html! {
+        div.notice #console-off {
+            i.g.stopped aria-hidden="true" {}
+            div.acts {
+                @if is_template(guest) {
+                    p { (labels.template_has_no_console) }
+                } @else {
+                    p.break { ((labels.not_running)(&guest.name)) }
+                    (view.render_start_button(guest))
+                }
+            }
+        }
+    }
 }
 
 async fn show_node_shell(view: View, Path(node): Path<String>) -> Response {
@@ -200,6 +217,11 @@ fn render_toolbar(view: &View, kind: ConsoleKind) -> Markup {
                     span { (labels.scale) }
                 }
                 (button("ctrl-alt-del", "Ctrl-Alt-Del"))
+                @let keyboard = view.messages().guest_pages.keyboard;
+                (button("keyboard", keyboard))
+                // A phone shows its keyboard only while a text field has the focus.
+                textarea.vh #console-keys tabindex="-1" aria-label=(keyboard) autocapitalize="off"
+                    autocomplete="off" autocorrect="off" spellcheck="false" {}
             }
             (button("paste", labels.paste))
             (button("fullscreen", labels.full_screen))

@@ -1,45 +1,30 @@
-//! The page of one guest: state, load, events and power actions.
-
-use std::time::Duration;
+//! The Summary of a guest: its usage, details, graphs and events.
 
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::ApiError;
-use peerage_api::guests::{Action, Engine, GetGuest, Guest, GuestDetail, State};
-use peerage_api::vms::TEMPLATE_STATUS;
+use peerage_api::guests::{Engine, GetGuest, GuestDetail};
+use peerage_api::{ApiError, ByteSize};
 use peerage_model::access::Privilege;
-use serde::Deserialize;
 
-use super::components::{kind_label, render_state_badge};
 use super::health::render_guest_problems;
 use super::load::render_load;
-use super::migrate::can_migrate;
-use super::power_buttons::render_power_buttons;
+use super::power_menu::{PowerForm, run_item};
 use super::ssh::render_ssh_command;
-use super::{power_runner, tags, vms};
+use super::tags;
+use super::vms::VmSummary;
 use crate::logs::render_recent_lines;
 use crate::page::with_error_status;
 use crate::resources::render_guest_graphs;
+use crate::sign_in::SignInRedirect;
 use crate::state::guest_url;
-use crate::state::render_node_link;
 use crate::tag_style::render_named_tags;
 use crate::view::View;
-
-/// How long the page waits for an action. After that, live updates and the guest's events show the
-/// result.
-const ACTION_WAIT: Duration = Duration::from_secs(3);
-
-#[derive(Deserialize)]
-pub(super) struct GuestActionForm {
-    action: Action,
-    operation: String,
-}
 
 type GuestPath = Path<(String, Engine, String)>;
 
 pub(super) async fn show_guest(view: View, Path((node, engine, key)): GuestPath) -> Response {
-    match view.call(GetGuest { node, engine, key }).await {
+    match view.load_guest(GetGuest { node, engine, key }).await {
         Ok(detail) => render_guest_page(&view, &detail, None).await,
         Err(error) => view.render_error_page(&error),
     }
@@ -48,22 +33,17 @@ pub(super) async fn show_guest(view: View, Path((node, engine, key)): GuestPath)
 pub(super) async fn run_guest_action(
     view: View,
     Path((node, engine, key)): GuestPath,
-    Form(submitted): Form<GuestActionForm>,
+    Form(form): Form<PowerForm>,
 ) -> Response {
-    let detail = match view.call(GetGuest { node, engine, key }).await {
+    let detail = match view.load_guest(GetGuest { node, engine, key }).await {
         Ok(detail) => detail,
         Err(error) => return view.render_error_page(&error),
     };
-    let guests = std::slice::from_ref(&detail.guest);
-    let GuestActionForm { action, operation } = submitted;
-    let mut outcomes =
-        power_runner::run_power_action(&view, action, guests, &operation, ACTION_WAIT).await;
-
-    // The only guest has index 0. It has no outcome if the action is still running.
-    match outcomes.remove(&0) {
-        Some(Err(error)) => render_guest_page(&view, &detail, Some(&error)).await,
-        _ => Redirect::to(&guest_url(&detail.guest)).into_response(),
+    if let Err(error) = run_item(&view, &detail.guest, &form).await {
+        return render_guest_page(&view, &detail, Some(&error)).await;
     }
+    let back = form.back.unwrap_or_else(|| guest_url(&detail.guest));
+    Redirect::to(SignInRedirect::from_target(Some(back)).safe_target_path()).into_response()
 }
 
 async fn render_guest_page(
@@ -73,52 +53,27 @@ async fn render_guest_page(
 ) -> Response {
     let labels = &view.messages().guests;
     let guest = &detail.guest;
-    let (graphs, log, problems, ssh) = tokio::join!(
-        render_guest_graphs(view, guest),
+    let (vm, log, problems, ssh) = tokio::join!(
+        VmSummary::load(view, guest),
         render_recent_lines(view, guest),
         render_guest_problems(view, guest),
         render_ssh_command(view, guest)
     );
+    let graphs = render_guest_graphs(view, guest, vm.statistics.as_ref()).await;
+    let usage = vm.render_usage(view, guest).unwrap_or_else(|| render_load(view, detail));
     let denied = view.render_denied_notice(Privilege::GuestPower.on(guest.resource()));
-    let offers_migration = can_migrate(guest)
-        && view.current_members().count() != 1
-        && view.denial_reason(Privilege::GuestMigrate.on(guest.resource())).is_none();
 
     let content = html! {
-        header.head {
-            (render_title(view, guest))
-            @if denied.is_none() { (render_power_buttons(view, detail)) }
-            @if offers_migration {
-                a.btn #migrate href={ (guest_url(guest)) "/migrate" } {
-                    (view.messages().migration.migrate)
-                }
-            }
-            (vms::render_recover_button(view, Some(guest)))
-            (vms::render_vm_menu(view, guest, guest.engine_state == TEMPLATE_STATUS))
-        }
         div.stack {
             @if let Some(error) = error { (view.render_error(error)) }
-            @if let Some(age_s) = guest.age_s {
-                div.notice.warned #troubles {
-                    i.g.slow aria-hidden="true" {}
-                    div {
-                        p {
-                            b {
-                                (labels.as_it_was)
-                                (view.render_age(age_s))
-                                (view.messages().shell.ago)
-                            }
-                        }
-                        @if let Some(problem) = &detail.trouble {
-                            p { (view.render_message(problem)) }
-                        }
-                    }
-                }
-            }
+            (render_stale_notice(view, detail))
             (problems)
-            section.panel.host aria-label=(labels.facts) {
-                (render_load(view, detail)) (render_details(view, detail, &ssh))
+            (vm.render_pending_notice(view, guest))
+            section.panel aria-label=(labels.facts) {
+                div.host { (usage) (render_details(view, detail, &vm, &ssh)) }
+                (render_ids_and_paths(view, detail))
             }
+            (vm.render_notes(view))
             (graphs)
             (log)
             (render_events_panel(view, detail))
@@ -128,46 +83,40 @@ async fn render_guest_page(
     with_error_status(error, view.render_guest_layout(guest, &content))
 }
 
-/// Renders the guest's name and state, its node, and how long it has been in that state.
-fn render_title(view: &View, guest: &Guest) -> Markup {
-    let labels = &view.messages().guests;
+fn render_stale_notice(view: &View, GuestDetail { guest, trouble, .. }: &GuestDetail) -> Markup {
+    let Some(age_s) = guest.age_s else { return Markup::default() };
+    let messages = view.messages();
     html! {
-        div {
-            h1.break { (guest.name) " " (render_state_badge(view, guest)) }
-            ul.facts {
-                li {
-                    (kind_label(view, guest.kind))
-                    (labels.on_node)
-                    (render_node_link(&guest.node_id, &guest.node))
-                }
-                @if let Some(since) = &guest.since {
-                    @match view.seconds_since(since) {
-                        Some(seconds) if guest.state == State::Running => li {
-                            (view.messages().nodes.uptime) " " (view.render_age(seconds as f64))
-                        },
-                        _ => li { (labels.since) " " (view.render_relative_time(since)) },
-                    }
-                }
+        div.notice.warned #troubles {
+            i.g.slow aria-hidden="true" {}
+            div {
+                p { b { (messages.guests.as_it_was) (view.render_age(age_s)) (messages.shell.ago) } }
+                @if let Some(problem) = trouble { p { (view.render_message(problem)) } }
             }
         }
     }
 }
 
-fn render_details(
-    view: &View,
-    GuestDetail { guest, path, .. }: &GuestDetail,
-    ssh: &Markup,
-) -> Markup {
+fn render_details(view: &View, detail: &GuestDetail, vm: &VmSummary, ssh: &Markup) -> Markup {
     let labels = &view.messages().guests;
+    let guest = &detail.guest;
+    let is_libvirt = guest.engine == Engine::Libvirt;
     html! {
         dl.kv {
-            (render_codes(labels.image, guest.image.as_slice()))
-            dt { (labels.engine) }
-            dd { (guest.engine) " " code title=(labels.engine_word) { (guest.engine_state) } }
+            @if !is_libvirt {
+                (render_codes(labels.image, guest.image.as_slice()))
+                dt { (labels.engine) }
+                dd { (guest.engine) }
+            }
             (render_codes(labels.address, &guest.addresses))
             (ssh)
-            (render_codes(labels.mac, &guest.macs))
-            @if let Some(manager) = &guest.managed_by {
+            (vm.render_facts(view))
+            // For libvirt, the only manager is its own start at boot.
+            @if is_libvirt {
+                @let forms = &view.messages().forms;
+                dt { (view.messages().vms.onboot) }
+                dd { (if guest.managed_by.is_some() { forms.yes } else { forms.no }) }
+            } @else if let Some(manager) = &guest.managed_by {
                 dt { (labels.managed_by) }
                 dd { (view.render_phrase(&manager.to_string())) }
             }
@@ -181,8 +130,30 @@ fn render_details(
                 " "
                 (tags::render_tags_dialog(view, &guest_url(guest), guest.resource(), &guest.tags))
             }
-            (render_codes(labels.id, std::slice::from_ref(&guest.id)))
-            (render_codes(labels.rights_on, std::slice::from_ref(path)))
+        }
+    }
+}
+
+fn render_ids_and_paths(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) -> Markup {
+    let labels = &view.messages().guests;
+    let own_labels = &view.messages().guest_pages;
+    html! {
+        details.advanced #ids {
+            summary { (own_labels.ids_and_paths) }
+            dl.kv.body {
+                (render_codes(labels.id, std::slice::from_ref(&guest.id)))
+                (render_codes(labels.mac, &guest.macs))
+                (render_codes(labels.rights_on, std::slice::from_ref(path)))
+                @if guest.engine == Engine::Libvirt {
+                    (render_codes(own_labels.first_disk, guest.image.as_slice()))
+                    @if let Some(bytes) = guest.memory_bytes {
+                        dt { (own_labels.host_memory) }
+                        dd { (ByteSize(bytes).to_binary_units()) }
+                    }
+                }
+                dt { (labels.engine_word) }
+                dd { (view.render_phrase(&guest.engine_state)) " (" (guest.engine) ")" }
+            }
         }
     }
 }

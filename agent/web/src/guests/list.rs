@@ -11,14 +11,16 @@ use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 
+use super::bulk_job::BulkJob;
 use super::components::{
-    Rows, action_label, render_guest_table, render_problems_notice, sorted_guests,
+    Rows, Statistics, action_label, render_guest_table, render_problems_notice, sorted_guests,
 };
 use super::power;
 use super::vms::render_create_button;
 use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::setup::{Need, Survey};
+use crate::state::migration_duplicates;
 use crate::view::View;
 
 /// Number of guests per page.
@@ -72,12 +74,17 @@ async fn render_guest_list(
     let nodes = &view.messages().nodes;
     let target =
         Target::of_guests(&query.q).map_err(|why| ApiError::new(ErrorCode::BadRequest, why));
-    let guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
+    let mut guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
+    let duplicates = migration_duplicates(guests.iter().copied());
+    guests.retain(|guest| !duplicates.contains(guest));
+    let statistics = Statistics::load(view, node.map(|node| node.id.as_str())).await;
     let count = guests.len();
     let matching = match &target {
-        Ok(target) => {
-            sorted_guests(view, guests.iter().copied().filter(|guest| target.matches(*guest)))
-        }
+        Ok(target) => sorted_guests(
+            view,
+            guests.iter().copied().filter(|guest| target.matches(*guest)),
+            &statistics,
+        ),
         Err(_) => Vec::new(),
     };
 
@@ -115,7 +122,7 @@ async fn render_guest_list(
                 } @else if matching.is_empty() {
                     div.nil { h2 { (labels.none_fits) } a.btn href=(list_url) { (nodes.take_off) } }
                 } @else {
-                    (render_paginated_guests(view, query, &filter, &matching))
+                    (render_paginated_guests(view, query, &filter, &matching, &statistics))
                 }
             }
         }
@@ -186,18 +193,19 @@ fn render_paginated_guests(
     query: &GuestListQuery,
     filter: &str,
     matching: &[&Guest],
+    statistics: &Statistics,
 ) -> Markup {
     let labels = &view.messages().guests;
     // An offset beyond the end selects the last page.
     let page_index = query.from.min(matching.len() - 1) / PAGE_SIZE;
     let from = page_index * PAGE_SIZE;
     let to = (from + PAGE_SIZE).min(matching.len());
-    let may_power = view.denial_reason(Privilege::GuestPower.on(Resource::Anywhere)).is_none();
-    let rows = if may_power { Rows::Selectable } else { Rows::Plain };
+    let buttons = render_bulk_buttons(view);
+    let rows = if buttons.0.is_empty() { Rows::Plain } else { Rows::Selectable };
     let link = |from: usize| view.url_with(&["from"], Some(("from", &from.to_string())));
     html! {
         form method="post" action=(power::PATH) {
-            (render_guest_table(view, matching[from..to].iter().copied(), rows))
+            (render_guest_table(view, matching[from..to].iter().copied(), statistics, rows))
             @if matching.len() > PAGE_SIZE {
                 div.foot {
                     span.soft { ((labels.shown)(from + 1, to, matching.len())) }
@@ -205,14 +213,42 @@ fn render_paginated_guests(
                     @if to < matching.len() { a href=(link(to)) rel="next" { (labels.later) } }
                 }
             }
-            @if may_power {
-                (render_bulk_actions(view, filter, matching))
+            @if rows == Rows::Selectable { (render_bulk_actions(view, filter, matching, &buttons)) }
+        }
+    }
+}
+
+/// Renders the buttons for what the user may do to a selection.
+fn render_bulk_buttons(view: &View) -> Markup {
+    let may = |privilege: Privilege| view.denial_reason(privilege.on(Resource::Anywhere)).is_none();
+    let always_shown = [Action::Start, Action::Stop];
+    html! {
+        @if may(Privilege::GuestPower) {
+            @for action in always_shown {
+                button.btn name="action" value=(action) { (action_label(view, action)) "…" }
+            }
+        }
+        @for job in BulkJob::ALL.into_iter().filter(|job| may(job.privilege())) {
+            button.btn name="action" value=(job.as_str()) formaction=(BulkJob::PATH) {
+                (job.label(view)) "…"
+            }
+        }
+        @if may(Privilege::GuestPower) {
+            details.pop {
+                summary.btn.caret { (view.messages().shell.more) }
+                div {
+                    @for action in Action::ALL.into_iter().filter(|action| !always_shown.contains(action)) {
+                        button.danger[action == Action::Kill] name="action" value=(action) {
+                            (action_label(view, action)) "…"
+                        }
+                    }
+                }
             }
         }
     }
 }
 
-fn render_bulk_actions(view: &View, filter: &str, matching: &[&Guest]) -> Markup {
+fn render_bulk_actions(view: &View, filter: &str, matching: &[&Guest], buttons: &Markup) -> Markup {
     let labels = &view.messages().guests;
     html! {
         div.bulk {
@@ -224,13 +260,7 @@ fn render_bulk_actions(view: &View, filter: &str, matching: &[&Guest]) -> Markup
                     span { ((labels.all_matching)(matching.len())) }
                 }
             }
-            span.acts.push {
-                @for action in Action::ALL {
-                    button.btn.danger[action == Action::Kill] name="action" value=(action) {
-                        (action_label(view, action)) "…"
-                    }
-                }
-            }
+            div.acts.push { (buttons) }
             span.why { (labels.bulk_why) }
         }
     }

@@ -27,8 +27,7 @@ pub(super) fn render_load(view: &View, GuestDetail { guest, samples, .. }: &Gues
                     dt { (labels.cpu) }
                     dd {
                         (render_sparkline(samples, CPU_TOP_MIN, |sample| sample.cpu_percent))
-                        b { (format!("{cpu:.1}")) }
-                        small.soft { (labels.of_processor) }
+                        span.nowrap { b { (format!("{cpu:.1}")) } " " small.soft { (labels.of_processor) } }
                     }
                 }
                 @if let Some(bytes) = guest.memory_bytes {

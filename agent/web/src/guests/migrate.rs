@@ -6,6 +6,7 @@ use axum::extract::{Form, Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, GetGuest, Guest};
+use peerage_api::images::ListImageStorages;
 use peerage_api::migration::{
     CheckKind, CheckResult, MigrateGuest, MigrationCandidate, MigrationCheck, MigrationTask,
 };
@@ -46,7 +47,7 @@ pub(super) async fn show_checks(
     Path((node, engine, key)): GuestPath,
     Query(form): Query<MigrateForm>,
 ) -> Response {
-    match view.call(GetGuest { node, engine, key }).await {
+    match view.load_guest(GetGuest { node, engine, key }).await {
         // Each refresh would run the checks again, on every node.
         Ok(detail) => render_page(&view.without_live_updates(), &detail.guest, &form, None).await,
         Err(error) => view.render_error_page(&error),
@@ -58,7 +59,7 @@ pub(super) async fn migrate_guest(
     Path((node, engine, key)): GuestPath,
     Form(form): Form<MigrateForm>,
 ) -> Response {
-    let guest = match view.call(GetGuest { node, engine, key }).await {
+    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
         Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
@@ -131,14 +132,7 @@ async fn render_page(
 ) -> Response {
     let labels = &view.messages().migration;
     let url = format!("{}/migrate", guest_url(guest));
-    let heading = html! {
-        header.head {
-            div {
-                h1 { (labels.migrate) }
-                ul.facts { li.break { (guest.name) } li { (guest.node) } }
-            }
-        }
-    };
+    let heading = html! { header.head { h2 { (labels.migrate) } } };
     if let Some(denied) = view.render_denied_notice(Privilege::GuestMigrate.on(guest.resource())) {
         return with_error_status(
             error,
@@ -159,21 +153,26 @@ async fn render_page(
         plan.candidates.sort_by_key(|candidate| candidate.checks.failure().is_some());
     }
 
+    let mut candidates = Vec::new();
+    if let Ok(plan) = &plan {
+        for candidate in &plan.candidates {
+            let is_proposed = plan.target.as_ref() == Some(&candidate.node);
+            candidates.push(render_candidate(view, candidate, is_proposed, &url));
+        }
+    }
+    let storages = target_storages(view).await;
     let content = html! {
         (heading)
         div.stack.page-form {
             @if let Some(error) = error.or(plan.as_ref().err()) { (view.render_error(error)) }
             (not_set_up)
-            (render_options(view, guest, form, &url))
-            @if let Ok(plan) = &plan {
-                @if plan.candidates.is_empty() && survey.lacking.is_empty() {
-                    section.panel { div.nil { p { (labels.no_candidates) } (render_invite_button(view)) } }
-                }
-                @for candidate in &plan.candidates {
-                    @let is_proposed = plan.target.as_ref() == Some(&candidate.node);
-                    (render_candidate(view, candidate, is_proposed, &url))
-                }
+            @if plan.is_ok() && candidates.is_empty() && survey.lacking.is_empty() {
+                section.panel { div.nil { p { (labels.no_candidates) } (render_invite_button(view)) } }
             }
+            // The best node comes before the options, so that its button is in view.
+            @if let Some(best) = candidates.first() { (best) }
+            (render_options(view, guest, form, &storages, &url))
+            @for other in candidates.iter().skip(1) { (other) }
         }
     };
     with_error_status(error, view.render_guest_layout(guest, &content))
@@ -207,7 +206,23 @@ fn render_invite_button(view: &View) -> Markup {
     }
 }
 
-fn render_options(view: &View, guest: &Guest, form: &MigrateForm, url: &str) -> Markup {
+/// Returns the storages that can take the disks of a libvirt VM.
+pub(super) async fn target_storages(view: &View) -> Vec<String> {
+    let readable = view.storages_for("images");
+    if !readable.is_empty() {
+        return readable;
+    }
+    // A user can have the privilege to use a storage without the one to read its settings.
+    view.visible_items(ListImageStorages {}).await.into_iter().map(|storage| storage.id).collect()
+}
+
+fn render_options(
+    view: &View,
+    guest: &Guest,
+    form: &MigrateForm,
+    storages: &[String],
+    url: &str,
+) -> Markup {
     let labels = &view.messages().migration;
     let targets = html! {
         select #target name="target" {
@@ -218,15 +233,23 @@ fn render_options(view: &View, guest: &Guest, form: &MigrateForm, url: &str) -> 
         }
     };
     let storage_input = html! {
-        input #storage name="storage" value=(form.storage) maxlength="64" spellcheck="false";
+        @if guest.engine == Engine::Libvirt {
+            select #storage name="storage" {
+                option value="" { (view.messages().guest_pages.same_storage) }
+                @for id in storages { option selected[*id == form.storage] { (id) } }
+            }
+        } @else {
+            // Proxmox VE and Incus have storages of their own, which peerage does not know.
+            input #storage name="storage" value=(form.storage) maxlength="64" spellcheck="false";
+        }
     };
     let bwlimit_input = html! {
         input #bwlimit name="bwlimit" value=(form.bwlimit) inputmode="numeric" maxlength="9";
     };
     html! {
         form.panel #options method="get" action=(url) {
-            div.body.fields {
-                p { (labels.means) }
+            div.body.fields.two {
+                p.wide { (labels.means) }
                 (render_field("target", labels.target, "", &targets))
                 (render_field("storage", labels.storage, labels.storage_help, &storage_input))
                 (render_field("bwlimit", labels.bwlimit, labels.bwlimit_help, &bwlimit_input))
@@ -260,21 +283,19 @@ fn render_candidate(
                 } @else if !is_possible {
                     span.s.fail { (labels.impossible) }
                 }
-            }
-            @if !others.is_empty() { (render_checks(view, &others)) }
-            @if !passed.is_empty() {
-                details open[is_proposed] {
-                    summary.body { ((labels.passed)(passed.len())) }
-                    (render_checks(view, &passed))
-                }
-            }
-            @if is_possible {
-                div.foot {
+                @if is_possible {
                     button.btn.primary[is_proposed] form="options" formmethod="post"
                         formaction=(url) name="chosen" value=(candidate.id)
                     {
                         ((labels.migrate_to)(&candidate.node))
                     }
+                }
+            }
+            @if !others.is_empty() { (render_checks(view, &others)) }
+            @if !passed.is_empty() {
+                details {
+                    summary.body { ((labels.passed)(passed.len())) }
+                    (render_checks(view, &passed))
                 }
             }
         }

@@ -1,7 +1,10 @@
-//! Pages for guests: the list, one guest, bulk power actions, migration, and node maintenance.
+//! Pages for guests: the list, one guest, bulk actions, migration, and node maintenance.
 
+mod batch;
+mod bulk_job;
 mod components;
 mod guest;
+mod header;
 mod health;
 mod host_devices;
 mod list;
@@ -11,8 +14,9 @@ mod migrate;
 mod migrations;
 mod node;
 mod power;
-mod power_buttons;
+mod power_menu;
 mod power_runner;
+mod selection;
 mod ssh;
 mod tags;
 mod vms;
@@ -32,6 +36,9 @@ pub(super) fn routes() -> Router<Agent> {
         .route("/guests", get(list::show_guest_list))
         .route(crate::page::VM_HEALTH_PATH, get(health::show_health).post(health::acknowledge))
         .route(power::PATH, post(power::preview_or_run_bulk_action).get(list::show_guest_list))
+        .route(bulk_job::BulkJob::PATH, post(bulk_job::preview_or_start).get(list::show_guest_list))
+        .route(batch::PATH, get(batch::show_results).post(batch::skip_waiting))
+        .route("/guests/{node}/{engine}/{key}/menu", get(header::show_context_menu))
         .route(
             "/guests/{node}/{engine}/{key}",
             get(guest::show_guest).post(guest::run_guest_action),

@@ -5,7 +5,9 @@ use peerage_api::guests::{Branch, EngineStatus, GetTree, Health, Phase};
 use peerage_api::members::Member;
 use peerage_model::access::{Privilege, Resource};
 
-use super::components::{Rows, render_guest_table, render_problems_notice, sorted_guests};
+use super::components::{
+    Rows, Statistics, render_guest_table, render_problems_notice, sorted_guests,
+};
 use super::tags;
 use crate::view::View;
 
@@ -19,16 +21,22 @@ pub(crate) async fn render_guest_and_tag_panels(view: &View, member: &Member) ->
     }
     let tree =
         view.visible_items(GetTree { target: format!("node:{}", member.id), bare: false }).await;
+    let statistics = Statistics::load(view, Some(&member.id)).await;
     let node_url = format!("/nodes/{}", member.id);
     html! {
-        (render_guests_panel(view, member, &tree))
+        (render_guests_panel(view, member, &tree, &statistics))
         (tags::render_tags_form(view, &node_url, Resource::Node(&member.id), &member.tags))
     }
 }
 
 /// Renders the engines and the first guests of a member, or nothing if it is known to have no
 /// engines. `tree` is the result of a query for that member alone.
-fn render_guests_panel(view: &View, member: &Member, tree: &[Branch]) -> Markup {
+fn render_guests_panel(
+    view: &View,
+    member: &Member,
+    tree: &[Branch],
+    statistics: &Statistics,
+) -> Markup {
     let Some(branch) = tree.first() else { return Markup::default() };
     if branch.known && branch.engines.is_empty() {
         return Markup::default();
@@ -37,7 +45,7 @@ fn render_guests_panel(view: &View, member: &Member, tree: &[Branch]) -> Markup 
     let labels = &view.messages().guests;
     let list_url = format!("/nodes/{}/guests", member.id);
     let problems = render_problems_notice(view, tree);
-    let guests = sorted_guests(view, branch.guests.iter());
+    let guests = sorted_guests(view, branch.guests.iter(), statistics);
     html! {
         section.panel #guests {
             header {
@@ -52,7 +60,7 @@ fn render_guests_panel(view: &View, member: &Member, tree: &[Branch]) -> Markup 
             }
             @if !problems.0.is_empty() { div.body { (problems) } }
             @if !branch.guests.is_empty() {
-                (render_guest_table(view, guests.into_iter().take(SHOWN_MAX), Rows::Plain))
+                (render_guest_table(view, guests.into_iter().take(SHOWN_MAX), statistics, Rows::Plain))
             }
             @if branch.guests.len() > SHOWN_MAX {
                 div.foot { a href=(list_url) { ((labels.more)(branch.guests.len() - SHOWN_MAX)) } }

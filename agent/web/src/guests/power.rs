@@ -1,75 +1,49 @@
 //! Bulk power actions on guests: a preview, then the outcomes.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::guests::{Action, Guest, ListGuests, PowerRequirement, Powered};
-use peerage_api::target::Target;
+use peerage_api::guests::{Action, Guest, PowerRequirement, Powered};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Privilege;
 use peerage_server::api::ApiResult;
 
 use super::components::{
-    Rows, TOPIC, action_label, guest_form_value, guest_list_url, render_guest_table,
+    Rows, Statistics, TOPIC, action_label, guest_list_url, render_guest_table,
 };
-use super::power_runner::{new_operation_id, run_power_action};
+use super::power_runner::run_power_action;
+use super::selection::{GUESTS_MAX, Preview, SelectionForm};
 use crate::page::render_validation_error;
 use crate::state::guest_url;
 use crate::view::View;
 
 pub(super) const PATH: &str = "/guests/power";
 
-/// Maximum number of guests per bulk action.
-const GUESTS_MAX: usize = 500;
-
 /// How long the page waits for outcomes. The actions continue afterwards.
 const OUTCOME_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) async fn preview_or_run_bulk_action(
     view: View,
-    Form(fields): Form<Vec<(String, String)>>,
+    Form(form): Form<SelectionForm>,
 ) -> Response {
-    let action_name = field_value(&fields, "action");
-    let Some(action) = Action::ALL.into_iter().find(|action| Some(action.as_str()) == action_name)
-    else {
+    let action_name = form.value("action");
+    let Some(action) = Action::ALL.into_iter().find(|action| action.as_str() == action_name) else {
         let error = ApiError::new(ErrorCode::BadRequest, "there is no such action");
         return view.render_error_page(&error);
     };
-    let filter = field_value(&fields, "q").unwrap_or_default();
-    let ticked: BTreeSet<&str> = fields
-        .iter()
-        .filter(|(name, _)| name == "guest")
-        .map(|(_, value)| value.as_str())
-        .collect();
-
-    // A form with an operation ID comes from the preview, which lists each guest explicitly. The
-    // filter is then ignored, so a guest that has started to match it since is not affected.
-    let operation = field_value(&fields, "operation");
-    let selects_by_filter = field_value(&fields, "all").is_some() && operation.is_none();
-    let target = if selects_by_filter { Target::of_guests(filter).ok() } else { None };
-    let mut guests = view.visible_items(ListGuests::default()).await;
-    guests.retain(|guest| match &target {
-        Some(target) => target.matches(guest),
-        None => ticked.contains(guest_form_value(guest).as_str()),
-    });
+    let filter = form.value("q");
+    let guests = form.load_guests(&view).await;
 
     let back = guest_list_url(filter);
-    match operation {
+    match form.operation() {
         Some(operation) if guests.len() <= GUESTS_MAX => {
-            let missing = ticked.len().saturating_sub(guests.len());
+            let missing = form.ticked().len().saturating_sub(guests.len());
             run_and_render_outcomes(&view, action, &guests, missing, operation, &back).await
         }
-        _ => render_bulk_preview(&view, action, guests, filter),
+        _ => render_bulk_preview(&view, action, guests, filter).await,
     }
-}
-
-/// Returns the value of the first form field with this name.
-fn field_value<'f>(fields: &'f [(String, String)], name: &str) -> Option<&'f str> {
-    let (_, value) = fields.iter().find(|(key, _)| key == name)?;
-    Some(value.as_str())
 }
 
 /// Returns why a bulk action leaves a guest out, or `None` if the action applies to the guest.
@@ -88,35 +62,24 @@ fn reason_to_skip(view: &View, action: Action, guest: &Guest) -> Option<Markup> 
     }
 }
 
-fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Response {
-    let labels = &view.messages().guests;
-    let mut chosen = Vec::new();
-    let mut skipped = Vec::new();
-    for guest in guests {
-        match reason_to_skip(view, action, &guest) {
-            Some(why) => skipped.push((guest, why)),
-            None => chosen.push(guest),
-        }
-    }
-
-    let title = (labels.do_to)(action_label(view, action), chosen.len());
+async fn render_bulk_preview(
+    view: &View,
+    action: Action,
+    guests: Vec<Guest>,
+    filter: &str,
+) -> Response {
+    let preview = Preview::new(guests, |guest| reason_to_skip(view, action, guest));
+    let statistics = Statistics::load(view, None).await;
+    let title = (view.messages().guests.do_to)(action_label(view, action), preview.chosen.len());
+    let is_ready = preview.is_ready();
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if chosen.len() > GUESTS_MAX {
-                (render_validation_error(&(labels.too_many)(GUESTS_MAX)))
-            } @else if chosen.is_empty() && skipped.is_empty() {
-                (render_validation_error(labels.none_chosen))
-            }
+            (preview.render_error(view))
             form.panel method="post" action=(PATH) {
-                @let is_ready = (1..=GUESTS_MAX).contains(&chosen.len());
                 @if is_ready {
-                    (render_guest_table(view, chosen.iter(), Rows::Plain))
-                    @for guest in &chosen {
-                        input type="hidden" name="guest" value=(guest_form_value(guest));
-                    }
-                    input type="hidden" name="q" value=(filter);
-                    input type="hidden" name="operation" value=(new_operation_id());
+                    (render_guest_table(view, preview.chosen.iter(), &statistics, Rows::Plain))
+                    (preview.render_inputs(filter))
                 }
                 div.foot {
                     @if is_ready {
@@ -129,27 +92,10 @@ fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: 
                     a.btn href=(guest_list_url(filter)) autofocus { (view.messages().shell.cancel) }
                 }
             }
-            @if !skipped.is_empty() { (render_skipped(view, &skipped)) }
+            (preview.render_skipped(view))
         }
     };
     view.page_with_sidebar(&title, TOPIC, None, &content)
-}
-
-/// Renders the guests that the action leaves out, each with the reason.
-fn render_skipped(view: &View, skipped: &[(Guest, Markup)]) -> Markup {
-    let labels = &view.messages().guests;
-    html! {
-        section.panel {
-            header { h2 { (labels.left_out) } span.age { ((labels.count)(skipped.len())) } }
-            table.cards {
-                tbody {
-                    @for (guest, why) in skipped.iter().take(GUESTS_MAX) {
-                        tr { td.lead-c { (guest.full_name()) } td { (why) } }
-                    }
-                }
-            }
-        }
-    }
 }
 
 /// Runs the action and renders its outcomes. `missing` counts the selected guests that are no

@@ -32,6 +32,7 @@ mod cluster;
 mod console;
 mod events;
 mod forms;
+mod guest_pages;
 mod guests;
 mod images;
 mod invitations;
@@ -173,6 +174,7 @@ pub(super) struct MessageCatalog {
     pub(super) resources: resources::Resources,
     pub(super) events: events::Events,
     pub(super) guests: guests::Guests,
+    pub(super) guest_pages: guest_pages::GuestPages,
     pub(super) invitations: invitations::Invitations,
     pub(super) join: join::Join,
     pub(super) nodes: nodes::Nodes,
@@ -211,6 +213,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     resources: resources::ENGLISH,
     events: events::ENGLISH,
     guests: guests::ENGLISH,
+    guest_pages: guest_pages::ENGLISH,
     invitations: invitations::ENGLISH,
     join: join::ENGLISH,
     nodes: nodes::ENGLISH,
@@ -249,6 +252,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     resources: resources::CHINESE,
     events: events::CHINESE,
     guests: guests::CHINESE,
+    guest_pages: guest_pages::CHINESE,
     invitations: invitations::CHINESE,
     join: join::CHINESE,
     nodes: nodes::CHINESE,

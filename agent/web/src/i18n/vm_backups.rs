@@ -33,7 +33,6 @@ texts! {
         no_freeze: "Do not freeze file systems", "不凍結檔案系統";
         no_freeze_help: "For guests in which a freeze disturbs their own backups, such as SQL Server.", "適用於凍結會干擾其自身備份的客體，例如 SQL Server。";
         vm: "VM", "虛擬機";
-        vm_help: "A name or a UUID, also of a VM that is gone.", "名稱或 UUID，也可以是已不存在的虛擬機。";
         node: "Node", "節點";
         node_help: "It gets a backup that is restored as a new VM.", "還原為新的虛擬機時，會建立在此節點。";
         show: "Show", "顯示";
@@ -75,9 +74,6 @@ texts! {
         exclude: "Except", "排除";
         selects_none: "Selects no VM", "未選取任何虛擬機";
         retention: "Retention", "保留規則";
-        retention_help: "Such as `keep-last=3,keep-daily=7,keep-monthly=6`.", "例如 `keep-last=3,keep-daily=7,keep-monthly=6`。";
-        verify_days: "Verify again after (days)", "重新驗證間隔（天）";
-        verify_days_help: "Each new backup is verified too. 0 verifies none.", "每個新備份也會驗證。0 表示不驗證。";
         wrong_days: "Enter a whole number of days.", "請輸入整數天數。";
         comment: "Comment", "備註";
         disabled: "Disabled", "已停用";
@@ -86,7 +82,6 @@ texts! {
         none: "None", "無";
         no_vms: "The cluster has no VMs of libvirt.", "叢集中沒有 libvirt 虛擬機。";
         unknown_nodes(&str): |nodes| format!("The VMs of these nodes are unknown: {nodes}"), |nodes| format!("無法得知這些節點的虛擬機：{nodes}");
-        more(usize): |count| format!("{count} more are listed by `peerage guest backup status`."), |count| format!("另有 {count} 台可用 `peerage guest backup status` 列出。");
         failed: "Failed", "失敗";
         overdue: "Overdue", "逾期";
         due: "Due", "待執行";

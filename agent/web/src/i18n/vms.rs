@@ -155,7 +155,6 @@ texts! {
             |name, node| format!("這會刪除 {node} 上的 {name}，以及其權限、標籤與下列磁碟，且無法復原。");
         type_name(&str): |name| format!("Type `{name}` to confirm."), |name| format!("請輸入 `{name}` 以確認。");
         wrong_name: "That is not the VM's name. Nothing was removed.", "這不是虛擬機的名稱，未移除任何項目。";
-        open(&str): |name| format!("Open {name}"), |name| format!("開啟 {name}");
         continues: "The task continues if you leave this page.", "離開此頁面後，工作仍會繼續。";
     }
 }

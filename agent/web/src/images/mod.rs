@@ -1,4 +1,5 @@
-//! The Content page of a storage: its images, and the forms that add and remove them.
+//! The Content page of a storage: its images with the forms that add and remove them, and the
+//! disks and backups of VMs.
 
 pub(crate) mod archives;
 mod forms;
@@ -12,7 +13,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use maud::{Markup, html};
 use peerage_api::ApiError;
-use peerage_api::archives::ListArchives;
+use peerage_api::archives::{ArchiveList, ListArchives};
 use peerage_api::images::{
     ImageLocation, ImageStorage, ImageTask, ListImageStorages, ListImages, StorageId,
 };
@@ -91,9 +92,14 @@ async fn render_content(
     );
 
     let storage = storages.iter().find(|storage| storage.id == id);
-    // A storage for backups has only archives.
-    if storage.is_none() && archives.is_ok() && list.is_err() && error.is_none() {
-        return archives::render_page(view, id).await;
+    // A storage for backups or an LVM pool holds no images.
+    if storage.is_none() && list.is_err() && error.is_none() {
+        if view.storages().any(|(known, _)| known == id) {
+            return render_without_images(view, id, &task, archives.ok()).await;
+        }
+        if archives.is_ok() {
+            return archives::render_page(view, id).await;
+        }
     }
     let node = match &list {
         Ok(list) => Some(list.location.node.clone()),
@@ -105,6 +111,12 @@ async fn render_content(
     };
     let storage_id = StorageId::from(id.to_owned());
     let denial = view.render_denied_notice(Privilege::SettingsImages.on(storage_id.resource()));
+
+    let is_shared = storage.is_some_and(|storage| storage.shared);
+    let of_vms = match &list {
+        Ok(list) => render_vm_data(view, id, Some(&list.location.node), is_shared).await,
+        Err(_) => Markup::default(),
+    };
 
     let content = html! {
         header.head { div {
@@ -127,6 +139,7 @@ async fn render_content(
             @match &list {
                 Ok(list) => {
                     (table::render_images(view, list, denial.is_none()))
+                    (of_vms)
                     @if let Some(found) = archives.ok().filter(|found| !found.archives.is_empty()) {
                         (archives::render_archives(view, &found))
                     }
@@ -141,6 +154,46 @@ async fn render_content(
     };
     let page = view.page_with_sidebar(labels.content, GUIDE_TOPIC, None, &content);
     with_error_status(error.or(list.as_ref().err()), page)
+}
+
+/// Renders the disks and the backups on a storage, as `node` sees them. Without one, or for the disks
+/// on a shared storage, all nodes are asked.
+async fn render_vm_data(view: &View, id: &str, node: Option<&str>, is_shared: bool) -> Markup {
+    let holds = |content_type| view.storages_for(content_type).iter().any(|other| other == id);
+    let disks = async {
+        if !holds("images") {
+            return Markup::default();
+        }
+        view.render_vm_disks(id, node.filter(|_| !is_shared)).await
+    };
+    let backups = async {
+        if holds("backup") { view.render_stored_backups(id, node).await } else { Markup::default() }
+    };
+    let (disks, backups) = tokio::join!(disks, backups);
+    html! { (disks) (backups) }
+}
+
+async fn render_without_images(
+    view: &View,
+    id: &str,
+    task: &Markup,
+    archives: Option<ArchiveList>,
+) -> Response {
+    let title = view.messages().images.content;
+    let is_shared = false;
+    let of_vms = render_vm_data(view, id, view.query_value("node").as_deref(), is_shared).await;
+    let content = html! {
+        header.head { div { h1 { (title) } ul.facts { li { (id) } } } }
+        div.stack #content {
+            (task)
+            (of_vms)
+            @if let Some(list) = &archives { (archives::render_archives(view, list)) }
+            @if of_vms.0.is_empty() && archives.is_none() {
+                section.panel { p.body.soft { (view.messages().guest_pages.no_content) } }
+            }
+        }
+    };
+    view.page_with_sidebar(title, GUIDE_TOPIC, None, &content)
 }
 
 /// Renders the notice if `node` is not set up for images. Without `node`, all nodes of the storage

@@ -33,6 +33,7 @@ pub(super) fn render_images(view: &View, list: &ImageList, can_remove: bool) -> 
     ];
     html! {
         section.panel #images aria-label=(labels.images) {
+            header { h2 { (labels.images) } }
             @if images.is_empty() {
                 div.body { p.soft { (labels.none) } }
             } @else {
@@ -63,7 +64,9 @@ fn render_row(
                 @if let Some(problem) = &image.problem {
                     span.sub2 { (view.render_message(problem)) }
                 }
-                @if let Some(sha256) = &image.sha256 { span.sub2 title="SHA-256" { (sha256) } }
+                @if let Some(sha256) = &image.sha256 {
+                    details.sub2 { summary { "SHA-256" } code { (sha256) } }
+                }
             }
             td {
                 @match image.format {

@@ -49,7 +49,7 @@ async fn show_agent_log(view: View, Path(node): Path<String>) -> Response {
             ..GetAgentLog::default()
         })
         .await;
-    let content = render_log(&view, &node.name, &page);
+    let content = html! { (render_heading(&view, &node.name)) (render_log(&view, &page)) };
     with_error_status(
         page.as_ref().err(),
         view.page_with_sidebar(
@@ -65,10 +65,11 @@ async fn show_guest_log(
     view: View,
     Path((node, engine, key)): Path<(String, Engine, String)>,
 ) -> Response {
-    let guest = match view.call(GetGuest { node: node.clone(), engine, key: key.clone() }).await {
-        Ok(detail) => detail.guest,
-        Err(error) => return view.render_error_page(&error),
-    };
+    let guest =
+        match view.load_guest(GetGuest { node: node.clone(), engine, key: key.clone() }).await {
+            Ok(detail) => detail.guest,
+            Err(error) => return view.render_error_page(&error),
+        };
     let page = view
         .call(GetGuestLog {
             node,
@@ -85,10 +86,7 @@ async fn show_guest_log(
         }
         _ => None,
     };
-    let content = match not_set_up {
-        Some(notice) => html! { (render_heading(&view, &guest.name)) (notice) },
-        None => render_log(&view, &guest.name, &page),
-    };
+    let content = not_set_up.unwrap_or_else(|| render_log(&view, &page));
     with_error_status(page.as_ref().err(), view.render_guest_layout(&guest, &content))
 }
 
@@ -179,9 +177,8 @@ fn render_heading(view: &View, name: &str) -> Markup {
     html! { header.head { div { h1 { (view.messages().tasks.logs) } ul.facts { li { (name) } } } } }
 }
 
-fn render_log(view: &View, name: &str, page: &ApiResult<LogPage>) -> Markup {
+fn render_log(view: &View, page: &ApiResult<LogPage>) -> Markup {
     html! {
-        (render_heading(view, name))
         div.stack {
             @match page {
                 Err(error) => (view.render_error(error)),

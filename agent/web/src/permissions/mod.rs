@@ -297,7 +297,7 @@ async fn render_guest_permissions(
             "this object no longer exists",
         ));
     };
-    let detail = match view.call(request).await {
+    let detail = match view.load_guest(request).await {
         Ok(detail) => detail,
         Err(error) => return view.render_error_page(&error),
     };
@@ -309,7 +309,7 @@ async fn render_guest_permissions(
     });
     let page = PermissionsPage::Guest(guest.to_owned());
     let content = html! {
-        header.head { div { h1 { (Page::Permissions.label(view.language)) } ul.facts { li { code.break { (detail.path) } } } } }
+        header.head { div { h2 { (Page::Permissions.label(view.language)) } ul.facts { li { code.break { (detail.path) } } } } }
         div.stack { (grants::render_grants_on(view, &page, &grants, rejected, &detail.path).await) (draft::render_unshown_error(view, rejected)) }
     };
     with_error_status(

@@ -2,10 +2,11 @@
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use peerage_api::guests::Guest;
+use peerage_api::guests::{Guest, Kind};
 use peerage_api::resources::{
     GetClusterHistory, GetGuestHistory, GetNodeHistory, GetStorageHistory, Range, UsageHistory,
 };
+use peerage_api::vm_statistics::VmStatistics;
 
 use super::chart::{Chart, Unit};
 use crate::view::View;
@@ -38,7 +39,12 @@ pub(crate) async fn render_node_graphs(view: &View, node: &str) -> Markup {
     render_panel(view, "two", note, &render_host_charts(view, &history, usize::MAX))
 }
 
-pub(crate) async fn render_guest_graphs(view: &View, guest: &Guest) -> Markup {
+/// Renders the graphs of a guest. The sizes in a VM's `statistics` are drawn as limits.
+pub(crate) async fn render_guest_graphs(
+    view: &View,
+    guest: &Guest,
+    statistics: Option<&VmStatistics>,
+) -> Markup {
     let labels = &view.messages().resources;
     let range = selected_range(view);
     let request = GetGuestHistory {
@@ -47,10 +53,39 @@ pub(crate) async fn render_guest_graphs(view: &View, guest: &Guest) -> Markup {
         key: guest.key.clone(),
         range,
     };
-    let Ok(history) = view.call(request).await else { return Markup::default() };
+    let Ok(mut history) = view.call(request).await else { return Markup::default() };
+    if let Some(vm) = statistics {
+        for (name, size) in
+            [("cores", f64::from(vm.cores)), ("memory_size", vm.memory_bytes as f64)]
+        {
+            history.series.insert(name.to_owned(), vec![Some(size); range.points()]);
+        }
+    }
+
+    // Only a libvirt VM on a node of version 0.4 or later has these series.
+    let has_statistics = history.series.contains_key("disk_read");
+    let mut reported_memory = history.series.get("guest_memory_used").into_iter().flatten();
+    let own_labels = &view.messages().guest_pages;
+    let (memory, memory_limit) = if reported_memory.any(Option::is_some) {
+        ((own_labels.in_guest, "guest_memory_used"), Some("memory_size"))
+    } else if guest.kind == Kind::Vm {
+        ((own_labels.host_memory, "memory_used"), None)
+    } else {
+        ((labels.used, "memory_used"), None)
+    };
+    let disk = [(labels.read, "disk_read"), (labels.write, "disk_write")];
+    let network = [(labels.received, "net_in"), (labels.sent, "net_out")];
+
+    let render = |title, unit, series: &[(&str, &str)], limit| {
+        Chart { title, unit, series, limit }.render(view, &history, range)
+    };
     let charts = html! {
-        (Chart { title: labels.cpu, unit: Unit::Cpus, series: &[(labels.used, "cpu")], limit: None }.render(view, &history, range))
-        (Chart { title: labels.memory, unit: Unit::Bytes, series: &[(labels.used, "memory_used")], limit: None }.render(view, &history, range))
+        (render(labels.cpu, Unit::Cpus, &[(labels.used, "cpu")], Some("cores")))
+        (render(labels.memory, Unit::Bytes, &[memory], memory_limit))
+        @if has_statistics {
+            (render(labels.disk_io, Unit::BytesPerSecond, &disk, None))
+            (render(labels.network, Unit::Traffic, &network, None))
+        }
     };
     render_panel(view, "two", history.partial.then_some(labels.unavailable), &charts)
 }

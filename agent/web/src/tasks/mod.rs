@@ -18,8 +18,8 @@ use peerage_server::api::Agent;
 
 use self::actions::OBJECTS;
 pub(super) use self::actions::action_label;
-pub(super) use self::status::render_status;
-use self::status::{CANCEL_PATH, cancel_task, render_badge, status_badge, task_url};
+use self::status::{CANCEL_PATH, cancel_task, render_badge, render_progress, status_badge};
+pub(super) use self::status::{render_status, task_url};
 use super::menu::Page;
 use super::updates::render_unfinished_rollout;
 use super::view::View;
@@ -68,7 +68,7 @@ async fn show_guest_tasks(
     view: View,
     Path((node, engine, key)): Path<(String, Engine, String)>,
 ) -> Response {
-    let guest = match view.call(GetGuest { node, engine, key }).await {
+    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
         Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
@@ -85,7 +85,7 @@ async fn show_guest_tasks(
         Some(format!("guest/{engine}/{}", guest.key)),
     )
     .await;
-    view.render_guest_layout(&guest, &html! { (render_heading(&view, &guest.name)) (tasks) })
+    view.render_guest_layout(&guest, &tasks)
 }
 
 fn render_heading(view: &View, name: &str) -> Markup {
@@ -256,9 +256,10 @@ async fn show_bar_contents(view: View) -> Response {
             (count(TaskStatus::Running)) (count(TaskStatus::Failed))
             @if let Some(details) = page.tasks.first() {
                 @let record = &details.task.record;
-                span.newest {
+                span.newest data-running[record.status == TaskStatus::Running] {
                     (view.messages().tasks.latest) (view.messages().forms.space) (render_badge(&view, details)) " · "
                     (action_label(&view, &record.action)) " " code { (record.target) }
+                    " " (render_progress(&view, details))
                 }
             }
         }

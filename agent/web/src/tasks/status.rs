@@ -6,7 +6,10 @@ use maud::{Markup, html};
 use peerage_api::jobs::{CancelTask, TaskDetails};
 use peerage_api::tasks::TaskStatus;
 use peerage_api::text::url_encoded;
+use peerage_types::released::warnings_in;
+use serde::de::IgnoredAny;
 
+use super::actions::action_label;
 use crate::menu::Page;
 use crate::view::View;
 
@@ -37,16 +40,58 @@ pub(super) fn render_badge(view: &View, details: &TaskDetails) -> Markup {
     html! { span.s.(class) { (label) } }
 }
 
+pub(super) fn render_progress(view: &View, details: &TaskDetails) -> Markup {
+    html! {
+        @if let Some(progress) = details.job.as_ref().and_then(|job| job.progress) {
+            progress max="100" value=(progress.percent()) aria-label=(view.messages().tasks.progress) {}
+            small.soft { (progress.percent()) "%" }
+        }
+    }
+}
+
+impl View {
+    /// Renders a task that the user has just started, above the page of what it changes.
+    pub(crate) fn render_task_notice(&self, details: &TaskDetails) -> Markup {
+        let record = &details.task.record;
+        let outcome = details.outcome::<IgnoredAny>();
+        // The Hardware page shows the warnings of a change among those of the VM.
+        let warnings =
+            if record.action == "guest.set" { Vec::new() } else { warnings_in(&record.output) };
+        let last_line = record.output.lines().next_back();
+        html! {
+            section.panel.followed #job data-live[outcome.is_none()] aria-label=(self.messages().tasks.tasks) {
+                div.tools {
+                    div role="status" { (render_status(self, details)) }
+                    p.break #output {
+                        @match (&outcome, last_line) {
+                            (Some(Ok(_)), Some(line)) => (self.render_message(line)),
+                            (None, Some(line)) => {
+                                b { (action_label(self, &record.action)) } " "
+                                span.soft { (self.render_phrase(line)) }
+                            }
+                            _ => b { (action_label(self, &record.action)) },
+                        }
+                    }
+                    @if self.can_open(Page::Tasks) {
+                        a.btn.quiet.s-btn href=(task_url(&record.id)) { (self.messages().tasks.show_task) }
+                    }
+                }
+                @if let Some(Err(error)) = &outcome { div.body { (self.render_error(error)) } }
+                @for warning in &warnings {
+                    p.body.break { span.s.warn.wrap { span { (self.render_message(warning)) } } }
+                }
+            }
+        }
+    }
+}
+
 pub(crate) fn render_status(view: &View, details: &TaskDetails) -> Markup {
     let record = &details.task.record;
     let job = details.job.as_ref();
     html! {
         div.task-status data-running[record.status == TaskStatus::Running] {
             (render_badge(view, details))
-            @if let Some(progress) = job.and_then(|job| job.progress) {
-                progress max="100" value=(progress.percent()) aria-label=(view.messages().tasks.progress) {}
-                small.soft { (progress.percent()) "%" }
-            }
+            (render_progress(view, details))
             @if job.is_some_and(|job| job.can_cancel) {
                 form method="post" action=(CANCEL_PATH.replace("{id}", &record.id)) {
                     button.btn.s-btn { (view.messages().shell.cancel) }
@@ -57,7 +102,7 @@ pub(crate) fn render_status(view: &View, details: &TaskDetails) -> Markup {
 }
 
 /// Returns the address of the Tasks page with this task opened.
-pub(super) fn task_url(id: &str) -> String {
+pub(crate) fn task_url(id: &str) -> String {
     format!("{}?open={id}#t{id}", Page::Tasks.path(), id = url_encoded(id, false))
 }
 

@@ -102,6 +102,7 @@ fn check_drain_and_resume(browser: &Browser, dockerd: &Dockerd) {
 
 fn check_restart_asks_first(browser: &Browser, dockerd: &Dockerd) {
     let before = dockerd.requested_actions().len();
+    browser.click("#power summary");
     browser.click("#restart");
     browser.wait_for_text("dialog:popover-open", "web on pve-2 is unavailable");
     assert_eq!(browser.run_script("return document.activeElement.textContent"), "Cancel");

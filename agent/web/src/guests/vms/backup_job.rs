@@ -1,8 +1,11 @@
 //! The form of a backup job, and the actions on one.
 
+use std::collections::BTreeSet;
+
 use axum::extract::{Form, Query};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_api::guests::Guest;
 use peerage_api::vm_backups::{
     AddBackupJob, BackupJobDetails, GetBackupCoverage, JobOptions, ListBackupJobs, RemoveBackupJob,
     RunBackupJob, SetBackupJob,
@@ -11,14 +14,22 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
 
 use super::backup_layout::render_page;
-use super::backup_readiness::{backup_storages, load_notice};
+use super::backup_readiness::load_notice;
+use super::choices::Choices;
 use super::entries::{Entries, EntryError};
 use super::widgets::Widgets;
+use super::{backup_job_schedule as schedule, backup_job_selection as selection};
 use crate::menu::Page;
 use crate::view::View;
 
 /// The path of the form. It edits the job that the parameter `job` names, or else adds a job.
 pub(super) const PATH: &str = "/backup/job";
+
+/// What the form of a new job proposes. A job that keeps everything would fill its storage.
+const PROPOSED_RETENTION: &str = "keep-daily=7,keep-weekly=4,keep-monthly=3";
+
+/// The intervals between verifications that the form offers, in days.
+const VERIFY_DAYS: [u16; 3] = [7, 30, 90];
 
 /// The buttons in the table of jobs post their action in the field `do`. The form that saves a job
 /// has no such field.
@@ -36,9 +47,11 @@ pub(super) async fn show_form(view: View, Query(query): Query<Entries>) -> Respo
     let view = view.without_live_updates();
     let Some(id) = query.text("job") else {
         let mut entries = Entries::default();
-        if let [only] = backup_storages(&view).await.as_slice() {
+        if let [only] = view.storages_for("backup").as_slice() {
             entries.set("storage", only);
         }
+        let nightly = format!("02:00 {}", schedule::cluster_zone(&view).await);
+        schedule::fill(&mut entries, &nightly, PROPOSED_RETENTION);
         return load_form(&view, &entries, None).await;
     };
     let jobs = match view.call(ListBackupJobs {}).await {
@@ -52,7 +65,7 @@ pub(super) async fn show_form(view: View, Query(query): Query<Entries>) -> Respo
         );
         return view.render_error_page(&ApiError::new(ErrorCode::NotFound, message));
     };
-    load_form(&view, &to_entries(job), None).await
+    load_form(&view, &to_entries(job, &selection::load_vms(&view).await), None).await
 }
 
 /// Runs, removes or saves a job, as the field `do` says.
@@ -98,46 +111,47 @@ fn parse_options(view: &View, entries: &Entries) -> Result<JobOptions, EntryErro
         .parse("verify_days")
         .map_err(|_| EntryError::at("verify_days", view.messages().vm_backups.wrong_days))?;
 
+    let storage = entries.require("storage", view.messages().guest_pages.choose_value)?;
+    let (target, exclude) = selection::parse(view, entries)?;
+
     // Every option is sent, so that an emptied field resets the option to its default.
-    let text_or = |name, default: &str| entries.text(name).or(Some(default.to_owned()));
     Ok(JobOptions {
-        schedule: text_or("schedule", "02:00"),
-        target: text_or("target", "all"),
-        exclude: text_or("exclude", ""),
-        storage: Some(entries.require("storage", view.messages().vms.enter_value)?),
-        retention: text_or("retention", ""),
+        schedule: Some(schedule::parse_schedule(view, entries)?),
+        target: Some(target),
+        exclude: Some(exclude),
+        storage: Some(storage),
+        retention: Some(schedule::parse_retention(view, entries)?.to_string()),
         verify_days: Some(days.unwrap_or(0)),
         freeze: Some(!entries.is_on("no_freeze")),
         enabled: Some(!entries.is_on("disabled")),
-        comment: text_or("comment", ""),
+        comment: Some(entries.text("comment").unwrap_or_default()),
     })
 }
 
-fn to_entries(job: BackupJobDetails) -> Entries {
+fn to_entries(job: BackupJobDetails, vms: &[Guest]) -> Entries {
     let fields = [
         ("job", job.job),
-        ("schedule", job.schedule),
-        ("target", job.target),
-        ("exclude", job.exclude),
         ("storage", job.storage),
-        ("retention", job.retention),
         ("verify_days", job.verify_days.to_string()),
         ("no_freeze", (!job.freeze).to_string()),
         ("disabled", (!job.enabled).to_string()),
         ("comment", job.comment),
     ];
-    Entries(fields.map(|(name, value)| (name.to_owned(), value)).into())
+    let mut entries = Entries(fields.map(|(name, value)| (name.to_owned(), value)).into());
+    schedule::fill(&mut entries, &job.schedule, &job.retention);
+    selection::fill(&mut entries, &job.target, &job.exclude, vms);
+    entries
 }
 
 async fn load_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
     let labels = &view.messages().vm_backups;
     let job_id = entries.raw("job");
-    let is_new_job = job_id.is_empty();
+    let (vms, zone) = tokio::join!(selection::load_vms(view), schedule::cluster_zone(view));
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #backup-job method="post" action=(PATH) {
                 input type="hidden" name="job" value=(job_id);
-                (render_fields(widgets, is_new_job))
+                (render_fields(widgets, &vms, &zone))
                 div.foot {
                     button.btn.primary { (labels.save) }
                     a.btn href=(Page::Backup.path()) { (view.messages().shell.cancel) }
@@ -155,37 +169,50 @@ async fn load_form(view: &View, entries: &Entries, error: Option<&EntryError>) -
         Ok(coverage) => load_notice(view, &coverage).await,
         Err(_) => Markup::default(),
     };
-    render_page(view, title.trim_end(), &html! { (notice) (form) }, error)
+    render_page(view, title.trim_end(), &html! { (notice) div.stack.page-form { (form) } }, error)
 }
 
-fn render_fields(widgets: &Widgets<'_>, is_new_job: bool) -> Markup {
+fn render_storage(widgets: &Widgets<'_>) -> Markup {
+    let view = widgets.view;
+    let field = widgets.field("storage", view.messages().vm_backups.storage).required();
+    let mut ids = view.storages_for("backup");
+    // A user who may not read the storages has to know the name.
+    if ids.is_empty() && !view.can_read_setting("storage") {
+        return field.help(view.messages().backup_schedule.storage_help).input();
+    }
+    ids.extend(widgets.entries.text("storage").filter(|chosen| !ids.contains(chosen)));
+    field.select(&Choices::blank(view.messages().guest_pages.choose).names(&ids))
+}
+
+fn render_verification(widgets: &Widgets<'_>) -> Markup {
+    let labels = &widgets.view.messages().guest_pages;
+    let mut intervals = BTreeSet::from(VERIFY_DAYS);
+    intervals
+        .extend(widgets.entries.raw("verify_days").parse().ok().filter(|days: &u16| *days > 0));
+    let mut choices = Choices::default().option("0", labels.never_verify);
+    for days in intervals {
+        choices = choices.option(&days.to_string(), &(labels.verify_every)(days));
+    }
+    widgets
+        .field("verify_days", labels.verification)
+        .help(labels.verification_help)
+        .select(&choices)
+}
+
+fn render_fields(widgets: &Widgets<'_>, vms: &[Guest], cluster_zone: &str) -> Markup {
     let messages = widgets.view.messages();
     let labels = &messages.vm_backups;
-    let id_label = messages.guests.id;
-    let storage_help = messages.backup_schedule.storage_help;
+    let is_new_job = widgets.entries.raw("job").is_empty();
     html! {
         div.body.fields.two {
             @if is_new_job {
-                (widgets.field("name", id_label).help(labels.snapshot_name_help).input())
+                (widgets.field("name", messages.vms.name).help(labels.snapshot_name_help).input())
             }
-            (widgets.field("storage", labels.storage).help(storage_help).input())
-            (widgets.field("target", labels.target)
-                .placeholder("all")
-                .help(labels.target_help)
-                .input())
-            (widgets.field("exclude", labels.exclude).input())
-            (widgets.field("schedule", labels.schedule)
-                .placeholder("02:00")
-                .help(labels.schedule_help)
-                .input())
-            (widgets.field("retention", labels.retention)
-                .placeholder("keep-all")
-                .help(labels.retention_help)
-                .input())
-            (widgets.field("verify_days", labels.verify_days)
-                .placeholder("0")
-                .help(labels.verify_days_help)
-                .input())
+            (render_storage(widgets))
+            (selection::render(widgets, vms))
+            (schedule::render_schedule(widgets, cluster_zone))
+            (schedule::render_retention(widgets))
+            (render_verification(widgets))
             (widgets.field("comment", labels.comment).input())
             div.wide {
                 (widgets.field("no_freeze", labels.no_freeze)

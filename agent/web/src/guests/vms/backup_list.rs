@@ -3,15 +3,17 @@
 use axum::extract::{Form, Query};
 use axum::response::Response;
 use maud::html;
-use peerage_api::vm_backups::{ListVmBackups, RemoveVmBackup, VerifyVmBackup};
+use peerage_api::text::url_encoded;
+use peerage_api::vm_backups::{ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup};
 
 use super::backup_layout::render_page;
 use super::backup_list_url::PATH;
 use super::backup_table::render_list;
 use super::choices::Choices;
 use super::entries::{Entries, EntryError};
-use super::job::follow_job;
+use super::job::follow_job_on;
 use super::widgets::Widgets;
+use crate::sign_in::SignInRedirect;
 use crate::view::View;
 
 /// The buttons in a backup's row post one of these actions in the field `do`.
@@ -45,7 +47,25 @@ async fn submit_row_action(view: &View, entries: &Entries) -> Result<Response, E
         Action::Remove => view.call(RemoveVmBackup { node, storage, uuid, backup }).await?,
         Action::Verify => view.call(VerifyVmBackup { node, storage, uuid, backup }).await?,
     };
-    Ok(follow_job(view, &accepted.task).await?)
+
+    // The table is on several pages, and its buttons name theirs in the URL.
+    let back = SignInRedirect::from_target(view.query_value("back").or(Some(PATH.to_owned())));
+    let back = back.safe_target_path();
+    let separator = if back.contains('?') { '&' } else { '?' };
+    let url = format!("{back}{separator}task={}", url_encoded(&accepted.task, false));
+    Ok(follow_job_on(view, &accepted.task, &url).await?)
+}
+
+/// Returns the VMs of the listed backups, and the one that is chosen.
+fn vm_choices(view: &View, backups: &[VmBackup], chosen: &str) -> Choices {
+    let mut choices = Choices::blank(view.messages().guest_pages.all_vms);
+    let listed = backups.iter().map(|backup| (backup.id.uuid.as_str(), backup.name.as_str()));
+    for (value, label) in listed.chain([(chosen, chosen)]) {
+        if choices.options.iter().all(|choice| choice.value != value) {
+            choices = choices.option(value, label);
+        }
+    }
+    choices
 }
 
 /// Fetches and renders the backups of all nodes, for a restore on the chosen node. If the user has
@@ -63,17 +83,21 @@ async fn load_page(view: &View, mut entries: Entries, error: Option<EntryError>)
         vm: entries.text("vm"),
         all_nodes: true,
     };
+    let task = view.followed_task().await;
     let list = view.call(request).await;
+    let backups = list.as_ref().map(|list| list.backups.as_slice()).unwrap_or_default();
+    let vms = vm_choices(view, backups, entries.raw("vm"));
 
     let nodes: Vec<_> = view.current_members().map(|member| member.name.clone()).collect();
     let panels = Widgets::render_form(view, &entries, error.as_ref(), |widgets| {
         html! {
+            @if let Some(task) = &task { (view.render_task_notice(task)) }
             form.panel.form #find-backups method="get" action=(PATH) {
                 div.body.fields.two {
                     (widgets.field("node", labels.node)
                         .help(labels.node_help)
                         .select(&Choices::from_names(&nodes)))
-                    (widgets.field("vm", labels.vm).help(labels.vm_help).input())
+                    (widgets.field("vm", labels.vm).select(&vms))
                 }
                 div.foot { button.btn { (labels.show) } }
             }

@@ -10,15 +10,16 @@ use peerage_api::vm_backups::{
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
 
+use super::backup_job_schedule::describe_retention;
+use super::backup_job_selection::describe;
 use super::row_action::RowAction;
 use super::widgets::render_warning;
 use super::{backup_job, backup_list_url, backup_readiness};
-use crate::page::with_inline_code;
 use crate::state::render_node_link;
 use crate::table::Column;
 use crate::view::View;
 
-/// Maximum number of VMs in the table, which has the most urgent first.
+/// Number of VMs that the table shows at first. It starts with the most urgent.
 const ROWS_MAX: usize = 200;
 
 pub(crate) async fn render_backup_panels(view: &View) -> Markup {
@@ -53,7 +54,7 @@ fn render_jobs(view: &View, jobs: &[BackupJobDetails], coverage: &BackupCoverage
         section.panel #backup-jobs {
             header {
                 h2 { (labels.jobs) }
-                @if may_write { a.btn #add-job href=(backup_job::PATH) { (labels.add_job) } }
+                @if may_write { a.btn.primary #add-job href=(backup_job::PATH) { (labels.add_job) } }
             }
             @if jobs.is_empty() {
                 div.body { p.soft { (labels.no_jobs) } }
@@ -97,9 +98,9 @@ fn render_job(
                 }
             }
             td.break data-th=(labels.target) {
-                code { (job.target) }
+                (describe(view, &job.target, &coverage.vms))
                 @if !job.exclude.is_empty() {
-                    span.sub2 { (labels.exclude) " " code { (job.exclude) } }
+                    span.sub2 { (labels.exclude) " " (describe(view, &job.exclude, &coverage.vms)) }
                 }
                 @if !selects_any_vm { span.sub2 { (labels.selects_none) } }
             }
@@ -112,7 +113,7 @@ fn render_job(
                     None => (job.storage),
                 }
             }
-            td.break data-th=(labels.retention) { code { (job.retention) } }
+            td.break data-th=(labels.retention) { (describe_retention(view, &job.retention)) }
             td.do { @if may_write {
                 (row.immediate("run", labels.run))
                 a.btn.quiet.s-btn href={ (backup_job::PATH) "?job=" (job_id) } { (labels.edit) }
@@ -128,6 +129,7 @@ fn render_coverage(view: &View, coverage: &BackupCoverage) -> Markup {
     // While a backup is due, `data-live` makes the browser keep refreshing the page.
     let is_any_due = vms.iter().any(|vm| vm.state == BackupState::Due);
     let labels = &view.messages().vm_backups;
+    let shown = if view.query_value("all").is_some() { vms.len() } else { ROWS_MAX };
     let may_browse = view.denial_reason(Privilege::GuestBackup.on(Resource::Anywhere)).is_none();
     let columns = [labels.vm, labels.node, labels.state, labels.jobs, labels.last_good]
         .map(|label| Column::new("", label));
@@ -147,11 +149,11 @@ fn render_coverage(view: &View, coverage: &BackupCoverage) -> Markup {
             } @else {
                 table.list.cards {
                     thead { tr { (view.render_headings(&columns)) } }
-                    tbody { @for vm in vms.iter().take(ROWS_MAX) { (render_vm(view, vm)) } }
+                    tbody { @for vm in vms.iter().take(shown) { (render_vm(view, vm)) } }
                 }
             }
-            @if vms.len() > ROWS_MAX {
-                div.body { p.soft { (with_inline_code(&(labels.more)(vms.len() - ROWS_MAX))) } }
+            @if vms.len() > shown {
+                div.foot { a href="?all=1" { ((view.messages().guests.more)(vms.len() - shown)) } }
             }
         }
     }
@@ -165,7 +167,7 @@ fn render_vm(view: &View, vm: &VmCoverage) -> Markup {
         BackupState::Due => ("s turning", labels.due),
         BackupState::Uncovered => ("soft", labels.uncovered),
         BackupState::Scheduled => ("soft", labels.scheduled),
-        BackupState::Ok => ("s ok", labels.ok),
+        BackupState::Ok => ("s pass", labels.ok),
     };
     let class = if vm.problem.is_some() { "s warn" } else { class };
     html! {

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
-use peerage_api::settings::{Document, ListDocuments};
 use peerage_api::vm_backups::BackupCoverage;
 use peerage_server::api::NodeOutline;
-use serde_json::Value;
 
 use super::widgets::render_warning;
 use crate::menu::Page;
@@ -22,27 +20,10 @@ pub(super) async fn load_notice(view: &View, coverage: &BackupCoverage) -> Marku
     if let Some(notice) = Survey::ask(view, Need::Backups, is_wanted).await.render_notice(view) {
         return notice;
     }
-    if view.can_read_setting("storage") && backup_storages(view).await.is_empty() {
+    if view.can_read_setting("storage") && view.storages_for("backup").is_empty() {
         return render_no_storage_warning(view);
     }
     Markup::default()
-}
-
-/// Returns the IDs of the enabled storages for backups that the user may see.
-pub(super) async fn backup_storages(view: &View) -> Vec<String> {
-    let request = ListDocuments { prefix: "storage".to_owned(), ..ListDocuments::default() };
-    let documents = view.visible_items(request).await;
-    let usable = documents.iter().filter(|document| holds_backups(document));
-    usable
-        .filter_map(|document| document.path.strip_prefix("storage/"))
-        .map(str::to_owned)
-        .collect()
-}
-
-fn holds_backups(Document { fields, .. }: &Document) -> bool {
-    let content = fields.get("content").and_then(Value::as_array);
-    content.is_some_and(|types| types.iter().any(|name| name == "backup"))
-        && fields.get("disable") != Some(&Value::Bool(true))
 }
 
 pub(super) fn render_no_storage_warning(view: &View) -> Markup {

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use peerage_api::snapshots::format_time_ms;
+use peerage_api::text::url_encoded;
 use peerage_api::vm_backups::{BackupRef, Consistency, VmBackup, VmBackupList};
 use peerage_server::api::ApiResult;
 use peerage_types::time::is_in_future;
@@ -13,6 +14,15 @@ use crate::table::Column;
 use crate::view::View;
 
 pub(super) fn render_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup {
+    render_panel(view, list, &Markup::default())
+}
+
+/// Renders the list with a heading, for a page that has other lists too.
+pub(super) fn render_titled_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup {
+    render_panel(view, list, &html! { header { h2 { (view.messages().vm_backups.vm_backups) } } })
+}
+
+fn render_panel(view: &View, list: &ApiResult<VmBackupList>, header: &Markup) -> Markup {
     let labels = &view.messages().vm_backups;
     let list = match list {
         Ok(list) => list,
@@ -23,6 +33,7 @@ pub(super) fn render_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup
     html! {
         @for why in &list.problems { (render_warning(&view.render_message(why))) }
         section.panel #backups aria-label=(labels.backups) {
+            (header)
             @if list.backups.is_empty() {
                 div.body { p.soft { (labels.no_backups) } }
             } @else {
@@ -107,7 +118,9 @@ fn render_actions_cell(view: &View, node: &str, details: &VmBackup) -> Markup {
         ("vm", uuid.as_str()),
         ("backup", backup.as_str()),
     ];
-    let row = RowAction { view, url: PATH, fields: &fields };
+    let back = view.url_with(&["task", "back"], None);
+    let url = format!("{PATH}?back={}", url_encoded(back.trim_end_matches('?'), false));
+    let row = RowAction { view, url: &url, fields: &fields };
     html! {
         td.do {
             @if details.problem.is_none() {

@@ -28,7 +28,7 @@ pub(super) async fn back_up(page: VmView, Form(entries): Form<Entries>) -> Respo
     }
 }
 
-/// Starts a backup on the VM's node, and redirects to the page that shows its progress.
+/// Starts a backup on the VM's node, and returns to this page, which shows its progress.
 async fn start_backup(page: &VmView, entries: &Entries) -> ApiResult<Response> {
     let request = BackUpVm {
         node: page.guest.node_id.clone(),
@@ -45,7 +45,6 @@ async fn start_backup(page: &VmView, entries: &Entries) -> ApiResult<Response> {
 /// user's `entries` again, with the `error`.
 async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
     let VmView { view, guest, vm } = page;
-    let labels = &page.view.messages().vm_backups;
     let request = ListVmBackups {
         node: Some(guest.node_id.clone()),
         storage: None,
@@ -75,7 +74,7 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
     let content = html! { div.stack { (page.if_permitted(Privilege::GuestBackup, panels)) } };
     with_error_status(
         error.map(|rejection| &rejection.error),
-        page.render_page(labels.backups, &content),
+        view.render_guest_layout(guest, &content),
     )
 }
 

@@ -2,6 +2,8 @@
 //! Backups.
 
 mod backup_job;
+mod backup_job_schedule;
+mod backup_job_selection;
 mod backup_layout;
 mod backup_list;
 mod backup_list_url;
@@ -38,7 +40,9 @@ mod review;
 mod row_action;
 mod sizes;
 mod snapshots;
+mod storage_content;
 mod storage_move;
+mod summary;
 mod target;
 mod widgets;
 
@@ -52,6 +56,7 @@ pub(super) use self::hardware::render_vm_menu;
 pub(super) use self::import::render_import_button;
 pub(super) use self::job::follow_job;
 pub(super) use self::recover::render_recover_button;
+pub(super) use self::summary::VmSummary;
 
 pub(super) fn routes() -> Router<Agent> {
     let vm_route = |page: &str| format!("/guests/{{node}}/{{engine}}/{{key}}/{page}");

@@ -13,7 +13,7 @@ use peerage_model::access::Privilege;
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
 use super::row_action::RowAction;
-use super::target::{render_title, render_unavailable};
+use super::target::render_unavailable;
 use super::widgets::{Widgets, render_warning};
 use crate::page::with_error_status;
 use crate::table::Column;
@@ -78,8 +78,7 @@ async fn load_page(
     entries: &Entries,
     error: Option<&EntryError>,
 ) -> Response {
-    let labels = &view.messages().vm_backups;
-    let guest = match view.call(lookup).await {
+    let guest = match view.load_guest(lookup).await {
         Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
@@ -91,7 +90,6 @@ async fn load_page(
             return render_unavailable(
                 view,
                 &guest,
-                labels.snapshots,
                 error_to_show(error, &load_error),
                 load_error.cause,
             );
@@ -108,7 +106,6 @@ fn render_page(
     entries: &Entries,
     error: Option<&EntryError>,
 ) -> Response {
-    let labels = &view.messages().vm_backups;
     let denied = view.render_denied_notice(Privilege::GuestSnapshot.on(guest.resource()));
     let may_change = denied.is_none();
     let panels = Widgets::render_form(view, entries, error, |widgets| {
@@ -123,10 +120,7 @@ fn render_page(
             }
         }
     });
-    let content = html! {
-        header.head { (render_title(view, guest, labels.snapshots)) }
-        div.stack { (panels) }
-    };
+    let content = html! { div.stack { (panels) } };
     with_error_status(
         error.map(|rejection| &rejection.error),
         view.render_guest_layout(guest, &content),

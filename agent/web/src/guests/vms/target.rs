@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::widgets::render_warning;
 use crate::page::with_error_status;
-use crate::state::{guest_url, render_node_link};
+use crate::state::guest_url;
 use crate::view::View;
 
 /// A request for a page of a managed VM. If the VM cannot be loaded, the extractor responds with a
@@ -40,7 +40,7 @@ impl FromRequestParts<Agent> for VmView {
     async fn from_request_parts(parts: &mut Parts, agent: &Agent) -> Result<Self, Response> {
         let (view, Path(GuestPath { node, engine, key })) =
             <(View, Path<GuestPath>)>::from_request_parts(parts, agent).await?;
-        let detail = view.call(GetGuest { node, engine, key }).await;
+        let detail = view.load_guest(GetGuest { node, engine, key }).await;
         let guest = detail.map_err(|error| view.render_error_page(&error))?.guest;
 
         // Only libvirt VMs have these pages. The key of such a guest is its UUID.
@@ -50,19 +50,8 @@ impl FromRequestParts<Agent> for VmView {
         };
         match view.submit(GetVm { node: guest.node_id.clone(), uuid }).await {
             Ok(vm) => Ok(Self { view, guest, vm }),
-            Err(error) => {
-                let title = requested_page_title(&view);
-                Err(render_unavailable(&view, &guest, title, &error, error.cause))
-            }
+            Err(error) => Err(render_unavailable(&view, &guest, &error, error.cause)),
         }
-    }
-}
-
-fn requested_page_title(view: &View) -> &'static str {
-    if view.current_path().ends_with("/backups") {
-        view.messages().vm_backups.backups
-    } else {
-        view.messages().vms.hardware
     }
 }
 
@@ -71,14 +60,12 @@ fn requested_page_title(view: &View) -> &'static str {
 pub(super) fn render_unavailable(
     view: &View,
     guest: &Guest,
-    title: &str,
     error: &ApiError,
     cause: Option<ErrorCause>,
 ) -> Response {
     let labels = &view.messages().vms;
     let is_unmanaged = cause == Some(ErrorCause::UnmanagedVm);
     let content = html! {
-        header.head { (render_title(view, guest, title)) }
         div.stack {
             @if is_unmanaged {
                 section.panel #unmanaged { div.nil {
@@ -99,21 +86,6 @@ pub(super) fn render_unavailable(
         return page;
     }
     with_error_status(Some(error), page)
-}
-
-pub(super) fn render_title(view: &View, guest: &Guest, title: &str) -> Markup {
-    html! {
-        div {
-            h1.break { (title) }
-            ul.facts {
-                li.break {
-                    (guest.name)
-                    (view.messages().guests.on_node)
-                    (render_node_link(&guest.node_id, &guest.node))
-                }
-            }
-        }
-    }
 }
 
 impl VmView {
@@ -158,7 +130,7 @@ impl VmView {
         content: &Markup,
     ) -> Response {
         let content = html! {
-            header.head { (render_title(&self.view, &self.guest, title)) (beside_title) }
+            header.head { div { h2.break { (title) } } (beside_title) }
             (content)
         };
         self.view.render_guest_layout(&self.guest, &content)

@@ -36,6 +36,7 @@ pub(super) struct Field<'f> {
     label: &'f str,
     help: &'f str,
     placeholder: &'f str,
+    is_required: bool,
 }
 
 pub(super) fn render_warning(text: &Markup) -> Markup {
@@ -77,7 +78,8 @@ impl<'w> Widgets<'w> {
 
     /// Starts the field that is submitted as `name`.
     pub(super) fn field<'f>(&'f self, name: &'f str, label: &'f str) -> Field<'f> {
-        Field { widgets: self, name, label, help: "", placeholder: "" }
+        let is_required = REQUIRED_FIELDS.contains(&name);
+        Field { widgets: self, name, label, help: "", placeholder: "", is_required }
     }
 
     /// Returns whether any of these fields has an entry or the error, and so must not be collapsed.
@@ -89,6 +91,23 @@ impl<'w> Widgets<'w> {
 impl<'f> Field<'f> {
     pub(super) fn help(self, help: &'f str) -> Self {
         Self { help, ..self }
+    }
+
+    /// Makes the label say "required".
+    pub(super) fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+
+    /// Renders an input of a type that the browser has a picker for, such as `number` or `time`.
+    pub(super) fn typed_input(self, input_type: &str) -> Markup {
+        let Self { widgets, name, .. } = self;
+        let is_invalid = widgets.is_invalid(name);
+        let control = html! {
+            input id={ "vm-" (name) } name=(name) type=(input_type) value=(widgets.entries.raw(name))
+                min=[(input_type == "number").then_some(0)] autofocus[is_invalid]
+                aria-invalid=[is_invalid.then_some("true")] aria-describedby={ "help-" (name) };
+        };
+        self.wrap_control(&control)
     }
 
     /// Sets the text that a text input shows while it is empty.
@@ -171,9 +190,8 @@ impl<'f> Field<'f> {
     /// Surrounds a control with its label and help. If the form's error is about this field, it is
     /// rendered here and marked as shown, so that [`Widgets::render_form`] does not repeat it.
     pub(super) fn wrap_control(self, control: &Markup) -> Markup {
-        let Self { widgets, name, label, help, .. } = self;
+        let Self { widgets, name, label, help, is_required, .. } = self;
         let labels = &widgets.view.messages().forms;
-        let is_required = REQUIRED_FIELDS.contains(&name);
         let mut error = None;
         if let Some(rejection) = widgets.error
             && let Some(own_error) = rejection.about(name)

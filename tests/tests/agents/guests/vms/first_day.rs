@@ -28,7 +28,7 @@ fn allow(host: &MockHost, capabilities: &[&'static str]) {
     host.state().capabilities = Some(capabilities.to_vec());
 }
 
-fn sign_in_with_role(fleet: &Fleet, name: &str, role: &str, path: &str) -> WebSession {
+pub(super) fn sign_in_with_role(fleet: &Fleet, name: &str, role: &str, path: &str) -> WebSession {
     run(fleet, &format!("user add {name}"));
     fleet[0]
         .run_cli_with_stdin(&["user", "passwd", name, "--password-stdin"], PASSWORD)
@@ -39,7 +39,7 @@ fn sign_in_with_role(fleet: &Fleet, name: &str, role: &str, path: &str) -> WebSe
 
 /// Returns the text between the first `start` and the next `end`.
 #[track_caller]
-fn between<'p>(page: &'p str, start: &str, end: &str) -> &'p str {
+pub(super) fn between<'p>(page: &'p str, start: &str, end: &str) -> &'p str {
     let (_, rest) = page.split_once(start).unwrap_or_else(|| panic!("no {start} in {page}"));
     rest.split(end).next().unwrap()
 }

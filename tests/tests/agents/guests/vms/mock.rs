@@ -1,5 +1,5 @@
 //! A host with scripted workers, and with as much of libvirt's remote_protocol.x as listing
-//! domains takes. It sends no events, so only a new listing shows a change.
+//! domains and their statistics takes. It sends no events, so only a new listing shows a change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,8 +16,10 @@ use tokio::runtime::{Builder, Runtime};
 
 /// Procedure numbers, and a flag of `LIST`.
 const GET_XML: u32 = 14;
+const GET_INFO: u32 = 16;
 const GET_STATE: u32 = 212;
 const LIST: u32 = 273;
+const GET_ALL_STATS: u32 = 344;
 const AUTOSTART: u32 = 1 << 10;
 
 /// The name of every backup.
@@ -190,6 +192,9 @@ impl HostState {
         if request == "list_devices" {
             return Ok(self.list_devices());
         }
+        if request["import"].is_object() {
+            return Ok(json!({"archives": []}));
+        }
         if request == "list_usage" {
             return Ok(json!({"usage": []}));
         }
@@ -308,11 +313,21 @@ impl HostState {
             }));
             return [encode_words(&[listed.len() as u32]), listed.concat()].concat();
         }
+        if procedure == GET_ALL_STATS {
+            let running = self.vms.iter().filter(|(_, vm)| vm["running"] == true);
+            let records = Vec::from_iter(running.map(|(id, vm)| {
+                let domain = [encode_text(vm["name"].as_str().unwrap()), uuid(id), vec![0; 4]];
+                [domain.concat(), encode_statistics()].concat()
+            }));
+            return [encode_words(&[records.len() as u32]), records.concat()].concat();
+        }
         let named = self.vms.iter().find(|(id, _)| arguments.windows(16).any(|it| it == uuid(id)));
         match (procedure, named) {
             (GET_XML, Some((_, vm))) => {
                 encode_text(&format!("<mac address='{MAC}'/>\n").repeat(items(&vm["nets"]).count()))
             }
+            // The state, the largest and the current memory, the cores and the CPU time.
+            (GET_INFO, Some(_)) => encode_words(&[1, 0, MEMORY_KIB, 0, MEMORY_KIB, 2, 0, 0]),
             (GET_STATE, Some((_, vm))) if vm["crashed"] == true => encode_words(&[5, 3]),
             (GET_STATE, Some((_, vm))) => {
                 encode_words(&[if vm["running"] == true { 1 } else { 5 }, 0])
@@ -323,6 +338,27 @@ impl HostState {
 }
 
 const MAC: &str = "bc:24:11:00:00:01";
+
+const MEMORY_KIB: u32 = 512 << 10;
+
+/// Encodes the typed parameters of a guest that has no devices, and uses 85 MiB.
+fn encode_statistics() -> Vec<u8> {
+    const UNSIGNED_64: u32 = 4;
+    let fields = [
+        ("balloon.current", MEMORY_KIB),
+        ("balloon.available", 485 << 10),
+        ("balloon.usable", 400 << 10),
+        ("balloon.last-update", (peerage_tests::acme::now_ms() / 1000) as u32),
+        ("block.count", 0),
+        ("net.count", 0),
+    ];
+    let mut bytes = encode_words(&[fields.len() as u32]);
+    for (name, value) in fields {
+        bytes.extend(encode_text(name));
+        bytes.extend(encode_words(&[UNSIGNED_64, 0, value]));
+    }
+    bytes
+}
 
 fn new_id() -> Value {
     json!(format!("{:08x}-0000-4000-8000-000000000000", rand::random::<u32>()))

@@ -9,6 +9,7 @@ mod jobs;
 mod mock;
 mod names;
 mod node_changes;
+mod pages;
 mod passthrough;
 mod permissions;
 mod placement;

@@ -17,6 +17,8 @@ const PAGES: &[(&str, &str)] = &[
     ("tasks", "/tasks"),
     ("updates", "/updates"),
     ("backup", "/backup"),
+    ("backup-job", "/backup/job"),
+    ("backup-schedule", "/backup-schedule"),
     ("node-logs", "/nodes/pve-2/logs"),
     ("node-disks", "/nodes/pve-2/disks"),
     ("node-devices", "/nodes/pve-2/devices"),

@@ -201,6 +201,11 @@ fn screen_shows_the_guest_and_takes_keys(browser: &Browser, page: &str, host: &H
     paste(browser, "Pa$s_w0rd@");
     serial.expect("Pa$s_w0rd@");
     wait_for_drawing(browser, drawn);
+    browser.set_display_mode(DisplayMode::Phone);
+    browser.click_text("Keyboard");
+    browser.type_into("#console-keys", "On a phone");
+    serial.expect("On a phone");
+    browser.set_display_mode(DisplayMode::Plain);
     browser.save_screenshot("console-screen");
     assert_eq!(browser.accessibility_violations(), [""; 0]);
 
@@ -241,8 +246,8 @@ fn serial_page_reconnects(browser: &Browser, host: &Host, other: &Host) {
     kill_and_wait_for_reconnection(browser, other);
     echo("123", "234");
     host.shell("virsh destroy vm");
-    browser.wait_for_text("#console-error", "is not running");
-    host.shell("virsh start vm");
+    browser.wait_for_text("#console-off", "is not running");
+    browser.click("#console-off button");
     echo("abc", "bcd");
     browser.save_screenshot("console-serial");
 }

@@ -113,7 +113,7 @@ fn create_and_back_up(browser: &Browser, host: &Host) {
     browser.wait_for_text_within(LATER, "#plan", "(net0) br9");
     browser.set_display_mode(DisplayMode::Plain);
     browser.click_text("Create");
-    browser.wait_for_text_within(LATER, "#open-console", "Console");
+    browser.wait_for_text_within(LATER, "h1", "web Running");
     assert_eq!(hardware(host, "web")["cloud_init"]["has_password"], true);
 
     browser.open_page("/");

@@ -30,7 +30,7 @@ fn vms_are_created_changed_cloned_and_removed_by_clicking() {
         browser.switch_user("ada", PASSWORD);
         create(&browser, host);
         change(&browser, host);
-        let page = browser.current_path();
+        let page = browser.current_path().split('?').next().unwrap().to_owned();
         host.shell("peerage guest kill pve-1/web");
         remove_disk(&browser, host);
         clone(&browser);
@@ -106,10 +106,9 @@ fn create(browser: &Browser, host: &Host) {
     inspect(browser, "review");
     assert!(!host.shell("virsh list --all --name").contains("web"));
     browser.click_text("Create");
-    browser.wait_for_text_within(LATER, "#open-vm", "Open web");
-    inspect(browser, "job");
-    browser.click("#open-vm");
-    browser.wait_for_text("h1", "web Running");
+    browser.wait_for_text_within(LATER, "h1", "web Running");
+    browser.wait_for_text("#job", "was created");
+    browser.wait_for_text("#memory", "128");
     inspect(browser, "summary");
     let init = &hardware(host, "web")["cloud_init"];
     assert_eq!(
@@ -121,7 +120,7 @@ fn create(browser: &Browser, host: &Host) {
 fn change(browser: &Browser, host: &Host) {
     let save = |shown: &str| {
         browser.click("#edit .primary");
-        browser.wait_for_text_within(LATER, "main:has(#hardware)", shown);
+        browser.wait_for_text_within(LATER, "main:has(#hardware):has(#job .pass)", shown);
     };
     browser.click_text("Hardware");
     browser.click("[aria-label='Grow Hard disk (disk0)']");
@@ -170,7 +169,7 @@ fn remove_disk(browser: &Browser, host: &Host) {
     browser.click_text("Remove");
     browser.wait_for_text("main", "has changed since");
     browser.click_text("Remove");
-    browser.wait_for_text_within(LATER, "#hardware", "disk0");
+    browser.wait_for_text_within(LATER, "#job .task-status", "OK");
     assert_eq!(hardware(host, "web")["disks"].as_array().unwrap().len(), 1);
 }
 
@@ -178,9 +177,8 @@ fn clone(browser: &Browser) {
     browser.click_text("More");
     browser.click_text("Convert to template");
     browser.click("#edit .primary");
-    browser.wait_for_text_within(LATER, "#is-template", "Template");
-    browser.click_text("More");
-    browser.click_text("Clone");
+    browser.wait_for_text_within(LATER, "h1", "web Template");
+    browser.click("#clone");
     browser.fill_field("Name", "web");
     browser.click_text("Review");
     browser.wait_for_field_error("Name", "already");
@@ -194,8 +192,7 @@ fn clone(browser: &Browser) {
     browser.wait_for_text_within(LATER, "#plan", "Linked to");
     browser.set_display_mode(DisplayMode::Plain);
     browser.click_text("Create");
-    browser.wait_for_text_within(LATER, "#open-vm", "Open web-2");
-    browser.click("#open-vm");
+    browser.wait_for_text_within(LATER, "h1", "web-2");
 }
 
 fn remove(browser: &Browser, host: &Host) {

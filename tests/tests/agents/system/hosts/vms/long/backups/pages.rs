@@ -9,7 +9,7 @@ use crate::system::hosts::vms::site::{hardware, prints, run, wait_for};
 
 fn finish_job(browser: &Browser, text: &str) {
     browser.wait_for_text_within(LATER, "#output", text);
-    browser.click("#open-list");
+    browser.wait_for_text("h1", "a Running");
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn vm_is_snapshotted_backed_up_and_restored_by_clicking() {
 
         browser.click_text("Backups");
         browser.click_text("Back up now");
-        finish_job(browser, "the full backup");
+        finish_job(browser, "full backup");
         browser.click_text("Verify");
         finish_job(browser, "is intact");
         browser.wait_for_text("#backups", "Verified");
@@ -50,12 +50,15 @@ fn vm_is_snapshotted_backed_up_and_restored_by_clicking() {
         browser.open_page("/backup");
         browser.wait_for_text("#vm-backups", "Not covered by a job");
         browser.click_text("Add job");
-        for (field, text) in [("name", "nightly"), ("storage", "san"), ("schedule", "0 2 * * *")] {
-            browser.fill_input(&format!("#vm-{field}"), text);
-        }
+        browser.fill_field("Name", "nightly");
+        browser.choose_option("Storage", "san");
+        browser.choose_option("Back up", "Selected VMs");
+        browser.click(".if-vms [type=checkbox]");
+        browser.choose_option("Schedule", "Custom");
+        browser.fill_field("Custom schedule", "0 2 * * *");
         browser.click_text("Save");
-        browser.wait_for_field_error("Schedule", "is not a schedule");
-        browser.fill_field("Schedule", "2-29 01:00");
+        browser.wait_for_field_error("Custom schedule", "is not a schedule");
+        browser.fill_field("Custom schedule", "2-29 01:00");
         browser.click_text("Save");
         browser.click_text("Run now");
         wait_for(&site[1], "peerage guest backup list a", "nightly");

@@ -1,6 +1,9 @@
 //! A VM administrator migrates a VM in Chromium, with its console open.
 
+use std::time::{Duration, SystemTime};
+
 use peerage_tests::browser::{Browser, DisplayMode};
+use peerage_tests::hosts::Host;
 use peerage_tests::wait::{LATER, until};
 
 use crate::long::rollouts::in_browser;
@@ -25,15 +28,22 @@ fn vm_is_migrated_by_clicking_and_its_links_and_console_follow() {
             browser.open_page(&format!("{page}/migrate"));
             inspect(browser, &format!("checks-{}", mode.as_str()));
         }
-        browser.fill_field("Target storage", "nas9");
+        browser.fill_field("Bandwidth limit (MiB/s)", "fast");
         browser.click_text("Migrate to pve-2");
-        browser.wait_for_text_within(LATER, "main", "nas9");
-        inspect(browser, "rejected");
-        browser.fill_field("Target storage", "nas1");
+        browser.wait_for_text_within(LATER, "main", "must be a whole number");
+        browser.fill_field("Bandwidth limit (MiB/s)", "0");
+        browser.choose_option("Target storage", "nas1");
         browser.click_text("Check again");
-        browser.wait_for_text_within(LATER, "[data-node=pve-2]", "is copied to nas1");
+        browser.wait_for_text_within(LATER, "#storage [selected]", "nas1");
+        browser.click("[data-node=pve-2] summary");
+        browser.wait_for_text("[data-node=pve-2]", "is copied to nas1");
+        let started = start_time(&site[0]);
         browser.click_text("Migrate to pve-2");
-        browser.wait_for_text_within(LATER, "main", "with a downtime of");
+        browser.wait_for_text_within(LATER, "#job", "with a downtime of");
+        browser.wait_for_text("#guest-head", "on pve-2");
+        // Both nodes have the same clock, so only the time to send the uptime makes a difference.
+        let is_kept = |now: &SystemTime| *now < started + Duration::from_secs(2);
+        until("the uptime is kept", LATER, || start_time(&site[1]), is_kept);
         inspect(browser, "job");
         assert_eq!(copies(&site, "a"), ["pve-2 running"]);
 
@@ -58,6 +68,13 @@ fn vm_is_migrated_by_clicking_and_its_links_and_console_follow() {
         browser.wait_for_text_within(LATER, "main", "is migrated to pve-2");
         inspect(browser, "drain");
     });
+}
+
+/// Returns when the only running guest of the cluster was started.
+fn start_time(host: &Host) -> SystemTime {
+    let guests = host.cli(&["guest", "list", "--json"]).assert_exit(0).json();
+    let mut times = guests.as_array().unwrap().iter().filter_map(|guest| guest["since"].as_str());
+    humantime::parse_rfc3339(times.next().unwrap()).unwrap()
 }
 
 #[track_caller]

@@ -1,0 +1,245 @@
+//! Migrations, snapshots and backups of a selection of guests: the preview with its options.
+
+use axum::extract::Form;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::guests::{Engine, Guest};
+use peerage_api::members::MemberState;
+use peerage_api::migration::MigrateGuest;
+use peerage_api::snapshots::{AddSnapshot, SNAPSHOT_ENGINES};
+use peerage_api::vm_backups::BackUpVm;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::access::Privilege;
+use peerage_server::api::ApiResult;
+
+use super::batch::{self, JobRequest};
+use super::components::{Rows, Statistics, TOPIC, guest_list_url, render_guest_table};
+use super::migrate::{can_migrate, target_storages};
+use super::selection::{Preview, SelectionForm};
+use crate::page::{render_checkbox, render_field, with_error_status};
+use crate::view::View;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BulkJob {
+    Migrate,
+    Snapshot,
+    Backup,
+}
+
+impl BulkJob {
+    pub(super) const PATH: &str = "/guests/bulk";
+    pub(super) const ALL: [Self; 3] = [Self::Migrate, Self::Snapshot, Self::Backup];
+
+    /// Returns the value of the form's field `action`.
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Migrate => "migrate",
+            Self::Snapshot => "snapshot",
+            Self::Backup => "backup",
+        }
+    }
+
+    pub(super) fn label(self, view: &View) -> &'static str {
+        match self {
+            Self::Migrate => view.messages().migration.migrate,
+            Self::Snapshot => view.messages().guest_pages.snapshot,
+            Self::Backup => view.messages().guest_pages.back_up,
+        }
+    }
+
+    pub(super) fn privilege(self) -> Privilege {
+        match self {
+            Self::Migrate => Privilege::GuestMigrate,
+            Self::Snapshot => Privilege::GuestSnapshot,
+            Self::Backup => Privilege::GuestBackup,
+        }
+    }
+
+    fn reason_to_skip(self, view: &View, guest: &Guest) -> Option<Markup> {
+        let is_supported = match self {
+            Self::Migrate => can_migrate(guest),
+            Self::Snapshot => SNAPSHOT_ENGINES.contains(&guest.engine),
+            Self::Backup => guest.engine == Engine::Libvirt,
+        };
+        if !is_supported {
+            return Some(html! { (view.messages().guest_pages.engine_cannot) });
+        }
+        let why = view.denial_reason(self.privilege().on(guest.resource()))?;
+        Some(html! { span { (view.render_message(&why)) } })
+    }
+
+    /// Returns the request for one guest, or `None` if it is already on the target node.
+    fn request_for(self, guest: &Guest, form: &SelectionForm) -> ApiResult<Option<JobRequest>> {
+        let optional =
+            |name| Some(form.value(name).trim().to_owned()).filter(|text| !text.is_empty());
+        let node = guest.node_id.clone();
+        let engine = guest.engine;
+        let key = guest.key.clone();
+        Ok(Some(match self {
+            Self::Migrate if form.value("target") == node => return Ok(None),
+            Self::Migrate => JobRequest::Migrate(MigrateGuest {
+                node,
+                engine,
+                key,
+                target: optional("target"),
+                // The other engines have storages of their own.
+                storage: optional("storage").filter(|_| engine == Engine::Libvirt),
+                bwlimit: None,
+                dry_run: false,
+            }),
+            Self::Snapshot => JobRequest::Snapshot(AddSnapshot {
+                node,
+                engine,
+                key,
+                snapshot: form.value("name").trim().parse().map_err(bad_request)?,
+                // Incus has no descriptions.
+                description: optional("description")
+                    .filter(|_| engine != Engine::Incus)
+                    .unwrap_or_default(),
+                memory: optional("memory").is_some() && !guest.state.is_off(),
+            }),
+            Self::Backup => JobRequest::Backup(BackUpVm {
+                node,
+                uuid: key.parse().map_err(bad_request)?,
+                storage: optional("storage"),
+                full: optional("full").is_some(),
+                no_freeze: false,
+            }),
+        }))
+    }
+
+    async fn render_options(self, view: &View, form: &SelectionForm) -> Markup {
+        let messages = view.messages();
+        let backups = &messages.vm_backups;
+        let text_input = |name: &str| {
+            html! { input id=(name) name=(name) value=(form.value(name)) required[name == "name"] autocomplete="off"; }
+        };
+        let checkbox =
+            |name, label, help| render_checkbox(name, label, help, !form.value(name).is_empty());
+        let storage_select = |blank: Option<&str>, ids: &[String]| {
+            html! {
+                select #storage name="storage" {
+                    @if let Some(label) = blank { option value="" { (label) } }
+                    @for id in ids { option selected[id == form.value("storage")] { (id) } }
+                }
+            }
+        };
+        match self {
+            Self::Migrate => {
+                let online =
+                    view.permitted_nodes().iter().filter(|node| node.state == MemberState::Alive);
+                let nodes = html! {
+                    select #target name="target" {
+                        option value="" { (messages.guest_pages.best_node) }
+                        @for node in online {
+                            option value=(node.id) selected[node.id == form.value("target")] { (node.name) }
+                        }
+                    }
+                };
+                let storages = target_storages(view).await;
+                let storages = storage_select(Some(messages.guest_pages.same_storage), &storages);
+                html! {
+                    (render_field("target", messages.migration.target, "", &nodes))
+                    (render_field("storage", messages.migration.storage, "", &storages))
+                }
+            }
+            Self::Snapshot => html! {
+                (render_field("name", messages.vms.name, backups.snapshot_name_help, &text_input("name")))
+                (render_field("description", backups.description, "", &text_input("description")))
+                (checkbox("memory", backups.with_memory, backups.with_memory_help))
+            },
+            Self::Backup => {
+                // Without a list, each node uses its only storage for backups.
+                let storages = view.storages_for("backup");
+                html! {
+                    @if !storages.is_empty() {
+                        (render_field("storage", backups.storage, backups.not_encrypted, &storage_select(None, &storages)))
+                    }
+                    div.wide { (checkbox("full", backups.force_full, backups.force_full_help)) }
+                }
+            }
+        }
+    }
+}
+
+fn bad_request(why: impl ToString) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, why.to_string())
+}
+
+pub(super) async fn preview_or_start(view: View, Form(form): Form<SelectionForm>) -> Response {
+    let Some(job) = BulkJob::ALL.into_iter().find(|job| job.as_str() == form.value("action"))
+    else {
+        return view.render_error_page(&bad_request("there is no such action"));
+    };
+    let guests = form.load_guests(&view).await;
+    let preview = Preview::new(guests, |guest| job.reason_to_skip(&view, guest));
+
+    let mut error = None;
+    if let Some(operation) = form.operation() {
+        // A form that is sent again leads to its first results, even if its guests have moved since.
+        if batch::exists(&view, operation) {
+            return Redirect::to(&batch::url(operation)).into_response();
+        }
+        if preview.is_ready() {
+            match start(&view, job, &form, operation, &preview.chosen) {
+                Ok(()) => return Redirect::to(&batch::url(operation)).into_response(),
+                Err(rejection) => error = Some(rejection),
+            }
+        }
+    }
+    with_error_status(
+        error.as_ref(),
+        render_preview(&view, job, &form, &preview, error.as_ref()).await,
+    )
+}
+
+fn start(
+    view: &View,
+    job: BulkJob,
+    form: &SelectionForm,
+    operation: &str,
+    guests: &[Guest],
+) -> ApiResult<()> {
+    let mut requests = Vec::new();
+    for guest in guests {
+        requests.push((guest.clone(), job.request_for(guest, form)?));
+    }
+    let title = (view.messages().guests.do_to)(job.label(view), guests.len());
+    let missing = form.ticked().len().saturating_sub(guests.len());
+    batch::start(view, operation, title, missing, requests)
+}
+
+async fn render_preview(
+    view: &View,
+    job: BulkJob,
+    form: &SelectionForm,
+    preview: &Preview,
+    error: Option<&ApiError>,
+) -> Response {
+    let title = (view.messages().guests.do_to)(job.label(view), preview.chosen.len());
+    let filter = form.value("q");
+    let (options, statistics) =
+        tokio::join!(job.render_options(view, form), Statistics::load(view, None));
+    let content = html! {
+        header.head { h1 { (title) } }
+        div.stack {
+            @if let Some(error) = error { (view.render_error(error)) }
+            (preview.render_error(view))
+            form.panel.form #bulk-job method="post" action=(BulkJob::PATH) {
+                @if preview.is_ready() {
+                    div.body.fields.two { (options) }
+                    (render_guest_table(view, preview.chosen.iter(), &statistics, Rows::Plain))
+                    (preview.render_inputs(filter))
+                }
+                div.foot {
+                    @if preview.is_ready() {
+                        button.btn.primary name="action" value=(job.as_str()) { (title) }
+                    }
+                    a.btn href=(guest_list_url(filter)) { (view.messages().shell.cancel) }
+                }
+            }
+            (preview.render_skipped(view))
+        }
+    };
+    view.page_with_sidebar(&title, TOPIC, None, &content)
+}

@@ -1,0 +1,139 @@
+//! The header on every page of a guest, with its state and actions, and the same actions as the
+//! context menu of the tree.
+
+use axum::extract::Path;
+use axum::response::{Html, IntoResponse as _, Response};
+use maud::{Markup, html};
+use peerage_api::guests::{Engine, GetGuest, Guest, State};
+use peerage_api::migration::MIGRATING_STATUS;
+use peerage_model::access::{Privilege, Resource};
+
+use super::components::render_state_badge;
+use super::migrate::can_migrate;
+use super::power_menu::{Placement, possible_items};
+use super::vms;
+use crate::icons::Icon;
+use crate::state::{guest_url, is_template, render_node_link};
+use crate::view::View;
+
+impl View {
+    /// Renders the header, and below it the task that the user has just started.
+    pub(crate) fn render_guest_header(&self, guest: &Guest) -> Markup {
+        let task = self.guest_context.get().and_then(|context| context.task.as_ref());
+        html! {
+            header.head #guest-head {
+                (render_title(self, guest))
+                (render_actions(self, guest))
+            }
+            @if let Some(task) = task { (self.render_task_notice(task)) }
+        }
+    }
+
+    /// Renders the button that starts or resumes a guest, if that is possible now.
+    pub(crate) fn render_start_button(&self, guest: &Guest) -> Markup {
+        let place = Placement { id_prefix: "page-", back: &self.current_url };
+        html! {
+            @for item in possible_items(self, guest).iter().filter(|item| item.is_primary) {
+                (item.render_button(self, &place, "btn"))
+                (item.render_form(self, guest, &place))
+            }
+        }
+    }
+}
+
+/// Renders the guest's name and state, its node, and how long it has been in that state.
+fn render_title(view: &View, guest: &Guest) -> Markup {
+    let labels = &view.messages().guests;
+    html! {
+        div {
+            h1.break { (guest.name) " " (render_state_badge(view, guest)) }
+            ul.facts {
+                li {
+                    (view.guest_kind(guest).1)
+                    (labels.on_node)
+                    (render_node_link(&guest.node_id, &guest.node))
+                }
+                @if let Some(since) = &guest.since {
+                    @match view.seconds_since(since) {
+                        Some(seconds) if guest.state == State::Running => li {
+                            (view.messages().nodes.uptime) " " (view.render_age(seconds as f64))
+                        },
+                        _ => li { (labels.since) " " (view.render_relative_time(since)) },
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_actions(view: &View, guest: &Guest) -> Markup {
+    let url = guest_url(guest);
+    let place = Placement { id_prefix: "", back: &view.current_url };
+    let items = possible_items(view, guest);
+    let (buttons, in_menu): (Vec<_>, Vec<_>) =
+        items.iter().copied().partition(|item| item.is_primary);
+    // The Hardware page has the More menu among its own buttons.
+    let has_more_menu = !view.current_path().ends_with("/hardware");
+    html! {
+        div.acts {
+            @for item in buttons { (item.render_button(view, &place, "btn primary")) }
+            @if is_template(guest) && may_clone(view, guest) {
+                a.btn.primary #clone href={ (url) "/clone" } { (view.messages().vms.clone) }
+            }
+            (vms::render_recover_button(view, Some(guest)))
+            @if !in_menu.is_empty() {
+                details.pop #power {
+                    summary.btn.caret { (Icon::POWER) (view.messages().guest_pages.power) }
+                    div { @for item in in_menu { (item.render_button(view, &place, "")) } }
+                }
+            }
+            @if offers_migration(view, guest) {
+                a.btn #migrate href={ (url) "/migrate" } { (view.messages().migration.migrate) }
+            }
+            @if has_more_menu { (vms::render_vm_menu(view, guest, is_template(guest))) }
+            @for item in items { (item.render_form(view, guest, &place)) }
+        }
+    }
+}
+
+fn offers_migration(view: &View, guest: &Guest) -> bool {
+    can_migrate(guest)
+        && guest.engine_state != MIGRATING_STATUS
+        && view.current_members().count() != 1
+        && view.denial_reason(Privilege::GuestMigrate.on(guest.resource())).is_none()
+}
+
+fn may_clone(view: &View, guest: &Guest) -> bool {
+    guest.engine == Engine::Libvirt
+        && view.denial_reason(Privilege::GuestClone.on(guest.resource())).is_none()
+        && view.denial_reason(Privilege::GuestCreate.on(Resource::Node(&guest.node_id))).is_none()
+}
+
+/// Returns the contents of a guest's context menu. The parameter `back` is the page that shows it.
+pub(super) async fn show_context_menu(
+    view: View,
+    Path((node, engine, key)): Path<(String, Engine, String)>,
+) -> Response {
+    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
+        Ok(detail) => detail.guest,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let url = guest_url(&guest);
+    let back = view.query_value("back").unwrap_or_else(|| url.clone());
+    let place = Placement { id_prefix: "context-", back: &back };
+    let items = possible_items(&view, &guest);
+    let tabs = view.guest_tabs(&guest);
+    let shortcuts =
+        tabs.iter().filter(|tab| tab.3 && ["console", "snapshots", "backups"].contains(&tab.0));
+    let menu = html! {
+        a.break href=(url) { b { (guest.name) } }
+        @for item in &items { (item.render_button(&view, &place, "")) }
+        @for (segment, label, ..) in shortcuts { a href={ (url) "/" (segment) } { (label) } }
+        @if offers_migration(&view, &guest) {
+            a href={ (url) "/migrate" } { (view.messages().migration.migrate) }
+        }
+        @if may_clone(&view, &guest) { a href={ (url) "/clone" } { (view.messages().vms.clone) } }
+        @for item in &items { (item.render_form(&view, &guest, &place)) }
+    };
+    Html(menu.into_string()).into_response()
+}
