@@ -1,4 +1,4 @@
-//! Turns the commands that the agent's messages advise into links to the pages that do the same.
+//! Turns commands that the agent's messages advise into links to their equivalents in the web UI.
 //!
 //! The messages are written for the CLI too. A command that needs root, or has no page, stays as it is.
 

@@ -31,7 +31,7 @@ const DEVICES_MAX: u64 = 256;
 /// statistics, the only report is from the guest's boot.
 const MEMORY_REPORT_AGE_MAX_S: u64 = 120;
 
-/// The bytes that the guest has taken in and put out through each device, by the device's name.
+/// The bytes that the guest has received and sent through each device, by the device's name.
 pub type DeviceCounters = BTreeMap<String, (u64, u64)>;
 
 /// One reading of a domain.

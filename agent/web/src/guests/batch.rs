@@ -32,7 +32,7 @@ use crate::view::View;
 
 pub(super) const PATH: &str = "/guests/bulk/{id}";
 
-/// Maximum number of batches that are kept. The oldest that has ended makes room for a new one.
+/// Maximum number of batches that are kept. A new one replaces the oldest that has ended.
 const BATCHES_MAX: usize = 32;
 
 /// The pause between two requests for the state of a job.
