@@ -38,7 +38,7 @@ fn hardware_is_set_and_upgraded_by_clicking() {
 
 fn save(browser: &Browser, shown: &str) {
     browser.click("#edit .primary");
-    browser.wait_for_text_within(LATER, "main:has(#hardware)", shown);
+    browser.wait_for_text_within(LATER, "main:has(#hardware):has(#job .pass)", shown);
 }
 
 fn change_devices(browser: &Browser) {
@@ -61,7 +61,7 @@ fn change_devices(browser: &Browser) {
     browser.click("[aria-label='Edit Processors']");
     browser.fill_field("Sockets", "2");
     browser.click("#edit .primary");
-    browser.wait_for_field_error("Sockets", "divided");
+    browser.wait_for_field_error("Sockets", "multiple of the sockets");
     browser.fill_field("Cores", "2");
     browser.click("#edit summary");
     browser.choose_option("NUMA", "Yes");
