@@ -183,6 +183,7 @@ impl View {
         }
         ids
     }
+
     /// Returns the type of the realm through which the user signs in.
     pub(super) fn own_realm_type(&self) -> Option<RealmType> {
         let user = self.request_context.who.as_ref().ok()?.user()?;
