@@ -37,6 +37,7 @@ mod rename;
 mod restore;
 mod setup;
 mod ssh;
+mod statistics;
 mod storage_move;
 mod usage;
 

@@ -39,7 +39,7 @@ pub(super) fn sign_in_with_role(fleet: &Fleet, name: &str, role: &str, path: &st
 
 /// Returns the text between the first `start` and the next `end`.
 #[track_caller]
-fn between<'p>(page: &'p str, start: &str, end: &str) -> &'p str {
+pub(super) fn between<'p>(page: &'p str, start: &str, end: &str) -> &'p str {
     let (_, rest) = page.split_once(start).unwrap_or_else(|| panic!("no {start} in {page}"));
     rest.split(end).next().unwrap()
 }
