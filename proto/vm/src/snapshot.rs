@@ -66,8 +66,16 @@ pub fn record_xml(snapshot: &Snapshot, definition: &str) -> Result<String> {
         .child(element("creationTime").text(snapshot.time_ms / 1000))
         .children(parent)
         .child(element("disks").children(disks));
-    // The builder takes only constant markup, so the definition is spliced in as the last child.
-    Ok(record.to_string().replace("</domainsnapshot>", &format!("{definition}</domainsnapshot>")))
+    // The builder takes only constant markup, so the definitions are spliced in as the last children.
+    let inactive = as_inactive_domain(definition).filter(|_| snapshot.memory).unwrap_or_default();
+    let end = format!("{definition}{inactive}</domainsnapshot>");
+    Ok(record.to_string().replace("</domainsnapshot>", &end))
+}
+
+/// Without this element, libvirt's revert of a renamed domain defines it under its former name too.
+fn as_inactive_domain(definition: &str) -> Option<String> {
+    let contents = definition.trim().strip_prefix("<domain")?.strip_suffix("</domain>")?;
+    Some(format!("<inactiveDomain{contents}</inactiveDomain>"))
 }
 
 /// Returns the hardware into which the memory of a snapshot is loaded, or `None` if the snapshot has

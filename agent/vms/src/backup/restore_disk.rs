@@ -68,9 +68,9 @@ pub(super) fn restore_disk(
         skip_disk(worker, disk)?;
     }
     hotplug::begin(worker, id, &intent)?;
-    let transaction =
-        Transaction::begin(worker, Some(&vm.spec), plan, host.capabilities.qemu_user)?;
-    let new = hotplug::discard_on_failure(worker, id, transaction.run(|_| Ok(())))?;
+    let result = Transaction::begin(worker, Some(&vm.spec), plan, host.capabilities.qemu_user)
+        .and_then(|transaction| transaction.run(|_| Ok(())));
+    let new = hotplug::discard_on_failure(worker, id, result)?;
     for disk in new.disks.iter().filter(|disk| intent.disks.contains(&disk.index)) {
         worker.channel.report(format_args!(
             "{} of the backup is now {}",

@@ -159,7 +159,8 @@ fn apply(
     if vm.live.is_some() {
         hotplug::begin(worker, &old.id, &HotplugIntent::of_change(old, &plan.spec, changes))?;
     }
-    let mut transaction = Transaction::begin(worker, Some(old), plan, host.capabilities.qemu_user)?;
+    let begun = Transaction::begin(worker, Some(old), plan, host.capabilities.qemu_user);
+    let mut transaction = hotplug::discard_on_failure(worker, &old.id, begun)?;
     drop(names_lock);
     if changes.keep_disks {
         transaction.kept_volumes = removed.iter().map(|disk| disk.volume_id()).collect();

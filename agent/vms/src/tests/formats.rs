@@ -37,6 +37,7 @@ const SOURCES: &[&str] = &[
     include_str!("../../../../proto/guest/src/vm/migration.rs"),
     include_str!("../../../../proto/guest/src/vm/options.rs"),
     include_str!("../../../../proto/guest/src/vm/passthrough/listing.rs"),
+    include_str!("../../../../proto/guest/src/vm/startup.rs"),
     include_str!("../../../../proto/vm/src/backup/manifest.rs"),
     include_str!("../../../../proto/vm/src/capabilities.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/history.rs"),

@@ -6,11 +6,11 @@ use axum::response::{Html, IntoResponse as _, Response};
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, GetGuest, Guest, State};
 use peerage_api::migration::MIGRATING_STATUS;
-use peerage_model::access::{Privilege, Resource};
+use peerage_model::access::Privilege;
 
 use super::components::render_state_badge;
 use super::migrate::can_migrate;
-use super::power_menu::{Placement, possible_items};
+use super::power_menu::{Placement, PowerItem, possible_items};
 use super::vms;
 use crate::icons::Icon;
 use crate::state::{guest_url, is_template, render_node_link};
@@ -31,9 +31,18 @@ impl View {
 
     /// Renders the button that starts or resumes a guest, if that is possible now.
     pub(crate) fn render_start_button(&self, guest: &Guest) -> Markup {
+        self.render_power_buttons(guest, |item| item.is_primary)
+    }
+
+    /// Renders the button that restarts a guest, if that is possible now.
+    pub(crate) fn render_restart_button(&self, guest: &Guest) -> Markup {
+        self.render_power_buttons(guest, |item| item.name == "restart")
+    }
+
+    fn render_power_buttons(&self, guest: &Guest, is_shown: fn(&PowerItem) -> bool) -> Markup {
         let place = Placement { id_prefix: "page-", back: &self.current_url };
         html! {
-            @for item in possible_items(self, guest).iter().filter(|item| item.is_primary) {
+            @for item in possible_items(self, guest).iter().filter(|item| is_shown(item)) {
                 (item.render_button(self, &place, "btn"))
                 (item.render_form(self, guest, &place))
             }
@@ -72,8 +81,6 @@ fn render_actions(view: &View, guest: &Guest) -> Markup {
     let items = possible_items(view, guest);
     let (buttons, in_menu): (Vec<_>, Vec<_>) =
         items.iter().copied().partition(|item| item.is_primary);
-    // The Hardware page has the More menu among its own buttons.
-    let has_more_menu = !view.current_path().ends_with("/hardware");
     html! {
         div.acts {
             @for item in buttons { (item.render_button(view, &place, "btn primary")) }
@@ -90,7 +97,7 @@ fn render_actions(view: &View, guest: &Guest) -> Markup {
             @if offers_migration(view, guest) {
                 a.btn #migrate href={ (url) "/migrate" } { (view.messages().migration.migrate) }
             }
-            @if has_more_menu { (vms::render_vm_menu(view, guest, is_template(guest))) }
+            (vms::render_vm_menu(view, guest, is_template(guest)))
             @for item in items { (item.render_form(view, guest, &place)) }
         }
     }
@@ -106,7 +113,7 @@ fn offers_migration(view: &View, guest: &Guest) -> bool {
 fn may_clone(view: &View, guest: &Guest) -> bool {
     guest.engine == Engine::Libvirt
         && view.denial_reason(Privilege::GuestClone.on(guest.resource())).is_none()
-        && view.denial_reason(Privilege::GuestCreate.on(Resource::Node(&guest.node_id))).is_none()
+        && view.can_create_vm_on(&guest.node_id)
 }
 
 /// Returns the contents of a guest's context menu. The parameter `back` is the page that shows it.

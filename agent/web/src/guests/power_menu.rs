@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
-use peerage_api::guests::{Action, Guest, PowerRequirement};
+use peerage_api::guests::{Action, Guest, PowerRequirement, ResetGuest};
 use peerage_api::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Privilege;
@@ -29,11 +29,14 @@ static POWER_MENU: &[PowerItem] = &[
     PowerItem::new("restart", ACTION, |text| text.guests.restart)
         .asks(|text| text.guests.restart_means),
     PowerItem::new("pause", ACTION, |text| text.guests.pause),
+    PowerItem::new("reset", RESET, |text| text.guests.reset).warns(|text| text.guests.reset_means),
     PowerItem::new("kill", ACTION, |text| text.guests.kill).warns(|text| text.guests.kill_means),
 ];
 
 /// Runs the [`Action`] that has the entry's name.
 const ACTION: Runner = Runner { is_possible: is_action_possible, run: run_action };
+
+const RESET: Runner = Runner { is_possible: is_reset_possible, run: run_reset };
 
 /// The API operation behind entries of the menu.
 struct Runner {
@@ -48,7 +51,7 @@ type Consequence = fn(&MessageCatalog) -> fn(&str, &str) -> String;
 /// An entry of the menu.
 pub(super) struct PowerItem {
     /// The value of the form's field `action`, and the ID of the button.
-    name: &'static str,
+    pub(super) name: &'static str,
     runner: Runner,
     label: fn(&MessageCatalog) -> &'static str,
     /// With this, the entry asks for confirmation.
@@ -120,6 +123,20 @@ fn run_action<'r>(
         // The only guest has index 0. It has no outcome if the action is still running.
         outcomes.remove(&0).transpose().map(drop)
     })
+}
+
+fn is_reset_possible(guest: &Guest, _name: &str) -> bool {
+    ResetGuest::is_offered(guest.engine, guest.kind) && is_action_possible(guest, "restart")
+}
+
+fn run_reset<'r>(
+    view: &'r View,
+    guest: &'r Guest,
+    _: &'r PowerForm,
+) -> BoxFuture<'r, ApiResult<()>> {
+    let request =
+        ResetGuest { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() };
+    Box::pin(async move { Ok(view.submit(request).await.map(drop)?) })
 }
 
 impl PowerItem {

@@ -55,6 +55,7 @@ texts! {
         selection: "Back up", "備份對象";
         all_vms: "All VMs", "所有虛擬機";
         selected_vms: "Selected VMs", "選取的虛擬機";
+        pooled_vms: "VMs of a pool", "某資源集區的虛擬機";
         tagged_vms: "VMs with a tag", "具有某標籤的虛擬機";
         filtered_vms: "VMs that match a filter", "符合篩選條件的虛擬機";
         tag: "Tag", "標籤";

@@ -9,7 +9,7 @@ use super::drives::{controller_elements, drive_elements};
 use super::usb::{redirections, tablet, usb_controllers};
 use crate::quirks::Quirk;
 use crate::settings::{DEFAULT_DISPLAY_MEMORY, MachineSettings};
-use crate::spec::{Nic, VmSpec};
+use crate::spec::{Nic, Platform, VmSpec};
 use crate::xml::{Element, element};
 
 /// Precedes the VLAN tag in the alias of a network card, as in `ua-net1-vlan20`. The hook applies
@@ -51,7 +51,7 @@ pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
     element("devices")
         .children(drive_elements(spec, seed_path))
         .children(interfaces)
-        .children(pci_controllers(settings))
+        .children(pci_controllers(&spec.platform))
         .children(controller_elements(spec))
         .children(spec.platform.tpm.then(|| tpm(settings.tpm_model)))
         .children(usb_controllers(spec))
@@ -89,9 +89,16 @@ pub(super) fn interface(nic: &Nic, alias: Option<&str>) -> Element {
         .children(nic.address.map(pci_address_element))
 }
 
-fn pci_controllers(settings: &MachineSettings) -> Vec<Element> {
+fn pci_controllers(platform: &Platform) -> Vec<Element> {
+    let listed = &platform.settings.pci_controllers.0;
     let mut controllers = Vec::new();
-    for (controller, bus) in settings.pci_controllers.0.iter().zip(1_u32..) {
+    // libvirt would add the root last, and then refuse the same snapshot record when it reads it again.
+    if !listed.is_empty() {
+        let model = if platform.is_q35() { "pcie-root" } else { "pci-root" };
+        controllers
+            .push(element("controller").set("type", "pci").set("index", 0).set("model", model));
+    }
+    for (controller, bus) in listed.iter().zip(1_u32..) {
         let bridge = element("controller")
             .set("type", "pci")
             .set("index", bus)

@@ -137,7 +137,10 @@ fn upgrade_adds_the_tuning_and_moves_no_device() {
     let new = host.change(&old, true, json!({"upgrade_hardware": true})).unwrap().spec;
     let pending = domain(&old).differences(&new).unwrap();
     let items: Vec<&str> = pending.iter().map(|change| change.item.as_str()).collect();
-    assert_eq!(items, ["free_page_reporting", "generation_id", "hardware_revision", "hyperv"]);
+    assert_eq!(
+        items,
+        ["free_page_reporting", "generation_id", "hardware_revision", "hyperv", "pci_controllers"]
+    );
 
     let again = host.change(&new, false, json!({"upgrade_hardware": true})).unwrap();
     assert_eq!(again.spec, new);

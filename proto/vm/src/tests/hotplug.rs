@@ -49,7 +49,7 @@ fn first_scsi_disk_comes_after_its_controller() {
     let disk = json!({"storage": "nas", "size": 1 << 20, "bus": "scsi"});
     let (old, new) = change(json!({}), json!({"add_disks": [disk]}));
     let steps = disk_steps(&new, &domain(&old), &new.disks[1]).unwrap();
-    let [DiskStep::Plug(controller), DiskStep::Plug(disk)] = &steps[..] else {
+    let [DiskStep::Plug(controller), .., DiskStep::Plug(disk)] = &steps[..] else {
         panic!("{steps:?}")
     };
     assert!(controller.contains("virtio-scsi") && disk.starts_with("<disk"), "{steps:?}");
@@ -57,7 +57,7 @@ fn first_scsi_disk_comes_after_its_controller() {
 
 #[test]
 fn new_vlan_tag_reconnects_the_card() {
-    let net = json!({"net": "net0", "network": "trunk", "tag": 30});
+    let net = json!({"net": "net0", "to": {"network": "trunk", "tag": 30}});
     let (old, new) = change(json!({}), json!({"set_nets": [net]}));
     let steps = card_steps(&new, &domain(&old), &new.nics[0].mac).unwrap();
     assert!(matches!(&steps[..], [CardStep::Reconnect(port)] if port.nic.tag == Some(30)));
@@ -85,7 +85,8 @@ fn card_without_an_alias_keeps_its_name_when_another_is_unplugged() {
 #[test]
 fn revert_keeps_host_model() {
     let host = TestHost::new();
-    let old = host.spec(json!({"cpu": "host-model"}));
+    let mut old = host.spec(json!({}));
+    old.platform.cpu = CpuModel::HostModel;
     let mut live = domain(&old);
     live.platform.cpu = CpuModel::Named("Westmere".to_owned());
     live.platform.settings.cpu_flags = "+hypervisor,+aes".parse().unwrap();

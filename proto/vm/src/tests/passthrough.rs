@@ -70,9 +70,9 @@ fn functions_of_a_card_share_a_slot_behind_their_own_port() {
         )
     });
     let expected = [
-        "0000:0f:00.0 [1, 0, 0] [1, 1, 1] None",
-        "0000:0f:00.1 [1, 0, 1] [0, 1, 0] None",
-        "0000:2d:00.4 [2, 0, 0] [0, 0, 0] Some(1)",
+        "0000:0f:00.0 [2, 0, 0] [1, 1, 1] None",
+        "0000:0f:00.1 [2, 0, 1] [0, 1, 0] None",
+        "0000:2d:00.4 [3, 0, 0] [0, 0, 0] Some(1)",
     ];
     assert_eq!(Vec::from_iter(hostdevs), expected);
     assert_eq!(defined.obstacles, [""; 0]);
@@ -109,8 +109,11 @@ fn devices_keep_their_addresses_while_others_come_and_go() {
 #[test]
 fn empty_port_is_used_before_another_is_added() {
     let hardware = json!({"pci_controllers": "pcie-root-port=00:1d.0"});
+    let disks = json!([{"storage": "nas", "bus": "sata"}]);
     let devices = json!([{"name": "gpu"}, {"name": "hba"}]);
-    let plan = TestHost::new().create(json!({"hardware": hardware, "devices": devices})).unwrap();
+    let plan = TestHost::new()
+        .create(json!({"hardware": hardware, "devices": devices, "disks": disks, "nets": []}))
+        .unwrap();
     assert_eq!(Vec::from_iter(plan.spec.devices.iter().map(|device| device.address[0])), [1, 2]);
     assert_eq!(plan.spec.platform.settings.pci_controllers.0.len(), 2);
     assert!(plan.warnings.iter().any(|warning| warning.contains("another PCI Express port")));

@@ -12,7 +12,8 @@ use super::backup_dates::warn_if_in_future;
 use super::backup_selector::{Choice, Nodes, select_backup};
 use super::job::{JobArgs, VmAction};
 use crate::completion::{
-guest_completer, network_completer, node_completer, node_prefix_completer, object_completer, pool_completer,
+    guest_completer, network_completer, node_completer, node_prefix_completer, object_completer,
+    pool_completer,
 };
 use crate::confirm::Confirmation;
 use crate::guests::selector::{select_vm, usage_error};

@@ -26,6 +26,11 @@ impl Handle<CloneVm> for Agent {
             let moved_vm = NewVm { node, pool: Some(&same_pool), starts: request.options.start };
             visibility.place_new_vm(moved_vm, None)?;
         }
+        if let Some(target) = target
+            && !matches!(caller, Caller::Forwarded(_))
+        {
+            self.check_clone_target(caller, &request, target).await?;
+        }
 
         if let Target::There(other) = self.resolve_target(&request.node)? {
             if target.is_some() {
@@ -51,9 +56,7 @@ impl Handle<CloneVm> for Agent {
         planner.join_pool(pool);
 
         let follow_up = match target {
-            Some(target) => {
-                Some(self.plan_delivery(caller, &mut planner, &source, target, &mut options).await?)
-            }
+            Some(target) => Some(self.plan_delivery(caller, &mut planner, target, &mut options)?),
             None => None,
         };
         check_devices(&planner, &source, &options).await?;

@@ -1,18 +1,16 @@
 //! Clones a VM to another node: the job makes the clone beside its source, migrates it, and starts it.
 
 use futures_util::FutureExt as _;
-use peerage_api::guests::PowerGuest;
-use peerage_api::vms::{CloneOptions, CloneVm, GetVmHost, VmDetails, VmResult};
+use peerage_api::vms::{CloneOptions, CloneVm, GetVm, GetVmHost, VmDetails, VmResult};
 use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_jobs::JobContext;
 use peerage_model::access::Caller;
-use peerage_model::guests::{Action, Engine};
 use peerage_services::vms::{Delivery, FollowUp};
 use peerage_types::id::NodeId;
 
 use super::planner::{Planner, storage_path};
 use crate::api::failure::require_membership;
-use crate::api::{Agent, ApiResult, Handle as _, Serve as _, Target};
+use crate::api::{Agent, ApiResult, Handle as _, Target};
 
 impl Agent {
     /// Returns the node that gets the clone, unless that is the source's.
@@ -28,20 +26,19 @@ impl Agent {
         Ok((target != id_of(&request.node)?).then_some(target))
     }
 
-    /// Checks the target, and returns the job's last step. `options` then describe only the part that
+    /// Returns the job's last step. `options` then describe only the part that
     /// this node's worker does.
-    pub(super) async fn plan_delivery(
+    pub(super) fn plan_delivery(
         &self,
         caller: &Caller,
         planner: &mut Planner<'_>,
-        source: &VmDetails,
         target: NodeId,
         options: &mut CloneOptions,
     ) -> RequestResult<FollowUp> {
         let visibility = self.visibility_filter(caller);
         let node = target.to_string();
         let name = require_membership(&self.node)?.roster().name_of(&target);
-        self.check_clone_target(caller, source, options, target, &name).await?;
+        self.vms.check_delivery_target(&target)?;
 
         // Only a shared storage takes the clone at once. For any other, the migration copies it.
         let mut storage = None;
@@ -62,13 +59,20 @@ impl Agent {
         let delivery =
             Delivery { target, storage, may_pass_devices, context: planner.context.clone() };
         let agent = self.clone();
-        let caller = caller.clone();
+        let user = self.caller_label(caller);
         Ok(Box::new(move |vm: VmDetails, job: JobContext| {
             async move {
                 job.report(&format!("migrating {vm} to {name}", vm = vm.name));
                 agent.vms.deliver(&vm, delivery, &job).await?;
                 if starts {
-                    agent.start_clone(&caller, node, &vm).await?;
+                    agent.vms.start_delivered(&vm.id, target, user).await.map_err(|why| {
+                        let message = format!(
+                            "{name} was created, but it did not start: {why}",
+                            name = vm.name,
+                            why = why.message
+                        );
+                        ApiError::new(ErrorCode::Failed, message)
+                    })?;
                 }
                 let summary = format!("the VM {vm} was created on {name}", vm = vm.name);
                 Ok((summary, VmResult { running: starts, ..vm.into() }))
@@ -78,15 +82,16 @@ impl Agent {
     }
 
     /// Refuses what would only fail after the copy. The migration makes all other checks.
-    async fn check_clone_target(
+    /// Only the node that has received the request from its user can ask both other nodes.
+    pub(super) async fn check_clone_target(
         &self,
         caller: &Caller,
-        source: &VmDetails,
-        options: &CloneOptions,
+        request: &CloneVm,
         target: NodeId,
-        name: &str,
     ) -> RequestResult<()> {
-        self.vms.check_delivery_target(&target)?;
+        let CloneVm { node, uuid, options, .. } = request;
+        let name = require_membership(&self.node)?.roster().name_of(&target);
+        let source = self.handle(caller, GetVm { node: node.clone(), uuid: uuid.clone() }).await?;
         let offer = self.handle(caller, GetVmHost { node: target.to_string() }).await?;
         if let Some(nic) = source.nets.iter().find(|nic| !offer.networks.contains(&nic.network)) {
             let message =
@@ -105,24 +110,5 @@ impl Agent {
             }
         }
         Ok(())
-    }
-
-    async fn start_clone(&self, caller: &Caller, node: String, vm: &VmDetails) -> ApiResult<()> {
-        let request = PowerGuest {
-            node,
-            engine: Engine::Libvirt,
-            key: vm.id.to_string(),
-            action: Action::Start,
-            timeout: None,
-            operation: None,
-        };
-        self.serve(caller, request).await.map(drop).map_err(|why| {
-            let message = format!(
-                "{name} was created, but it did not start: {why}",
-                name = vm.name,
-                why = why.message
-            );
-            ApiError::new(ErrorCode::Failed, message)
-        })
     }
 }

@@ -378,8 +378,17 @@ impl<'a> Planner<'a> {
         is_dry_run: bool,
         follow_up: Option<FollowUp>,
     ) -> VmTask {
-        let Self { agent, visibility, settings, mut context, notes, mut warnings, fetches, pool, .. } =
-            self;
+        let Self {
+            agent,
+            visibility,
+            settings,
+            mut context,
+            notes,
+            mut warnings,
+            fetches,
+            pool,
+            ..
+        } = self;
         let cards = connected_cards(&request, &plan);
         if !cards.is_empty() {
             warnings.extend(address_warnings(&cards, &plan, &settings).await);

@@ -6,13 +6,16 @@
 use std::sync::Arc;
 
 use peerage_api::{ApiError, ErrorCode};
-use peerage_guest::vm::{VmContext, VmDetails, VmRequest};
+use peerage_guest::vm::{VmContext, VmDetails, VmId, VmRequest};
 use peerage_jobs::JobContext;
+use peerage_mesh::BulkRoute;
+use peerage_model::guests::Action;
 use peerage_types::id::NodeId;
 
 use super::outgoing::{Measurements, MigrationOrder};
+use super::protocol::{Control, Request, read};
 use super::tracker::check_not_drained;
-use crate::guests::ChangeCause;
+use crate::guests::{ChangeCause, PowerRequest};
 use crate::vms::Vms;
 use crate::vms::identity::guest_key;
 use crate::vms::worker::wait_for_result;
@@ -62,6 +65,32 @@ impl Vms {
             ),
         };
         Err(ApiError::new(ErrorCode::Failed, message))
+    }
+
+    /// Has `target` start a VM that was delivered to it. `by` names the user.
+    ///
+    /// # Errors
+    /// The node does not answer, or the VM does not start.
+    pub async fn start_delivered(
+        &self,
+        vm: &VmId,
+        target: NodeId,
+        by: String,
+    ) -> Result<(), ApiError> {
+        let lost = || ApiError::new(ErrorCode::Failed, "the connection with its node was lost");
+        let membership = self.0.node.membership().ok_or_else(lost)?;
+        let request = Request::StartClone { vm: vm.clone(), by };
+        let mut control = Control::open(&membership, target, BulkRoute::Direct, &request).await?;
+        read::<Result<(), ApiError>>(&mut control.recv).await.ok_or_else(lost)?
+    }
+
+    /// Serves [`Request::StartClone`].
+    pub(super) async fn start_clone(&self, vm: &VmId, by: String) -> Result<(), ApiError> {
+        let guest = guest_key(vm);
+        self.0.guests.wait_until_listed(&guest).await;
+        let operation = PowerRequest::new_id();
+        let request = PowerRequest { guest, action: Action::Start, timeout: None, operation, by };
+        self.0.guests.power.perform(request).await.map(drop)
     }
 
     async fn migrate_new_vm(

@@ -2,7 +2,7 @@
 //!
 //! A *bulk connection* is a QUIC connection of its own for a large transfer. Each has one request:
 //! to receive a VM, to settle (finish or undo) an interrupted migration, to migrate a guest back
-//! to the member that asks, or to find or send a backup. A privileged *worker* process receives the
+//! to the member that asks, to start a clone, or to find or send a backup. A privileged *worker* process receives the
 //! VM, and a *session* relays between that worker and the source's.
 
 use std::sync::Arc;
@@ -88,6 +88,9 @@ impl Vms {
             Request::FindBackup(id) => control.finish(&self.find_local_backup(&id).await).await,
             Request::SendBackup { id, is_dry_run } => {
                 self.send_backup(&membership, control, id, is_dry_run).await;
+            }
+            Request::StartClone { vm, by } => {
+                control.finish(&self.start_clone(&vm, by).await).await
             }
             Request::Return { guest, by } => {
                 let returned = self.return_guest(&guest, &control, by).await;

@@ -41,6 +41,8 @@ pub(super) enum Request {
     Settle { id: MigrationId, phase: Option<MigrationPhase> },
     /// Asks the receiver to migrate a guest to the sender. The response is a [`Returned`].
     Return { guest: GuestKey, by: String },
+    /// Asks the receiver to start a clone that the sender has delivered. The response is a `Result`.
+    StartClone { vm: VmId, by: String },
     /// Asks for a backup on the receiver's storage. The response is a `Result` with the backup, if
     /// it exists. The sender needs that to authorize the user.
     FindBackup(BackupRef),

@@ -6,6 +6,7 @@ use axum::extract::{Form, Query};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::guests::Guest;
+use peerage_api::pools::{ListPools, Pool};
 use peerage_api::vm_backups::{
     AddBackupJob, BackupJobDetails, GetBackupCoverage, JobOptions, ListBackupJobs, RemoveBackupJob,
     RunBackupJob, SetBackupJob,
@@ -146,12 +147,16 @@ fn to_entries(job: BackupJobDetails, vms: &[Guest]) -> Entries {
 async fn load_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
     let labels = &view.messages().vm_backups;
     let job_id = entries.raw("job");
-    let (vms, zone) = tokio::join!(selection::load_vms(view), schedule::cluster_zone(view));
+    let (vms, pools, zone) = tokio::join!(
+        selection::load_vms(view),
+        view.visible_items(ListPools {}),
+        schedule::cluster_zone(view)
+    );
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #backup-job method="post" action=(PATH) {
                 input type="hidden" name="job" value=(job_id);
-                (render_fields(widgets, &vms, &zone))
+                (render_fields(widgets, &vms, &pools, &zone))
                 div.foot {
                     button.btn.primary { (labels.save) }
                     a.btn href=(Page::Backup.path()) { (view.messages().shell.cancel) }
@@ -199,7 +204,12 @@ fn render_verification(widgets: &Widgets<'_>) -> Markup {
         .select(&choices)
 }
 
-fn render_fields(widgets: &Widgets<'_>, vms: &[Guest], cluster_zone: &str) -> Markup {
+fn render_fields(
+    widgets: &Widgets<'_>,
+    vms: &[Guest],
+    pools: &[Pool],
+    cluster_zone: &str,
+) -> Markup {
     let messages = widgets.view.messages();
     let labels = &messages.vm_backups;
     let is_new_job = widgets.entries.raw("job").is_empty();
@@ -209,7 +219,7 @@ fn render_fields(widgets: &Widgets<'_>, vms: &[Guest], cluster_zone: &str) -> Ma
                 (widgets.field("name", messages.vms.name).help(labels.snapshot_name_help).input())
             }
             (render_storage(widgets))
-            (selection::render(widgets, vms))
+            (selection::render(widgets, vms, pools))
             (schedule::render_schedule(widgets, cluster_zone))
             (schedule::render_retention(widgets))
             (render_verification(widgets))

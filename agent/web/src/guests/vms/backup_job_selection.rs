@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use peerage_api::guests::{Guest, ListGuests};
+use peerage_api::pools::Pool;
 use peerage_api::vm_backups::VmCoverage;
 use peerage_model::succession::FILTER_BYTES_MAX;
 
@@ -19,6 +20,7 @@ use crate::view::View;
 const ALL: &str = "all";
 const VMS: &str = "vms";
 const TAG: &str = "tag";
+const POOL: &str = "pool";
 const FILTER: &str = "filter";
 
 /// The prefixes of the checkboxes' names, which end with a UUID.
@@ -57,6 +59,7 @@ pub(super) fn fill(entries: &mut Entries, target: &str, exclude: &str, vms: &[Gu
     let included = values_of(target, "id").filter(|_| exclude.is_empty());
     let excluded = if exclude.is_empty() { Some(Vec::new()) } else { values_of(exclude, "id") };
     let tags = values_of(target, "tag").filter(|tags| tags.len() == 1);
+    let pools = values_of(target, "pool").filter(|pools| pools.len() == 1);
     let selection = match (included, excluded) {
         (Some(included), _) => {
             tick(INCLUDED, included);
@@ -66,6 +69,10 @@ pub(super) fn fill(entries: &mut Entries, target: &str, exclude: &str, vms: &[Gu
             tick(EXCLUDED, excluded);
             if target == ALL { ALL } else { TAG }
         }
+        (None, Some(excluded)) if pools.is_some() => {
+            tick(EXCLUDED, excluded);
+            POOL
+        }
         _ => {
             entries.set("target", target);
             entries.set("exclude", exclude);
@@ -74,6 +81,7 @@ pub(super) fn fill(entries: &mut Entries, target: &str, exclude: &str, vms: &[Gu
     };
     entries.set("selection", selection);
     entries.set("tag", tags.map_or("", |tags| tags[0]));
+    entries.set("pool", pools.map_or("", |pools| pools[0]));
 }
 
 /// Returns the UUIDs whose checkboxes with this prefix are ticked.
@@ -100,10 +108,11 @@ pub(super) fn parse(view: &View, entries: &Entries) -> Result<(String, String), 
     let excluded = filter_by_id(&ticked(entries, EXCLUDED));
     match entries.raw("selection") {
         ALL => Ok((ALL.to_owned(), excluded)),
-        TAG => Ok((
-            format!("tag:{}", entries.require::<String>("tag", labels.choose_value)?),
-            excluded,
-        )),
+        // The name of the choice is also that of its field, and the key of its term.
+        key @ (TAG | POOL) => {
+            let value: String = entries.require(key, labels.choose_value)?;
+            Ok((format!("{key}:{value}"), excluded))
+        }
         VMS => match ticked(entries, INCLUDED).as_slice() {
             [] => Err(EntryError::at("selection", labels.choose_vm)),
             ids => Ok((filter_by_id(ids), String::new())),
@@ -115,21 +124,26 @@ pub(super) fn parse(view: &View, entries: &Entries) -> Result<(String, String), 
     }
 }
 
-pub(super) fn render(widgets: &Widgets<'_>, vms: &[Guest]) -> Markup {
+pub(super) fn render(widgets: &Widgets<'_>, vms: &[Guest], pools: &[Pool]) -> Markup {
     let labels = &widgets.view.messages().guest_pages;
     let backups = &widgets.view.messages().vm_backups;
     let selections = Choices::default()
         .option(ALL, labels.all_vms)
         .option(VMS, labels.selected_vms)
         .option(TAG, labels.tagged_vms)
+        .option(POOL, labels.pooled_vms)
         .option(FILTER, labels.filtered_vms);
     let mut tags = BTreeSet::from_iter(vms.iter().flat_map(|vm| &vm.tags).cloned());
     tags.extend(widgets.entries.text("tag"));
     let tags = Choices::blank(labels.choose).names(&Vec::from_iter(tags));
+    let mut pools = BTreeSet::from_iter(pools.iter().map(|pool| pool.name.clone()));
+    pools.extend(widgets.entries.text("pool"));
+    let pools = Choices::blank(labels.choose).names(&Vec::from_iter(pools));
     html! {
         div.wide.fields.two {
             (widgets.field("selection", labels.selection).select(&selections))
             div.if-tag { (widgets.field("tag", labels.tag).select(&tags)) }
+            div.if-pool { (widgets.field("pool", widgets.view.messages().pools.pool).select(&pools)) }
         }
         div.wide.fields.two.if-filter {
             (widgets.field("target", backups.target).help(backups.target_help).input())

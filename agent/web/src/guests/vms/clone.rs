@@ -124,6 +124,7 @@ fn render_fields(widgets: &Widgets<'_>, page: &VmView, host: &VmHost) -> Markup 
             (widgets.field("target", view.messages().vm_changes.target_node).select(&nodes))
             (widgets.field("linked", labels.mode).help(labels.mode_help).select(&modes))
             (widgets.storage_select(host, labels.storage_of_source))
+            (widgets.pool_select(&guest.node_id))
             div.wide { (widgets.field("start", labels.start).checkbox()) }
         }
         (widgets.cloud_init_group(labels.cloud_init_inherited, default_user))

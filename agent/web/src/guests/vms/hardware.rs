@@ -137,7 +137,7 @@ fn render_cloud_init(page: &VmView, may_modify: bool) -> Markup {
 }
 
 fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
-    let VmView { view, guest, vm } = page;
+    let VmView { view, vm, .. } = page;
     let labels = &view.messages().vms;
     let url = page.hardware_url();
     html! {
@@ -157,7 +157,6 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
                     }
                 }
             }
-            (render_vm_menu(view, guest, vm.template))
         }
     }
 }
@@ -321,9 +320,15 @@ fn render_pending(page: &VmView, may_modify: bool) -> Markup {
             header {
                 i.g.warn aria-hidden="true" {}
                 h2 { (labels.pending) }
-                @if may_modify && has_all_settings(vm) {
-                    a.btn href={ (page.hardware_url()) "/revert" } {
-                        (view.messages().vm_changes.revert)
+                div.acts {
+                    // An older node would only reboot the guest.
+                    @if has_all_settings(vm) {
+                        (view.render_restart_button(&page.guest))
+                        @if may_modify {
+                            a.btn href={ (page.hardware_url()) "/revert" } {
+                                (view.messages().vm_changes.revert)
+                            }
+                        }
                     }
                 }
             }

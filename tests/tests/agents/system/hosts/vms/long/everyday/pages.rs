@@ -1,6 +1,7 @@
 //! The everyday work on a running VM in Chromium, through another node.
 
 use peerage_tests::browser::Browser;
+use peerage_tests::hosts::Host;
 use peerage_tests::wait::LATER;
 use serde_json::json;
 
@@ -8,7 +9,7 @@ use crate::long::rollouts::in_browser;
 use crate::system::hosts::vms::backup_site::{TWO_DISKS, backup_site};
 use crate::system::hosts::vms::long::pages::inspect;
 use crate::system::hosts::vms::migration_site::copies;
-use crate::system::hosts::vms::site::{hardware, run};
+use crate::system::hosts::vms::site::{hardware, run, wait_for};
 
 #[test]
 fn running_vm_is_changed_cloned_and_given_a_backed_up_disk_by_clicking() {
@@ -27,6 +28,9 @@ fn running_vm_is_changed_cloned_and_given_a_backed_up_disk_by_clicking() {
         restore_disk(browser);
         browser.open_page(&page);
         clone(browser);
+        assert_eq!(run(host, "cat /run/libvirt/qemu/a.pid"), qemu);
+        browser.open_page(&format!("{page}/hardware"));
+        reset_and_restart(browser, host);
     });
 
     let vm = hardware(host, "shop");
@@ -37,13 +41,12 @@ fn running_vm_is_changed_cloned_and_given_a_backed_up_disk_by_clicking() {
         json!([vm["disks"][3]["size"], vm["nets"][1]["name"]]),
         json!([vm["disks"][1]["size"], "net1"])
     );
-    assert_eq!(run(host, "cat /run/libvirt/qemu/a.pid"), qemu);
     assert_eq!(copies(&site, "copy"), ["pve-2 shut off"]);
 }
 
 fn save(browser: &Browser, shown: &str) {
     browser.click("#edit .primary");
-    browser.wait_for_text_within(LATER, "main:has(#hardware)", shown);
+    browser.wait_for_text_within(LATER, "main:has(#hardware):has(#job .pass)", shown);
 }
 
 fn reject(browser: &Browser, label: &str, text: &str, error: &str) {
@@ -74,8 +77,7 @@ fn change_hardware(browser: &Browser) {
     browser.click("[aria-label='Move Hard disk (disk1)']");
     inspect(browser, "move-disk");
     browser.choose_option("Storage", "san");
-    browser.click("#edit .primary");
-    browser.wait_for_text_within(LATER, "#hardware", "san");
+    save(browser, "san");
 
     browser.click_text("Add hard disk");
     browser.fill_input("#edit [name=size]", "2M");
@@ -102,7 +104,7 @@ fn restore_disk(browser: &Browser) {
     browser.choose_option("Hard disk", "disk1 (4 MiB)");
     inspect(browser, "restore-disk");
     browser.click("#restore-disk .primary");
-    browser.wait_for_text_within(LATER, "#output", "is now disk3");
+    browser.wait_for_text_within(LATER, "#job", "was added to the VM");
 }
 
 fn clone(browser: &Browser) {
@@ -114,7 +116,23 @@ fn clone(browser: &Browser) {
     browser.click_text("Review");
     browser.wait_for_text_within(LATER, "main", "then moves to pve-2");
     browser.click_text("Create");
-    browser.wait_for_text_within(LATER, "#open-vm", "Open copy");
-    browser.click("#open-vm");
-    browser.wait_for_text("main", "pve-2");
+    browser.wait_for_text_within(LATER, "h1", "copy");
+    browser.wait_for_text("#guest-head", "pve-2");
+}
+
+fn reset_and_restart(browser: &Browser, host: &Host) {
+    browser.click("#power summary");
+    browser.click("#reset");
+    browser.wait_for_text("#confirm-reset", "loses what it has not saved");
+    browser.click("#confirm-reset .danger");
+    wait_for(host, "peerage task list", "guest.reset");
+
+    run(host, "peerage guest set shop --cores 2");
+    browser.open_page(&browser.current_path());
+    browser.click("#pending #page-restart");
+    browser.click("#page-confirm-restart .primary");
+    // This guest has no ACPI, so the test ends it in its place.
+    wait_for(host, "peerage task list", "guest.restart");
+    run(host, "virsh qemu-monitor-command a --hmp quit || true");
+    wait_for(host, "virsh vcpucount a --live --active", "2");
 }

@@ -1,6 +1,7 @@
 //! VMs that migrate with their snapshots.
 
 use peerage_tests::hosts::Host;
+use serde_json::Value;
 
 use super::{start_migration, wait_for_end};
 use crate::system::hosts::vms::migration_site::{
@@ -20,14 +21,17 @@ fn start_with_snapshots(host: &Host, storage: &str) {
     serial.type_text("+w").expect("=0003;").expect("=0003;");
 }
 
-fn list(host: &Host) -> String {
-    run(host, "peerage guest snapshot list a --json")
+fn list(host: &Host) -> Value {
+    let mut list = host.cli(&["guest", "snapshot", "list", "a", "--json"]).assert_exit(0).json();
+    list["snapshots"].as_array_mut().unwrap().sort_by_key(|snapshot| snapshot["name"].to_string());
+    list
 }
 
 #[track_caller]
 fn assert_rolls_back(host: &Host) {
     for (snapshot, counter) in [("ram", 2), ("disks", 1)] {
-        run(host, &format!("peerage guest snapshot rollback a {snapshot} --yes"));
+        let output = run(host, &format!("peerage guest snapshot rollback a {snapshot} --yes"));
+        assert!(!output.contains("warning"), "{output}");
         wait_for_counter(&mut console(host, "a"), counter);
     }
 }
