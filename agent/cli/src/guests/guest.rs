@@ -83,7 +83,8 @@ pub enum GuestCommand {
     /// Restart guests, and apply the pending changes of VMs
     ///
     /// A VM with pending changes is shut down and started again. If it does not shut down in time,
-    /// the command reports a failure and leaves it running. Any other VM of libvirt is asked to reboot.
+    /// the command fails, and the VM stays off if it shuts down later. Any other VM of libvirt is asked to
+    /// reboot.
     Restart(PowerArgs),
     /// Reset running VMs without a shutdown; unwritten data is lost
     ///

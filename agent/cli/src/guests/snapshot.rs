@@ -6,11 +6,11 @@ use peerage_api::snapshots::{
     AcceptedJob, AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SNAPSHOT_ENGINES,
     SnapshotName, format_time_ms,
 };
-use peerage_api::{JsonResponse, Operation};
+use peerage_api::{ApiError, JsonResponse, Operation};
 
 use super::accepted_job::DetachArgs;
 use super::batch::{Batch, BatchArgs, JobCost, Submission, is_template};
-use super::selector::{only_name, select_guest, select_guest_at_risk};
+use super::selector::{only_name, select_guest, select_guest_at_risk, usage_error};
 use super::unique_name::Risk;
 use crate::completion::guest_completer;
 use crate::table::Table;
@@ -22,8 +22,6 @@ pub enum SnapshotCommand {
     Add {
         #[command(flatten)]
         selection: SelectionArgs,
-        /// The name of the snapshot
-        name: SnapshotName,
         /// Also save the memory; the guest is paused meanwhile
         #[arg(long, aliases = ["ram", "vmstate", "stateful"])]
         memory: bool,
@@ -41,23 +39,16 @@ pub enum SnapshotCommand {
     ///
     /// Its consoles are closed. It then runs if it ran before, or if the snapshot has its memory.
     #[command(aliases = ["revert", "restore"])]
-    Rollback(SnapshotArgs),
+    Rollback(SelectionArgs),
     /// Delete a snapshot; the guest and its other snapshots stay as they are
-    Remove(SnapshotArgs),
-}
-
-#[derive(Debug, Args)]
-pub struct SnapshotArgs {
-    #[command(flatten)]
-    selection: SelectionArgs,
-    /// The name of the snapshot
-    name: String,
+    Remove(SelectionArgs),
 }
 
 #[derive(Debug, Args)]
 pub struct SelectionArgs {
-    /// Guests as [NODE/]NAME, or a filter that selects them, such as tag:prod
-    #[arg(required = true, add = guest_completer())]
+    /// Guests as [NODE/]NAME or a filter such as tag:prod, and then the name of the snapshot
+    // With a positional of its own, clap would misread the name if a flag precedes it.
+    #[arg(required = true, value_name = "GUESTS_AND_NAME", add = guest_completer())]
     guests: Vec<String>,
     /// Only show the selected guests
     #[arg(long)]
@@ -69,6 +60,16 @@ pub struct SelectionArgs {
 }
 
 impl SelectionArgs {
+    /// Splits off the last argument, which is the name of the snapshot.
+    fn take_name(&mut self) -> Result<String, ApiError> {
+        match self.guests.pop() {
+            Some(name) if !self.guests.is_empty() => Ok(name),
+            _ => Err(usage_error(
+                "the name of the snapshot is missing: add it after the guest".to_owned(),
+            )),
+        }
+    }
+
     /// Sends a request for each guest. `loss` describes what is lost for the given guests, if
     /// anything is, and the user must then confirm it.
     async fn run<O: Operation<Answer = JsonResponse<AcceptedJob>>>(
@@ -118,14 +119,17 @@ pub(super) async fn run_snapshot_command(
                 select_guest_at_risk(&guest, Risk::Harmless, client).await?;
             list_snapshots(&guest, &ListSnapshots { node, engine, key }, client, console).await
         }
-        SnapshotCommand::Add { selection, name, memory, description } => {
+        SnapshotCommand::Add { mut selection, memory, description } => {
+            let name = selection.take_name()?;
+            let name = name.parse::<SnapshotName>().map_err(|why| usage_error(why.to_string()))?;
             let request_for = |Guest { node_id: node, engine, key, .. }| {
                 let description = description.clone().unwrap_or_default();
                 AddSnapshot { node, engine, key, snapshot: name.clone(), memory, description }
             };
             selection.run(request_for, |_| None, client, console).await
         }
-        SnapshotCommand::Rollback(SnapshotArgs { selection, name }) => {
+        SnapshotCommand::Rollback(mut selection) => {
+            let name = selection.take_name()?;
             let request_for = |Guest { node_id: node, engine, key, .. }| RollBackSnapshot {
                 node,
                 engine,
@@ -140,7 +144,8 @@ pub(super) async fn run_snapshot_command(
             };
             selection.run(request_for, loss, client, console).await
         }
-        SnapshotCommand::Remove(SnapshotArgs { selection, name }) => {
+        SnapshotCommand::Remove(mut selection) => {
+            let name = selection.take_name()?;
             let request_for = |Guest { node_id: node, engine, key, .. }| RemoveSnapshot {
                 node,
                 engine,

@@ -82,7 +82,10 @@ impl LoginArgs {
         let trust = match (&self.fingerprint, &self.ca_file) {
             (Some(fingerprint), _) => Trust::Pinned(fingerprint.parse()?),
             (None, Some(file)) => Trust::from_ca_file(file)?,
-            (None, None) => choose_trust(&url, saved.as_ref(), console).await?,
+            (None, None) => match environment.trust_variable()? {
+                Some(trust) => trust,
+                None => choose_trust(&url, saved.as_ref(), console).await?,
+            },
         };
         let server = Server::new(url.clone(), &trust, Origin::SavedLogin)?;
         console.with_progress("connecting", check_is_peerage(&server)).await?;
@@ -165,8 +168,8 @@ impl LoginReport {
     }
 }
 
-/// Finds a reason to accept the server's certificate: the saved one, the machine's trust store, or
-/// the user's word. Only handshakes are made.
+/// Returns the saved trust if it accepts the server's certificate, or the machine's trust store if none
+/// is saved. Otherwise the user must confirm the fingerprint. Only handshakes are made.
 async fn choose_trust(
     url: &ServerUrl,
     saved: Option<&Login>,
@@ -182,18 +185,9 @@ async fn choose_trust(
             Err(ConnectError::Other(error)) => Err(error),
         }
     };
-    let mut earlier_rejection = None;
-    if let Some(saved) = saved.filter(|saved| saved.trust != Trust::System) {
-        earlier_rejection = attempt(&saved.trust, console).await?;
-        if earlier_rejection.is_none() {
-            return Ok(saved.trust.clone());
-        }
-    }
-    let Some(rejection) = attempt(&Trust::System, console).await? else {
-        return Ok(Trust::System);
-    };
-
-    let (refusal, untrusted) = earlier_rejection.unwrap_or(rejection);
+    // A pin must not give way to the trust store, in which any authority can vouch for the name.
+    let trust = saved.map_or(Trust::System, |saved| saved.trust.clone());
+    let Some((refusal, untrusted)) = attempt(&trust, console).await? else { return Ok(trust) };
     if !console.can_prompt() || console.wants_json() {
         return Err(refusal.into());
     }
@@ -212,7 +206,8 @@ async fn choose_trust(
     Ok(Trust::Pinned(untrusted.fingerprint))
 }
 
-/// Asks without a token, so that a mistyped URL with a valid certificate does not get it.
+/// Checks that the server is peerage. This sends no token, so that
+/// a mistyped URL with a valid certificate does not get it.
 async fn check_is_peerage(server: &Server) -> Result<(), ApiError> {
     match Client::for_server(server.clone()).call(&GetSelf {}).await {
         Err(error) if error.code != ErrorCode::Unauthenticated => Err(error),

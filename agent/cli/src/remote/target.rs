@@ -149,7 +149,7 @@ impl ClientEnvironment {
         self.parse_variable("PEERAGE_TOKEN", |text| text.to_owned().try_into())
     }
 
-    fn trust_variable(&self) -> Result<Option<Trust>, ApiError> {
+    pub(super) fn trust_variable(&self) -> Result<Option<Trust>, ApiError> {
         let pinned = self.parse_variable("PEERAGE_FINGERPRINT", str::parse)?.map(Trust::Pinned);
         let authorities =
             self.parse_variable("PEERAGE_CA_FILE", |path| Trust::from_ca_file(Path::new(path)))?;

@@ -4,14 +4,14 @@
 //! until this node's list of guests shows the result.
 
 use futures_util::future::BoxFuture;
-use peerage_api::ApiError;
+use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
     BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext,
     VmDetails, VmId, VmRequest, VmResult,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
-use peerage_model::guests::{Engine, Guest, State};
+use peerage_model::guests::{Action, Engine, Guest, State};
 use peerage_model::tasks::TaskRecord;
 use peerage_types::id::PoolId;
 use peerage_types::released::warning_line;
@@ -19,7 +19,7 @@ use peerage_types::released::warning_line;
 use super::Vms;
 use super::identity::guest_key;
 use super::worker::into_vm;
-use crate::guests::ChangeCause;
+use crate::guests::{ChangeCause, PowerRequest};
 
 /// What a job does with its VM after the worker has ended. It returns the task's summary and result.
 pub type FollowUp = Box<
@@ -100,7 +100,7 @@ impl Vms {
                 job.report(&warning_line(warning));
             }
             let preparation = preparation(job.clone());
-            let work = self.clone().run_job(request, context, extras, job);
+            let work = self.clone().run_job(request, context, extras, user.to_owned(), job);
             async move {
                 preparation.await?;
                 work.await
@@ -111,14 +111,17 @@ impl Vms {
 
     async fn run_job(
         self,
-        request: VmRequest,
+        mut request: VmRequest,
         context: VmContext,
         JobExtras { pool, follow_up, .. }: JobExtras,
+        user: String,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
         let _cause_guard = expected_change(&request)
             .map(|(id, cause)| self.0.guests.expect_change(guest_key(id), cause));
-        let vm = match self.run(request.clone(), context, &job).await {
+        // A VM joins its pool first, so that it does so even if it cannot start.
+        let starts_later = pool.is_some() && request.take_start();
+        let mut vm = match self.run(request.clone(), context, &job).await {
             Ok(outcome) => into_vm(outcome)?,
             Err(error) => {
                 if let VmRequest::Backup(BackupRequest::Restore(backup, _)) = &request {
@@ -157,6 +160,10 @@ impl Vms {
             self.request_recovery();
         }
 
+        if starts_later {
+            self.start_new_vm(&vm.id, user).await.map_err(|why| not_started(&vm.name, &why))?;
+            vm.running = true;
+        }
         if let Some(follow_up) = follow_up {
             let (summary, result) = follow_up(vm, job).await?;
             return Ok(Completion::ok(summary, result).stored());
@@ -165,12 +172,26 @@ impl Vms {
         Ok(Completion::ok(summary, VmResult::from(vm)).stored())
     }
 
+    /// Starts a VM that this node has just got. `by` names the user.
+    pub(super) async fn start_new_vm(&self, vm: &VmId, by: String) -> Result<(), ApiError> {
+        let guest = guest_key(vm);
+        self.0.guests.wait_until_listed(&guest).await;
+        let operation = PowerRequest::new_id();
+        let request = PowerRequest { guest, action: Action::Start, timeout: None, operation, by };
+        self.0.guests.power.perform(request).await.map(drop)
+    }
+
     /// Updates a VM's backup record after a failed restore, which may have found `backup` damaged.
     pub(super) async fn recheck_backup(&self, backup: &BackupRef) {
         let list = BackupRequest::List(backup.storage.clone(), Some(backup.uuid.to_string()));
         // Listing corrects the record as a side effect. The job reports the restore's own error.
         let _ = self.query_backups(list).await;
     }
+}
+
+pub(super) fn not_started(name: &str, why: &ApiError) -> ApiError {
+    let message = format!("{name} was created, but it did not start: {why}", why = why.message);
+    ApiError::new(ErrorCode::Failed, message)
 }
 
 fn expected_change(request: &VmRequest) -> Option<(&VmId, ChangeCause)> {

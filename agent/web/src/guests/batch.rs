@@ -68,8 +68,10 @@ enum Step {
     /// The request has been sent, and its node checks it.
     Starting,
     Started(Box<TaskDetails>),
-    /// It was refused, or can no longer be followed.
+    /// It was refused.
     Failed(ApiError),
+    /// The task with this ID can no longer be followed.
+    Unknown(String, ApiError),
     Skipped,
     AlreadyThere,
 }
@@ -79,7 +81,7 @@ impl Step {
         match self {
             Self::Waiting | Self::Starting => false,
             Self::Started(details) => details.outcome::<IgnoredAny>().is_some(),
-            Self::Failed(_) | Self::Skipped | Self::AlreadyThere => true,
+            Self::Failed(_) | Self::Unknown(..) | Self::Skipped | Self::AlreadyThere => true,
         }
     }
 }
@@ -197,7 +199,10 @@ impl Batch {
                     failures = 0;
                     sleep(FOLLOW_DELAY).await;
                 }
-                Err(error) if failures >= FOLLOW_FAILURES_MAX => return Err(error),
+                Err(error) if failures >= FOLLOW_FAILURES_MAX => {
+                    lock(&self.steps)[index] = Step::Unknown(task, error);
+                    return Ok(());
+                }
                 Err(_) => {
                     failures += 1;
                     sleep(RETRY_DELAY).await;
@@ -274,6 +279,13 @@ fn render_step(view: &View, step: &Step) -> Markup {
             Step::Failed(error) => {
                 td { span.s.fail { (messages.tasks.failed) } }
                 td.break { p { (view.render_message(&error.message)) } }
+            }
+            Step::Unknown(task, error) => {
+                td { span.s.left { (messages.guests.unknown) } }
+                td.break { p {
+                    (view.render_message(&error.message))
+                    " " a href=(task_url(task)) { (messages.tasks.show_task) }
+                } }
             }
             Step::Started(details) => {
                 @let record = &details.task.record;

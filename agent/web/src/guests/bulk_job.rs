@@ -17,6 +17,7 @@ use super::components::{Rows, Statistics, TOPIC, guest_list_url, render_guest_ta
 use super::migrate::{can_migrate, target_storages};
 use super::selection::{Preview, SelectionForm};
 use crate::page::{render_checkbox, render_field, with_error_status};
+use crate::state::is_template;
 use crate::view::View;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,6 +64,9 @@ impl BulkJob {
         };
         if !is_supported {
             return Some(html! { (view.messages().guest_pages.engine_cannot) });
+        }
+        if matches!(self, Self::Snapshot) && is_template(guest) {
+            return Some(html! { (view.messages().vms.template) });
         }
         let why = view.denial_reason(self.privilege().on(guest.resource()))?;
         Some(html! { span { (view.render_message(&why)) } })

@@ -242,7 +242,7 @@ fn render_guest_row(
             td data-th=(labels.node) { (render_node_link(&guest.node_id, &guest.node)) }
             td.num data-th=(view.messages().guest_pages.cores) { @if let Some(vm) = vm { (vm.cores) } }
             td.num data-th=(labels.cpu) {
-                @if let Some(cpu) = guest.cpu_percent { (format!("{cpu:.0}\u{a0}%")) }
+                @if let Some(cpu) = cpu_percent(guest, vm) { (format!("{cpu:.0}\u{a0}%")) }
             }
             td.num data-th=(labels.memory) { (format_memory(view, guest, vm)) }
             td.num data-th=(view.messages().nodes.uptime) {
@@ -253,6 +253,11 @@ fn render_guest_row(
             }
         }
     }
+}
+
+fn cpu_percent(guest: &Guest, vm: Option<&VmStatistics>) -> Option<f64> {
+    // The usage of a VM is a share of its cores.
+    Some(guest.cpu_percent? / f64::from(vm.map_or(1, |vm| vm.cores.max(1))))
 }
 
 fn format_memory(view: &View, guest: &Guest, vm: Option<&VmStatistics>) -> String {
@@ -289,7 +294,7 @@ pub(super) fn sorted_guests<'g>(
             "state" => SortKey::text(view.guest_state_label(guest.state)),
             "engine" => SortKey::text(&guest.engine.to_string()),
             "node" => SortKey::text(&guest.node),
-            "cpu" => SortKey::number(guest.cpu_percent),
+            "cpu" => SortKey::number(cpu_percent(guest, statistics.of(guest))),
             "cores" => SortKey::number(statistics.of(guest).map(|vm| vm.cores.into())),
             "memory" => {
                 let bytes = statistics.of(guest).map(|vm| vm.memory_bytes).or(guest.memory_bytes);

@@ -17,7 +17,7 @@ use crate::logs::render_recent_lines;
 use crate::page::with_error_status;
 use crate::resources::render_guest_graphs;
 use crate::sign_in::SignInRedirect;
-use crate::state::guest_url;
+use crate::state::{guest_url, is_template};
 use crate::tag_style::render_named_tags;
 use crate::view::View;
 
@@ -74,7 +74,7 @@ async fn render_guest_page(
                 (render_ids_and_paths(view, detail))
             }
             (vm.render_notes(view))
-            (graphs)
+            @if !is_template(guest) { (graphs) }
             (log)
             (render_events_panel(view, detail))
             @if let Some(why) = denied { (why) }

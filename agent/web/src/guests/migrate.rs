@@ -63,6 +63,10 @@ pub(super) async fn migrate_guest(
         Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
+    // The user has selected another node since the checks, so the button's node is not the target.
+    if !form.target.is_empty() && !form.chosen.is_empty() && form.target != form.chosen {
+        return render_page(&view.without_live_updates(), &guest, &form, None).await;
+    }
     match start_migration(&view, &guest, &form).await {
         Ok(response) => response,
         Err(error) => render_page(&view.without_live_updates(), &guest, &form, Some(&error)).await,

@@ -9,7 +9,8 @@ texts! {
             |count| if count == 1 { "of 1 core".to_owned() } else { format!("of {count} cores") },
             |count| format!("共 {count} 個核心");
         on_host(&str): |size| format!("{size} on the host"), |size| format!("佔用主機 {size}");
-        usage_unknown: "Usage unknown: the guest does not report it.", "用量未知：客體未回報。";
+        usage_unknown: "Usage unknown.", "用量未知。";
+        usage_not_reported: "Usage unknown: the guest does not report it.", "用量未知：客體未回報。";
         host_memory: "Memory on the host", "佔用的主機記憶體";
         in_guest: "Used by the guest", "客體已用";
         ids_and_paths: "IDs and paths", "識別碼與路徑";

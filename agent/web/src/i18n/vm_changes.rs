@@ -18,7 +18,7 @@ texts! {
         revert_means: "The VM keeps the hardware that it runs with now. A disk that was added is detached, and keeps its data.", "虛擬機會保留目前執行中的硬體。已新增的磁碟會被卸離，並保留其資料。";
         move_disk: "Move", "移動";
         move_means: "The disk is copied, also while the VM runs, and its old volume is then deleted.", "磁碟會被複製（虛擬機執行中也可以），然後刪除舊的磁碟區。";
-        no_other_storage: "This node has no other storage for disks that you may use.", "這個節點上沒有其他您可以使用的磁碟儲存區。";
+        no_other_storage: "This node has no other storage for disks that you may use.", "這個節點上沒有其他您可以使用的磁碟儲存空間。";
         target_node: "Node", "節點";
         live_clone: "The VM keeps running. The clone gets its disks as they are at one instant.", "虛擬機會繼續執行。複本會取得各磁碟在同一時間點的內容。";
         restore_disk: "Restore one disk", "還原單一磁碟";

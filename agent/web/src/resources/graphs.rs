@@ -55,10 +55,10 @@ pub(crate) async fn render_guest_graphs(
     };
     let Ok(mut history) = view.call(request).await else { return Markup::default() };
     if let Some(vm) = statistics {
-        for (name, size) in
-            [("cores", f64::from(vm.cores)), ("memory_size", vm.memory_bytes as f64)]
-        {
-            history.series.insert(name.to_owned(), vec![Some(size); range.points()]);
+        let sizes = vec![Some(vm.memory_bytes as f64); range.points()];
+        history.series.insert("memory_size".to_owned(), sizes);
+        for cpus in history.series.get_mut("cpu").into_iter().flatten().flatten() {
+            *cpus /= f64::from(vm.cores.max(1));
         }
     }
 
@@ -80,7 +80,7 @@ pub(crate) async fn render_guest_graphs(
         Chart { title, unit, series, limit }.render(view, &history, range)
     };
     let charts = html! {
-        (render(labels.cpu, Unit::Cpus, &[(labels.used, "cpu")], Some("cores")))
+        (render(labels.cpu, Unit::Cpus, &[(labels.used, "cpu")], None))
         (render(labels.memory, Unit::Bytes, &[memory], memory_limit))
         @if has_statistics {
             (render(labels.disk_io, Unit::BytesPerSecond, &disk, None))

@@ -156,6 +156,19 @@ pub enum VmRequest {
 }
 
 impl VmRequest {
+    /// Makes a request for a new VM leave it stopped. Returns whether it would have started it.
+    pub fn take_start(&mut self) -> bool {
+        let start = match self {
+            Self::Create(_, options) => &mut options.start,
+            Self::Clone(_, _, options) => &mut options.start,
+            Self::Backup(
+                BackupRequest::Restore(_, options) | BackupRequest::RestoreFrom(_, options, _),
+            ) => &mut options.start,
+            _ => return false,
+        };
+        std::mem::take(start)
+    }
+
     /// Returns whether the allowlist must permit migrations. Finishing a migration needs no
     /// permission.
     pub fn begins_migration(&self) -> bool {

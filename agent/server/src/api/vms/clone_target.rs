@@ -65,14 +65,7 @@ impl Agent {
                 job.report(&format!("migrating {vm} to {name}", vm = vm.name));
                 agent.vms.deliver(&vm, delivery, &job).await?;
                 if starts {
-                    agent.vms.start_delivered(&vm.id, target, user).await.map_err(|why| {
-                        let message = format!(
-                            "{name} was created, but it did not start: {why}",
-                            name = vm.name,
-                            why = why.message
-                        );
-                        ApiError::new(ErrorCode::Failed, message)
-                    })?;
+                    agent.vms.start_delivered(&vm, target, user).await?;
                 }
                 let summary = format!("the VM {vm} was created on {name}", vm = vm.name);
                 Ok((summary, VmResult { running: starts, ..vm.into() }))

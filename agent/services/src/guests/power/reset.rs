@@ -68,8 +68,6 @@ impl Power {
         let operation = PowerRequest::new_id();
         let request = format!("{by} requested to reset it");
         self.history.record_power_step(guest, &operation, "asked", &request);
-        // The guest forgets a request to shut down, so a restart would wait in vain.
-        self.restarts.cancel(&guest.full_key()).await;
 
         let listed = self.local_guests.borrow().clone();
         let result = match self.send(&listed, &GuestOperation::Reset(guest.into())).await {
@@ -77,6 +75,10 @@ impl Power {
             Ok(_) => Err(unexpected_error(guest.source())),
             Err(error) => Err(error),
         };
+        if result.is_ok() {
+            // The guest has forgotten a request to shut down, so a restart would wait in vain.
+            self.restarts.cancel(&guest.full_key()).await;
+        }
         self.record_end(guest, &operation, result.as_deref());
         result
     }

@@ -16,6 +16,7 @@ use peerage_model::guests::{Action, DEADLINE, Guest, GuestKey, PowerOrder, State
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
+use tracing::warn;
 
 use super::{FileCache, LISTING_UPDATE_TIMEOUT, LocalGuests, Power, PowerRequest};
 use crate::guests::boot_id::read_boot_id;
@@ -185,6 +186,10 @@ impl Power {
         };
         let listed = self.wait_until(Instant::now() + LISTING_TIMEOUT, is_listed).await;
         let Some(guest) = listed.inventory.guest(&intent.guest).cloned() else {
+            warn!(
+                guest = intent.guest.key,
+                "the VM is not listed, so its restart is not continued"
+            );
             return self.restarts.remove(&intent).await;
         };
         let now_ms = self.history.node.now().wall_ms;

@@ -6,18 +6,18 @@
 use std::sync::Arc;
 
 use peerage_api::{ApiError, ErrorCode};
-use peerage_guest::vm::{VmContext, VmDetails, VmId, VmRequest};
+use peerage_guest::vm::{VmContext, VmDetails, VmRequest};
 use peerage_jobs::JobContext;
 use peerage_mesh::BulkRoute;
-use peerage_model::guests::Action;
 use peerage_types::id::NodeId;
 
 use super::outgoing::{Measurements, MigrationOrder};
 use super::protocol::{Control, Request, read};
 use super::tracker::check_not_drained;
-use crate::guests::{ChangeCause, PowerRequest};
+use crate::guests::ChangeCause;
 use crate::vms::Vms;
 use crate::vms::identity::guest_key;
+use crate::vms::job::not_started;
 use crate::vms::worker::wait_for_result;
 
 /// Where a new VM goes.
@@ -73,24 +73,21 @@ impl Vms {
     /// The node does not answer, or the VM does not start.
     pub async fn start_delivered(
         &self,
-        vm: &VmId,
+        vm: &VmDetails,
         target: NodeId,
         by: String,
     ) -> Result<(), ApiError> {
-        let lost = || ApiError::new(ErrorCode::Failed, "the connection with its node was lost");
-        let membership = self.0.node.membership().ok_or_else(lost)?;
-        let request = Request::StartClone { vm: vm.clone(), by };
-        let mut control = Control::open(&membership, target, BulkRoute::Direct, &request).await?;
-        read::<Result<(), ApiError>>(&mut control.recv).await.ok_or_else(lost)?
+        let request = Request::StartClone { vm: vm.id.clone(), by };
+        self.ask_target(target, &request).await.map_err(|why| not_started(&vm.name, &why))
     }
 
-    /// Serves [`Request::StartClone`].
-    pub(super) async fn start_clone(&self, vm: &VmId, by: String) -> Result<(), ApiError> {
-        let guest = guest_key(vm);
-        self.0.guests.wait_until_listed(&guest).await;
-        let operation = PowerRequest::new_id();
-        let request = PowerRequest { guest, action: Action::Start, timeout: None, operation, by };
-        self.0.guests.power.perform(request).await.map(drop)
+    async fn ask_target(&self, target: NodeId, request: &Request) -> Result<(), ApiError> {
+        let lost = || ApiError::new(ErrorCode::Failed, "the connection with its node was lost");
+        let membership = self.0.node.membership().ok_or_else(lost)?;
+        let opened = Control::open(&membership, target, BulkRoute::Direct, request).await;
+        let mut control =
+            opened.map_err(|check| ApiError::new(ErrorCode::Failed, check.message))?;
+        read::<Result<(), ApiError>>(&mut control.recv).await.ok_or_else(lost)?
     }
 
     async fn migrate_new_vm(

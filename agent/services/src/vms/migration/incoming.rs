@@ -90,7 +90,7 @@ impl Vms {
                 self.send_backup(&membership, control, id, is_dry_run).await;
             }
             Request::StartClone { vm, by } => {
-                control.finish(&self.start_clone(&vm, by).await).await
+                control.finish(&self.start_new_vm(&vm, by).await).await
             }
             Request::Return { guest, by } => {
                 let returned = self.return_guest(&guest, &control, by).await;

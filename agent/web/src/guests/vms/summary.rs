@@ -71,7 +71,11 @@ impl VmSummary {
                         span.soft.nowrap { (view.format_memory_use(used_bytes, memory_bytes)) }
                     } @else {
                         span { (format_memory_size(memory_bytes)) }
-                        @if is_on { small.soft { (labels.usage_unknown) } }
+                        @if is_on && self.statistics.is_some() {
+                            small.soft { (labels.usage_not_reported) }
+                        } @else if is_on {
+                            small.soft { (labels.usage_unknown) }
+                        }
                     }
                 }
                 @for disk in disks {

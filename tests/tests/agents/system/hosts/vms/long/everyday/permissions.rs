@@ -3,7 +3,7 @@
 use peerage_tests::hosts::Host;
 
 use crate::system::hosts::vms::backup_site::{TWO_DISKS, backup_site};
-use crate::system::hosts::vms::site::{refuses, run};
+use crate::system::hosts::vms::site::{prints, refuses, run};
 
 const GUEST: &str = "runuser -u nobody -- peerage guest";
 
@@ -65,4 +65,18 @@ fn each_operation_names_the_privilege_that_is_missing() {
     refuses(host, &clone, "guest.create");
     grant(host, "guest.create", "/nodes/pve-2");
     run(host, &clone);
+}
+
+#[test]
+fn new_vm_joins_its_pool_even_if_it_does_not_start() {
+    let Some(site) = backup_site(1) else { return };
+    let host = &site[0];
+    run(host, "peerage pool add dev");
+    prints(host, &format!("peerage guest create a {TWO_DISKS} --pool dev --start"), "is running");
+    prints(host, "virsh domstate a", "running");
+
+    let hook = "/etc/libvirt/hooks/qemu.d/refuse";
+    run(host, &format!("printf '#!/bin/sh\\nexit 1\\n' >{hook}; chmod +x {hook}"));
+    refuses(host, "peerage guest clone a copy --pool dev --start", "it did not start");
+    prints(host, "peerage guests pool:dev", "copy");
 }

@@ -16,7 +16,7 @@ fn start_with_snapshots(host: &Host, storage: &str) {
     run(
         host,
         "peerage guest snapshot add a disks --description '<b> & ü'
-        peerage guest snapshot add a ram --memory",
+        peerage guest snapshot add a --memory ram",
     );
     serial.type_text("+w").expect("=0003;").expect("=0003;");
 }
