@@ -136,7 +136,7 @@ fn run_reset<'r>(
 ) -> BoxFuture<'r, ApiResult<()>> {
     let request =
         ResetGuest { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() };
-    Box::pin(async move { Ok(view.submit(request).await.map(drop)?) })
+    Box::pin(async move { view.call(request).await.map(drop) })
 }
 
 impl PowerItem {

@@ -106,13 +106,11 @@ fn filter_by_id(ids: &[&str]) -> String {
 pub(super) fn parse(view: &View, entries: &Entries) -> Result<(String, String), EntryError> {
     let labels = &view.messages().guest_pages;
     let excluded = filter_by_id(&ticked(entries, EXCLUDED));
+    let require_choice = |field| entries.require::<String>(field, labels.choose_value);
     match entries.raw("selection") {
         ALL => Ok((ALL.to_owned(), excluded)),
-        // The name of the choice is also that of its field, and the key of its term.
-        key @ (TAG | POOL) => {
-            let value: String = entries.require(key, labels.choose_value)?;
-            Ok((format!("{key}:{value}"), excluded))
-        }
+        TAG => Ok((format!("tag:{}", require_choice("tag")?), excluded)),
+        POOL => Ok((format!("pool:{}", require_choice("pool")?), excluded)),
         VMS => match ticked(entries, INCLUDED).as_slice() {
             [] => Err(EntryError::at("selection", labels.choose_vm)),
             ids => Ok((filter_by_id(ids), String::new())),
