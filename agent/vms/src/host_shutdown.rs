@@ -10,14 +10,13 @@ use std::time::{Duration, Instant};
 use std::{env, fs, io, thread};
 
 use peerage_engines::RunState;
-use peerage_guest::vm::VmId;
+use peerage_guest::vm::{Startup, VmId};
 use peerage_helper::FILE;
 use peerage_helper::vms::{FROZEN_EXTENSION, RECORD_EXTENSION, state_dir};
 use peerage_vm::Result;
 use tracing::{info, warn};
 
 use crate::error::run;
-use crate::host_startup::startup_of;
 use crate::hypervisor::Hypervisor as _;
 use crate::libvirt::Libvirt;
 use crate::log;
@@ -91,6 +90,12 @@ fn shut_down_together(vms: Vec<(VmId, Duration)>) {
     if all_ended.recv_timeout(longest + DESTROY_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
         warn!("libvirt has not stopped all VMs");
     }
+}
+
+/// Returns a VM's place in the order. A VM without a readable record has none.
+pub(crate) fn startup_of(state: &StateDir, id: &VmId) -> Startup {
+    let spec = state.read(id).ok().flatten().and_then(|record| record.spec);
+    spec.map(|spec| spec.startup).unwrap_or_default()
 }
 
 pub(crate) fn vms_to_stop(state: &StateDir) -> Result<Vec<VmId>> {

@@ -11,15 +11,15 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::StartProgress;
-use peerage_guest::vm::{Startup, VmId};
 use peerage_helper::FILE;
 use peerage_helper::vms::{RECORD_EXTENSION, state_dir};
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use crate::error::AtPath as _;
-use crate::host_shutdown::is_shutting_down;
+use crate::host_shutdown::{is_shutting_down, startup_of};
 use crate::host_system::LocalSystem;
 use crate::hypervisor::Hypervisor;
 use crate::libvirt::Libvirt;
@@ -58,12 +58,6 @@ pub fn startup_main(step: Option<&str>) -> Result<()> {
 /// Returns whether the host with this root directory has yet to start some of its VMs.
 pub(crate) fn is_in_progress(root: &Path) -> bool {
     root.join(IN_PROGRESS).exists()
-}
-
-/// Returns a VM's place in the order. A VM without a readable record has none.
-pub(crate) fn startup_of(state: &StateDir, id: &VmId) -> Startup {
-    let spec = state.read(id).ok().flatten().and_then(|record| record.spec);
-    spec.map(|spec| spec.startup).unwrap_or_default()
 }
 
 fn hold_autostart(state: &StateDir) -> Result<()> {

@@ -5,6 +5,7 @@
 //! which the next worker finishes or undoes if this one dies. All code blocks, since the process
 //! has one job.
 
+mod arrived_snapshots;
 mod backup;
 mod backup_export;
 mod bridges;

@@ -7,16 +7,11 @@ use peerage_guest::vm::VmId;
 use peerage_guest::vm::snapshot::Snapshot;
 use peerage_vm::Result;
 use peerage_vm::format::{FIRST_FORMAT, Stored};
-use peerage_vm::migration::SnapshotOffer;
-use peerage_vm::snapshot::record_xml;
-use peerage_vm::spec::VmSpec;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
-use crate::snapshot_records::{SavedVm, libvirt_snapshots};
+use crate::snapshot_records::libvirt_snapshots;
 use crate::state::STAGED_SNAPSHOTS;
-use crate::state_files::StateFiles;
-use crate::transaction::definition;
 use crate::worker::Worker;
 
 #[derive(Serialize, Deserialize)]
@@ -26,10 +21,10 @@ struct StagedSnapshots {
 }
 
 #[derive(Serialize, Deserialize)]
-struct StagedRecord {
-    xml: String,
+pub(crate) struct StagedRecord {
+    pub(crate) xml: String,
     /// The record without the memory, in case libvirt refuses the hardware for that.
-    fallback: Option<String>,
+    pub(crate) fallback: Option<String>,
 }
 
 impl Stored for StagedSnapshots {
@@ -38,45 +33,9 @@ impl Stored for StagedSnapshots {
     }
 }
 
-/// Stores what a rollback needs of a snapshot that has arrived, besides libvirt's record.
-pub(crate) fn save_arrived(
-    worker: &Worker,
-    arrived: &SnapshotOffer,
-    files: StateFiles,
-) -> Result<()> {
-    let Some(spec) = &arrived.spec else { return Ok(()) };
-    files.check_for(spec)?;
-    let saved = SavedVm { spec: spec.clone(), files, running: arrived.running.clone() };
-    worker.state.write_json(&spec.id, &SavedVm::extension(&arrived.snapshot), &saved)
-}
-
-/// Stages the records of the snapshots that have arrived with `vm`, and were checked for this host.
-pub(crate) fn stage_arrived(
-    worker: &Worker,
-    vm: &VmSpec,
-    arrived: &[SnapshotOffer],
-    current: Option<&str>,
-) -> Result<()> {
-    if arrived.is_empty() {
-        return Ok(());
-    }
-    // A rollback without memory takes its hardware from the saved spec, and not from the record.
-    let current_definition = definition(worker, vm)?;
-    let snapshots = arrived.iter().map(|one| one.snapshot.clone()).collect();
-    let mut records = Vec::new();
-    for snapshot in in_order(snapshots, current) {
-        let plain = Snapshot { memory: false, ..snapshot.clone() };
-        let plain = record_xml(&plain, &current_definition)?;
-        let offer = arrived.iter().find(|one| one.snapshot.name == snapshot.name);
-        records.push(match offer.and_then(|offer| offer.running.as_ref()) {
-            Some(running) => {
-                let xml = record_xml(&snapshot, &definition(worker, running)?)?;
-                StagedRecord { xml, fallback: Some(plain) }
-            }
-            None => StagedRecord { xml: plain, fallback: None },
-        });
-    }
-    worker.state.write_json(&vm.id, STAGED_SNAPSHOTS, &StagedSnapshots { records })
+/// Stores records for [`record_staged`], which gives them to libvirt in this order.
+pub(crate) fn stage(worker: &Worker, id: &VmId, records: Vec<StagedRecord>) -> Result<()> {
+    worker.state.write_json(id, STAGED_SNAPSHOTS, &StagedSnapshots { records })
 }
 
 /// Takes all records of a VM away from libvirt, until [`record_staged`] gives them back.
@@ -92,7 +51,7 @@ pub(crate) fn withdraw(worker: &Worker, id: &VmId) -> Result<()> {
         let entry = entries.iter().find(|entry| entry.snapshot.name == snapshot.name);
         records.extend(entry.map(|entry| StagedRecord { xml: entry.xml.clone(), fallback: None }));
     }
-    worker.state.write_json(id, STAGED_SNAPSHOTS, &StagedSnapshots { records })?;
+    stage(worker, id, records)?;
 
     info!(vm = %id, count = entries.len(), "withdrawing the records of the snapshots");
     for entry in &entries {
@@ -103,7 +62,7 @@ pub(crate) fn withdraw(worker: &Worker, id: &VmId) -> Result<()> {
 
 /// Returns the snapshots with each parent before its children, as libvirt requires. The current one is
 /// repeated at the end, because the last one that is recorded becomes current.
-fn in_order(mut waiting: Vec<Snapshot>, current: Option<&str>) -> Vec<Snapshot> {
+pub(crate) fn in_order(mut waiting: Vec<Snapshot>, current: Option<&str>) -> Vec<Snapshot> {
     let mut ordered: Vec<Snapshot> = Vec::new();
     let has_parent_in = |list: &[Snapshot], child: &Snapshot| {
         list.iter().any(|other| Some(&other.name) == child.parent.as_ref())

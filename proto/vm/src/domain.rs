@@ -17,6 +17,7 @@ use crate::metadata::{
 use crate::models::{DiskBus, emulated_scsi_model};
 use crate::obstacles::find_obstacles;
 use crate::passthrough::DomainDevices;
+pub use crate::port::Port;
 use crate::render::{SEED_ALIAS, domain_xml, io_thread_count};
 use crate::spec::{CdDrive, Disk, FileRef, Nic, Platform, VmSpec, cd_name};
 use crate::xml::{find, number, parse, select, text, value};
@@ -58,20 +59,6 @@ pub struct Domain {
     pub(crate) io_thread_count: u8,
     /// The boot order as kinds of device, such as `hd` and `cdrom`, if the XML gives it that way.
     boot_kinds: Vec<String>,
-}
-
-/// A network card with its port on the host.
-#[derive(Debug, Clone)]
-pub struct Port {
-    /// The card.
-    pub nic: Nic,
-    /// The tap device, while the domain runs.
-    pub tap: Option<String>,
-    /// Whether the guest sees a cable in it.
-    pub is_link_up: bool,
-    /// Its alias, unless libvirt has chosen that.
-    pub(crate) alias: Option<String>,
-    pub(crate) boot_order: Option<u32>,
 }
 
 /// A device from which a domain could boot.

@@ -104,7 +104,7 @@ pub fn disk_steps(spec: &VmSpec, live: &Domain, disk: &Disk) -> Result<Vec<DiskS
             if drive.bus == DiskBus::Virtio {
                 check_can_unplug(live, drive.address)?;
             }
-            Ok(vec![DiskStep::Unplug(unplug_disk_xml(disk, drive))])
+            Ok(vec![DiskStep::Unplug(unplug_disk_xml(disk, &drive.target, &drive.bus))])
         }
         (None, true) | (Some(_), false) => Ok(Vec::new()),
     }

@@ -29,6 +29,7 @@ pub mod ownership;
 pub mod passthrough;
 mod paths;
 pub mod plan;
+mod port;
 pub mod quirks;
 pub mod relocation;
 pub mod render;

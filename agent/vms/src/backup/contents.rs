@@ -23,6 +23,13 @@ pub(super) struct Contents {
     pub(super) excluded_disks: BTreeSet<u8>,
 }
 
+/// Where the data of a backup's disks is.
+pub(super) enum DiskLocation {
+    ThisNode,
+    /// With the number of bytes that each disk needs, by its index.
+    OtherNode(BTreeMap<u8, u64>),
+}
+
 /// Reads what a restore needs from a backup. Fails if the backup or one of its bases is damaged.
 pub(super) fn verify_and_read_contents(
     repository: &mut Repository,

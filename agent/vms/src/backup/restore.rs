@@ -3,7 +3,6 @@
 //! Both kinds copy the backup to new volumes, in a transaction that is undone if it fails. A
 //! restore in place deletes the VM's old volumes only after the commit.
 
-use std::collections::BTreeMap;
 use std::sync::mpsc::Receiver;
 
 use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmErrorKind, VmId};
@@ -12,7 +11,7 @@ use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
-use super::contents::{Contents, verify_and_read_contents};
+use super::contents::{Contents, DiskLocation, verify_and_read_contents};
 use super::remote::{Offer, receive_offer};
 use super::restore_disk::restore_disk;
 use super::storage_thread::StorageThread;
@@ -26,13 +25,6 @@ use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
-
-/// Where the data of a backup's disks is.
-pub(super) enum DiskLocation {
-    ThisNode,
-    /// With the number of bytes that each disk needs, by its index.
-    OtherNode(BTreeMap<u8, u64>),
-}
 
 /// The disks that a restore in place replaces.
 struct OldDisks<'s> {

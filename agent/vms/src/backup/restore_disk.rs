@@ -7,9 +7,8 @@ use peerage_vm::hotplug::HotplugIntent;
 use peerage_vm::plan::{Fill, RestoreSource, plan_disk_restore};
 use peerage_vm::{Result, fail};
 
-use super::contents::Contents;
+use super::contents::{Contents, DiskLocation};
 use super::remote::skip_disk;
-use super::restore::DiskLocation;
 use crate::host::Host;
 use crate::state::LockMode;
 use crate::storage::space;

@@ -14,9 +14,10 @@ use peerage_vm::{Result, fail};
 
 use super::link::{Link, Message};
 use super::target_host::TargetHost;
+use crate::arrived_snapshots::{save_arrived, stage_arrived};
 use crate::disk_metadata::DiskEditor;
 use crate::snapshot_records::{SavedVm, libvirt_snapshots};
-use crate::staged_snapshots::{record_staged, save_arrived, stage_arrived};
+use crate::staged_snapshots::record_staged;
 use crate::storage::whole_file;
 use crate::worker::Worker;
 

@@ -10,10 +10,10 @@ use peerage_vm::ownership::OwnerRecord;
 use peerage_vm::spec::VmSpec;
 
 use super::read_part;
+use crate::arrived_snapshots::{save_arrived, stage_arrived};
 use crate::ownership::parts::snapshot_name;
 use crate::ownership::reading::Records;
 use crate::snapshot_records::SavedVm;
-use crate::staged_snapshots::{save_arrived, stage_arrived};
 use crate::state_files::StateFiles;
 use crate::worker::Worker;
 

@@ -2,7 +2,8 @@
 
 use super::devices::interface;
 use super::drives::{IoThreads, disk_source, hard_disk, scsi_controller};
-use crate::domain::{Drive, Port};
+use crate::models::DiskBus;
+use crate::port::Port;
 use crate::spec::{Disk, VmSpec};
 use crate::xml::element;
 
@@ -17,9 +18,9 @@ pub fn controller_xml(running: &VmSpec, index: u8) -> String {
 }
 
 /// Returns the XML that unplugs a disk, which libvirt finds by its target.
-pub fn unplug_disk_xml(disk: &Disk, drive: &Drive) -> String {
+pub fn unplug_disk_xml(disk: &Disk, target: &str, bus: &DiskBus) -> String {
     let (kind, source) = disk_source(disk);
-    let target = element("target").set("dev", &drive.target).set("bus", &drive.bus);
+    let target = element("target").set("dev", target).set("bus", bus);
     element("disk").set("type", kind).set("device", "disk").children([source, target]).to_string()
 }
 

@@ -3,15 +3,26 @@
 
 use std::collections::BTreeMap;
 
+use peerage_guest::vm::snapshot::Snapshot;
 use peerage_guest::vm::{ByteSize, MigrationId, VmId};
 use serde::{Deserialize, Serialize};
 
-use super::snapshots::SnapshotOffer;
 use crate::Result;
 use crate::capabilities::Processor;
 use crate::format::{HARDWARE_FORMAT, Stored as _, lowest_format_of};
 use crate::plan::PlanHost;
 use crate::spec::{Chain, Disk, VmSpec, Volume};
+
+/// A snapshot, with the hardware that a rollback returns to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotOffer {
+    /// Its name, time and parent.
+    pub snapshot: Snapshot,
+    /// The VM's spec at its time. It is `None` if peerage cannot roll back to the snapshot.
+    pub spec: Option<VmSpec>,
+    /// The hardware into which its memory is loaded.
+    pub running: Option<VmSpec>,
+}
 
 /// A VM, as its source describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,27 +7,15 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::snapshot::{SNAPSHOTS_MAX, Snapshot};
 use peerage_guest::vm::{CheckKind, MigrationCheck, TakeoverOptions};
-use serde::{Deserialize, Serialize};
 
 use super::checklist::Checklist;
 use super::cpu::has_all_flags;
-use super::inputs::{ArrivalHost, Offer};
+use super::inputs::{ArrivalHost, Offer, SnapshotOffer};
 use super::takeover::plan_takeover;
 use crate::capabilities::Processor;
 use crate::models::CpuModel;
 use crate::spec::{Platform, VmSpec};
 use crate::{Result, fail};
-
-/// A snapshot, with the hardware that a rollback returns to.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotOffer {
-    /// Its name, time and parent.
-    pub snapshot: Snapshot,
-    /// The VM's spec at its time. It is `None` if peerage cannot roll back to the snapshot.
-    pub spec: Option<VmSpec>,
-    /// The hardware into which its memory is loaded.
-    pub running: Option<VmSpec>,
-}
 
 /// Returns the snapshot as this host stores it for `vm`, and a warning for each part that it loses.
 /// `source` is the processor of the former host.
