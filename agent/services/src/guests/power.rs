@@ -118,6 +118,7 @@ pub struct Power {
 struct PowerOperation {
     action: Action,
     at_ms: u64,
+    begun: Instant,
     job: JobWaiter<Powered>,
 }
 
@@ -269,8 +270,22 @@ impl Power {
         let task = self.new_task(action.as_str(), &guest);
         let spec = describe(task.by(&request.by));
         let job = self.jobs.start(spec, |job| self.clone().run_job(guest, request, job, permit));
-        operations.insert(key, PowerOperation { action, at_ms, job: job.clone() });
+        let begun = Instant::now();
+        operations.insert(key, PowerOperation { action, at_ms, begun, job: job.clone() });
         Ok(job)
+    }
+
+    /// Returns whether a stop or a kill of the same guest has arrived after `request`.
+    fn has_later_stop(&self, request: &PowerRequest) -> bool {
+        let operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(own) = operations.get(&(request.guest.clone(), request.operation.clone())) else {
+            return false;
+        };
+        operations.iter().any(|((guest, _), other)| {
+            *guest == request.guest
+                && matches!(other.action, Action::Stop | Action::Kill)
+                && other.begun > own.begun
+        })
     }
 
     fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {

@@ -89,13 +89,16 @@ impl Restarts {
         self.update(|intents| intents.retain(|intent| intent.guest != *guest)).await;
     }
 
-    /// Stores an intent in place of an earlier one for its guest.
-    async fn insert(&self, intent: &RestartIntent) {
+    /// Stores an intent in place of an earlier one for its guest. Returns whether there was one.
+    async fn insert(&self, intent: &RestartIntent) -> bool {
+        let mut has_replaced = false;
         self.update(|intents| {
+            has_replaced = intents.iter().any(|other| other.guest == intent.guest);
             intents.retain(|other| other.guest != intent.guest);
             intents.push(intent.clone());
         })
         .await;
+        has_replaced
     }
 
     async fn remove(&self, intent: &RestartIntent) {
@@ -158,11 +161,19 @@ impl Power {
             begun_ms: self.history.node.now().wall_ms,
             timeout: request.timeout.unwrap_or(DEADLINE),
         };
-        self.restarts.insert(&intent).await;
+        let is_shutting_down = self.restarts.insert(&intent).await;
 
         job.report("it has pending changes, so it is shut down and started again");
         let result = async {
-            self.send_step(guest, Action::Stop).await?;
+            // Such a stop has found no intent to delete.
+            if self.has_later_stop(request) {
+                return Err(superseded_error());
+            }
+            let sent = self.send_step(guest, Action::Stop).await;
+            // libvirt refuses if the restart that this one replaces has already shut the VM down.
+            if !is_shutting_down {
+                sent?;
+            }
             let accepted = "libvirt has accepted the shutdown";
             self.history.record_power_step(guest, &intent.operation, "accepted", accepted);
             self.start_once_off(guest, &intent, intent.timeout, job).await
