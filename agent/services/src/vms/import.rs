@@ -3,6 +3,8 @@
 //! Deny rules are written before the VM exists, so that nobody reaches it who could not reach the
 //! original. Grants and tags follow the VM, so that a failed import leaves none.
 
+use std::collections::BTreeSet;
+
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Actor, Replica};
 use peerage_guest::vm::import::{ImportOrder, ImportRequest};
@@ -50,6 +52,8 @@ pub struct Inheritance {
     pub gets_grants: bool,
     /// The pool that it joins.
     pub pool: Option<PoolId>,
+    /// The pools whose deny rules apply to the original. They apply to a copy that joins no pool too.
+    pub original_pools: BTreeSet<PoolId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,7 +142,7 @@ impl Vms {
         };
         let guest = guest_key(id);
         let decide = move |_: &Replica, views: &Views| {
-            let Inheritance { tags, vmid, hosts, gets_grants, pool } = &inheritance;
+            let Inheritance { tags, vmid, hosts, gets_grants, pool, original_pools } = &inheritance;
             let mut edits = Vec::new();
             for grant in
                 inherited_grants(&views.access, hosts, *vmid, stamp.by, &guest.key, stamp.at_ms)
@@ -150,12 +154,11 @@ impl Vms {
                     ));
                 }
             }
-            if let Some(pool) = *pool {
-                if part == Part::All && *gets_grants {
-                    edits.extend(views.access.move_guest_edits(stamp.by, &guest, Some(pool)));
-                } else {
-                    edits.extend(views.access.deny_through_pool_edits(stamp.by, &guest, pool));
-                }
+            let access = &views.access;
+            if part == Part::All && *gets_grants && pool.is_some() {
+                edits.extend(access.move_guest_edits(stamp.by, &guest, *pool));
+            } else {
+                edits.extend(access.deny_through_pool_edits(stamp.by, &guest, original_pools));
             }
             if part == Part::All
                 && let Ok(edit) = views.marks.tag_edit(&stamp.by, Some(&guest), (tags, &[]))

@@ -96,18 +96,22 @@ impl Access {
         self.entry_edits(node, guest, &choices)
     }
 
-    /// Returns the edits after which the deny rules of a pool apply to a guest, and its grants do not.
+    /// Returns the edits after which the deny rules of these pools apply to a guest, and their grants
+    /// do not.
     #[doc(hidden)]
     pub fn deny_through_pool_edits(
         &self,
         node: NodeId,
         guest: &GuestKey,
-        pool: PoolId,
+        pools: &BTreeSet<PoolId>,
     ) -> Vec<(Path, Edit)> {
-        if !self.has_deny_rule_through(pool) {
+        let denying = pools.iter().filter(|pool| self.has_deny_rule_through(**pool));
+        let mut choices = BTreeSet::from_iter(denying.copied().map(Some));
+        if choices.is_empty() {
             return Vec::new();
         }
-        self.entry_edits(node, guest, &BTreeSet::from([None, Some(pool)]))
+        choices.insert(None);
+        self.entry_edits(node, guest, &choices)
     }
 
     /// Returns whether a deny rule applies to the guests of a pool because they are in it.

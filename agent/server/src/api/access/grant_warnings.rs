@@ -58,8 +58,8 @@ impl Agent {
             documents: BTreeSet::new(),
             guests: Vec::new(),
             listed_nodes: BTreeSet::new(),
-            pool_grant_warning: self.older_nodes_warning(false),
-            pool_deny_warning: self.older_nodes_warning(true),
+            pool_grant_warning: self.pool_grant_warning(),
+            pool_deny_warning: self.pool_deny_warning(),
         };
         let names_documents = grants
             .iter()

@@ -92,10 +92,10 @@ impl Agent {
         let mut warnings = outcome.vm_warnings;
         if let Some(pool) = pool {
             if access.has_deny_rule_through(pool) {
-                warnings.extend(self.older_nodes_warning(true));
+                warnings.extend(self.pool_deny_warning());
             }
             if access.grants().any(|rule| !rule.forbid && rule.place.pool() == Some(pool)) {
-                warnings.extend(self.older_nodes_warning(false));
+                warnings.extend(self.pool_grant_warning());
             }
         }
         Ok(PoolMove { pool: pool.map(|id| access.pools().name_of(&id)), changed, warnings })

@@ -99,16 +99,20 @@ impl Agent {
         (!names.is_empty()).then(|| names.join(", "))
     }
 
-    /// Returns the warning that older members ignore the grants, or the deny rules, of pools.
-    pub(super) fn older_nodes_warning(&self, is_deny_rule: bool) -> Option<String> {
+    /// Returns the warning that older members ignore the grants on pools.
+    pub(super) fn pool_grant_warning(&self) -> Option<String> {
         let nodes = self.nodes_without_pools()?;
-        Some(if is_deny_rule {
-            format!(
-                "deny rules on pools protect nothing on these nodes until you upgrade them: {nodes}"
-            )
-        } else {
-            format!("grants on pools have no effect on these nodes until you upgrade them: {nodes}")
-        })
+        Some(format!(
+            "grants on pools have no effect on these nodes until you upgrade them: {nodes}"
+        ))
+    }
+
+    /// Returns the warning that older members ignore the deny rules on pools.
+    pub(super) fn pool_deny_warning(&self) -> Option<String> {
+        let nodes = self.nodes_without_pools()?;
+        Some(format!(
+            "deny rules on pools protect nothing on these nodes until you upgrade them: {nodes}"
+        ))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Anybody can write those into an archive. They may equal only those of the VM's *original* in Proxmox
 //! VE, and only for a caller who may read the original's disks. The copy then gets its permissions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::target::Target as Selector;
 use peerage_api::{ApiError, ErrorCode, RequestResult};
@@ -424,9 +424,20 @@ impl Claim<'_> {
         let access = &self.visibility.policy.access;
         let Identity { inheritance, differences, notes, .. } = &mut self.identity;
         let key = inheritance.vmid.to_string();
-        let mut of_original = inheritance.hosts.iter();
-        inheritance.pool =
-            of_original.find_map(|host| access.pools_of(*host, Engine::Pve, &key).sure);
+        let mut choices = BTreeSet::new();
+        for host in &inheritance.hosts {
+            let pools = access.pools_of(*host, Engine::Pve, &key);
+            choices.extend(pools.sure);
+            inheritance.original_pools.extend(pools.maybe);
+        }
+        if inheritance.original_pools.len() == 1 {
+            inheritance.pool = choices.pop_first();
+        }
+        if inheritance.pool.is_none() && !inheritance.original_pools.is_empty() {
+            let effect = "the original's pool is in conflict or was removed, so only its deny rules \
+                          apply";
+            differences.push(Difference::minor("pool", "", effect));
+        }
 
         let machine = self.vm.uuid.as_ref().and_then(|id| machine_id_hash(id.as_str()));
         let macs: Vec<String> = self.vm.nets.iter().filter_map(|nic| nic.mac.clone()).collect();
@@ -435,10 +446,11 @@ impl Claim<'_> {
                 self.records.expected.iter().find(|vm| vm.has_identity(machine, &macs))
             && access.pools().get(&expected.pool).is_some()
         {
+            inheritance.original_pools.insert(expected.pool);
             if self.visibility.pools_for_new_vms(node).iter().any(|pool| pool.id == expected.pool) {
                 inheritance.pool = Some(expected.pool);
             } else {
-                let effect = "you may not create VMs in the original's pool, so its permissions and \
+                let effect = "you may not create VMs in the original's pool, so its grants and \
                               backup jobs do not apply";
                 differences.push(Difference::visible("pool", "", effect));
             }

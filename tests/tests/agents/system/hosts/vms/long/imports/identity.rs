@@ -85,6 +85,31 @@ acl:1:/pool/lab:ada@pve:PVEVMUser:\nacl:1:/vms:bob@pve:PVEAuditor:\n";
 }
 
 #[test]
+fn copy_that_cannot_join_the_pool_of_its_original_gets_the_deny_rules_of_that_pool() {
+    let Some(site) = backup_site(1) else { return };
+    let host = &site[0];
+    run(host, "mkdir -p /srv/pve/nodes/old/qemu-server");
+    fs::write(host.path("/srv/pve/nodes/old/qemu-server/100.conf"), namesake(100)).unwrap();
+    fs::write(host.path("/srv/pve/user.cfg"), "user:bob@pve:1:0::::::\npool:lab::100::\n").unwrap();
+    run(
+        host,
+        "peerage import proxmox /srv/pve
+        peerage grant add --to user:bob@pve --role VmUser /
+        peerage grant add --to user:bob@pve --role VmUser /pools/lab --forbid
+        peerage role add Importer guest.create guest.audit settings.use
+        peerage grant add --to local:others --role Importer /nodes
+        peerage grant add --to local:others --role Importer /settings",
+    );
+
+    let path = "/srv/vzdump-qemu-100-2027_01_01-00_00_00.vma";
+    fs::write(host.path(path), samples::vma(&namesake(100), &[("scsi0", &[1; 1 << 20])])).unwrap();
+    let import = format!("runuser -u nobody -- {IMPORT} {path} copy");
+    prints(host, &import, "you may not create VMs in the original's pool");
+    let question = "peerage user can bob@pve guest.console /nodes/pve-1/guests/libvirt/copy";
+    prints(host, &format!("{question} || true"), "is forbidden the role VmUser on /pools/lab");
+}
+
+#[test]
 fn archive_cannot_take_what_belongs_to_another_vm() {
     let Some(site) = backup_site(2) else { return };
     let host = &site[1];
