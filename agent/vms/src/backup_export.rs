@@ -193,7 +193,7 @@ impl<'a> Export<'a> {
         if uses_scratch && usage.f_bavail < reserved_blocks {
             fail!(
                 Failed,
-                "{dir} has too little space for what the VM overwrites during its backup: free \
+                "{dir} has too little space for what the VM overwrites while it is read: free \
                  some, or set `scratch` of [backups] in helper.toml"
             );
         }
@@ -257,8 +257,8 @@ pub(crate) fn check_io_threads(worker: &Worker, vm: &Vm) -> Result<()> {
     if uses_io_threads && !Host::new(worker)?.capabilities.has_safe_io_threads() {
         fail!(
             Refused,
-            "{name} runs with I/O threads, with which a backup crashes QEMU before 9.0: stop the \
-             VM and start it again, which turns them off",
+            "{name} runs with I/O threads, with which a backup or a clone crashes QEMU before 9.0: \
+             stop the VM and start it again, which turns them off",
             name = vm.spec.name
         );
     }
@@ -280,8 +280,7 @@ fn read_export<T>(
     let Some(stream) = sockets.connect(kind) else {
         fail!(
             Failed,
-            "QEMU has ended the backup early, as it does when the VM is stopped: make the backup \
-             again"
+            "QEMU has ended the copy early, as it does when the VM is stopped: try again"
         );
     };
     let result = read(stream.try_clone().at("NBD")?, bitmap.map(str::to_owned));
