@@ -85,6 +85,10 @@ fn move_that_is_killed_at_any_stage_loses_no_write() {
         println!("{stage}: {}", run(host, &format!("bash <<'END'\n{script}\nEND")));
         wait_for(host, "virsh domstate a", "running");
         assert_settled(host, 2);
+        if fault == KILL_LIBVIRT {
+            // The console has ended with libvirt.
+            serial = console(host, "pve-1/a");
+        }
         wait_for_writes(&mut serial);
     }
 
