@@ -41,6 +41,7 @@ const COMMANDS: &[(&str, Destination)] = {
         ("guest resume", GuestButton(|text| text.guests.resume)),
         ("guest kill", GuestButton(|text| text.guests.kill)),
         ("guest show", GuestTab("", |text| text.shell.summary)),
+        ("guest set --kvm", GuestTab("/hardware/machine", |text| text.vms.machine)),
         ("guest set", GuestTab("/hardware", |text| text.vms.hardware)),
         ("guest hardware", GuestTab("/hardware", |text| text.vms.hardware)),
         ("guest snapshot", GuestTab("/snapshots", |text| text.vm_backups.snapshots)),

@@ -22,7 +22,7 @@ use peerage_types::released::paths_in;
 
 use super::i18n::Language;
 use super::icons::Icon;
-use super::state::guest_url;
+use super::state::{guest_url, is_template};
 use super::view::View;
 
 /// URL path of the page that creates and lists Join Information.
@@ -330,7 +330,8 @@ impl View {
                 "console",
                 self.messages().console.console,
                 Icon::CONSOLE,
-                self.denial_reason(Privilege::GuestConsole.on(guest.resource())).is_none(),
+                !is_template(guest)
+                    && self.denial_reason(Privilege::GuestConsole.on(guest.resource())).is_none(),
             ),
             (
                 "hardware",
@@ -342,7 +343,7 @@ impl View {
                 "snapshots",
                 self.messages().vm_backups.snapshots,
                 Icon::COPY,
-                SNAPSHOT_ENGINES.contains(&guest.engine),
+                SNAPSHOT_ENGINES.contains(&guest.engine) && !is_template(guest),
             ),
             (
                 "backups",

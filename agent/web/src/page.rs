@@ -65,11 +65,14 @@ impl View {
     pub(super) fn render_html_document(&self, title: &str, class: &str, body: &Markup) -> Response {
         let node = self.agent.names().0;
         let labels = &self.messages().shell;
-        let edition = self.is_live().then_some(&self.revision);
+        let header_url = self.live_header_url();
+        let edition = (self.is_live() || header_url.is_some()).then_some(&self.revision);
+        let source = header_url.as_ref().or(self.refresh_url.get());
         let markup = html! {
             (DOCTYPE)
-            html lang=(self.language.tag()) data-source=[self.refresh_url.get()] data-theme=[self.theme.map(Theme::as_str)]
+            html lang=(self.language.tag()) data-source=[source] data-theme=[self.theme.map(Theme::as_str)]
                 data-units=(labels.units) data-edition=[edition]
+                data-part=[header_url.as_ref().map(|_| "guest-head")]
             {
                 head {
                     meta charset="utf-8";

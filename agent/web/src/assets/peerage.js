@@ -213,10 +213,14 @@ async function refresh() {
     revision = page.documentElement.dataset.edition;
     deferredCount = 0;
     lastSeenAt = renderedAt = performance.now();
-    document.title = page.title;
+    // A page that is expensive to render names the only element that is refreshed.
+    const { part } = root.dataset;
+    if (!part) document.title = page.title;
     localizeTimes(page);
     if (currentStep > 0) return;
-    patchNode(document.body, page.body);
+    const shown = part ? document.getElementById(part) : document.body;
+    const incoming = part ? page.getElementById(part) : page.body;
+    if (shown && incoming) patchNode(shown, incoming);
     updateLegends();
     const newItemsButton = /** @type {HTMLElement | null} */ (document.querySelector('[data-new]'));
     if (newItemsButton) {

@@ -24,6 +24,7 @@ use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
 use super::components::TOPIC;
+use crate::i18n::MessageCatalog;
 use crate::menu::Page;
 use crate::page::render_validation_error;
 use crate::state::guest_url;
@@ -50,11 +51,14 @@ pub(super) enum JobRequest {
     Backup(BackUpVm),
 }
 
+/// Returns the name of an action, in the language of whoever looks at its results.
+pub(super) type ActionLabel = fn(&MessageCatalog) -> &'static str;
+
 struct Batch {
     id: String,
     /// The user who has started it, and who alone sees it.
     owner: String,
-    title: String,
+    label: ActionLabel,
     /// The number of selected guests that were no longer listed.
     missing: usize,
     guests: Vec<Guest>,
@@ -107,7 +111,7 @@ pub(super) fn exists(view: &View, id: &str) -> bool {
 pub(super) fn start(
     view: &View,
     id: &str,
-    title: String,
+    label: ActionLabel,
     missing: usize,
     jobs: Vec<(Guest, Option<JobRequest>)>,
 ) -> ApiResult<()> {
@@ -120,7 +124,7 @@ pub(super) fn start(
     };
     let steps = Mutex::new(requests.iter().map(first_step).collect());
     let owner = caller.to_string();
-    let batch = Arc::new(Batch { id: id.to_owned(), owner, title, missing, guests, steps });
+    let batch = Arc::new(Batch { id: id.to_owned(), owner, label, missing, guests, steps });
 
     let mut batches = lock(&BATCHES);
     if batches.iter().any(|other| other.id == batch.id && other.owner == batch.owner) {
@@ -233,9 +237,10 @@ pub(super) async fn show_results(view: View, Path(id): Path<String>) -> Response
         return view.render_error_page(&ApiError::new(ErrorCode::NotFound, own_labels.batch_gone));
     };
     let steps = lock(&batch.steps).clone();
+    let title = (labels.do_to)((batch.label)(view.messages()), batch.guests.len());
     let content = html! {
         header.head {
-            div { h1 { (batch.title) } }
+            div { h1 { (title) } }
             div.acts { a.btn href=(Page::Guests.path()) { (labels.back) } }
         }
         div.stack {
@@ -261,7 +266,7 @@ pub(super) async fn show_results(view: View, Path(id): Path<String>) -> Response
             }
         }
     };
-    view.page_with_sidebar(&batch.title, TOPIC, None, &content)
+    view.page_with_sidebar(&title, TOPIC, None, &content)
 }
 
 /// Renders the two cells with the state of a guest's job and what it has said.

@@ -12,7 +12,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Privilege;
 use peerage_server::api::ApiResult;
 
-use super::batch::{self, JobRequest};
+use super::batch::{self, ActionLabel, JobRequest};
 use super::components::{Rows, Statistics, TOPIC, guest_list_url, render_guest_table};
 use super::migrate::{can_migrate, target_storages};
 use super::selection::{Preview, SelectionForm};
@@ -41,10 +41,14 @@ impl BulkJob {
     }
 
     pub(super) fn label(self, view: &View) -> &'static str {
+        self.action_label()(view.messages())
+    }
+
+    fn action_label(self) -> ActionLabel {
         match self {
-            Self::Migrate => view.messages().migration.migrate,
-            Self::Snapshot => view.messages().guest_pages.snapshot,
-            Self::Backup => view.messages().guest_pages.back_up,
+            Self::Migrate => |messages| messages.migration.migrate,
+            Self::Snapshot => |messages| messages.guest_pages.snapshot,
+            Self::Backup => |messages| messages.guest_pages.back_up,
         }
     }
 
@@ -208,9 +212,8 @@ fn start(
     for guest in guests {
         requests.push((guest.clone(), job.request_for(guest, form)?));
     }
-    let title = (view.messages().guests.do_to)(job.label(view), guests.len());
     let missing = form.ticked().len().saturating_sub(guests.len());
-    batch::start(view, operation, title, missing, requests)
+    batch::start(view, operation, job.action_label(), missing, requests)
 }
 
 async fn render_preview(

@@ -6,6 +6,7 @@ use axum::response::{Html, IntoResponse as _, Response};
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, GetGuest, Guest, State};
 use peerage_api::migration::MIGRATING_STATUS;
+use peerage_api::text::url_encoded;
 use peerage_model::access::Privilege;
 
 use super::components::render_state_badge;
@@ -27,6 +28,12 @@ impl View {
             }
             @if let Some(task) = task { (self.render_task_notice(task)) }
         }
+    }
+
+    /// Returns the URL from which a guest's page that has no live updates refreshes its header.
+    pub(crate) fn live_header_url(&self) -> Option<String> {
+        let guest = self.guest_context.get().filter(|_| self.is_still)?;
+        Some(format!("{}/header?back={}", guest.url, url_encoded(&self.current_url, false)))
     }
 
     /// Renders the button that starts or resumes a guest, if that is possible now.
@@ -114,6 +121,19 @@ fn may_clone(view: &View, guest: &Guest) -> bool {
     guest.engine == Engine::Libvirt
         && view.denial_reason(Privilege::GuestClone.on(guest.resource())).is_none()
         && view.can_create_vm_on(&guest.node_id)
+}
+
+/// Returns a document with only the header. The parameter `back` is the page that shows it.
+pub(super) async fn show_header(
+    mut view: View,
+    Path((node, engine, key)): Path<(String, Engine, String)>,
+) -> Response {
+    let guest = match view.load_guest(GetGuest { node, engine, key }).await {
+        Ok(detail) => detail.guest,
+        Err(error) => return view.render_error_page(&error),
+    };
+    view.current_url = view.query_value("back").unwrap_or_else(|| guest_url(&guest));
+    view.render_html_document(&guest.name, "", &view.render_guest_header(&guest))
 }
 
 /// Returns the contents of a guest's context menu. The parameter `back` is the page that shows it.

@@ -38,6 +38,7 @@ pub(super) fn routes() -> Router<Agent> {
         .route(power::PATH, post(power::preview_or_run_bulk_action).get(list::show_guest_list))
         .route(bulk_job::BulkJob::PATH, post(bulk_job::preview_or_start).get(list::show_guest_list))
         .route(batch::PATH, get(batch::show_results).post(batch::skip_waiting))
+        .route("/guests/{node}/{engine}/{key}/header", get(header::show_header))
         .route("/guests/{node}/{engine}/{key}/menu", get(header::show_context_menu))
         .route(
             "/guests/{node}/{engine}/{key}",

@@ -72,7 +72,7 @@ texts! {
         resume: "Resume", "繼續執行";
         do_to(&str, usize):
             |action, count| if count == 1 { format!("{action} 1 guest") } else { format!("{action} {count} guests") },
-            |action, count| format!("{action} {count} 個客體");
+            |action, count| format!("{action}：{count} 個客體");
         none_chosen: "No guest is selected.", "尚未選取任何客體。";
         too_many(usize):
             |most| format!("The web UI handles at most {most} guests at once. Narrow the filter, or use the \

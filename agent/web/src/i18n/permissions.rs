@@ -26,6 +26,7 @@ texts! {
         on: "Path", "範圍";
         unmatched: "Warning", "警告";
         and_below: "and below", "及其下";
+        inherited: "Inherited", "繼承";
         until: "Expires", "期限";
         no_end: "never", "無期限";
         ended: "expired", "已過期";

@@ -15,6 +15,7 @@ texts! {
         in_list: "Show in the guest list", "在客體清單中顯示";
         take_out: "Take out", "移出";
         keep: "Keep here", "保留於此";
+        as_original: "As the original", "與原虛擬機相同";
         conflict: "In conflict: the pool's grants do not apply", "有衝突：不套用此資源集區的授權";
         not_listed: "Not listed by its node", "其節點未列出";
         details: "Name and comment", "名稱與備註";

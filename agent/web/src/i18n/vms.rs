@@ -26,7 +26,6 @@ texts! {
             "This node has no active network that you may use. Ask an administrator for one, and for the privilege `settings.use` on it.",
             "此節點沒有您可使用的網路。請向管理員申請網路及其 `settings.use` 權限。";
         not_listed(&str): |storage| format!("The images on {storage} could not be listed."), |storage| format!("無法列出 {storage} 上的映像檔。");
-        size_help(&str): |most| format!("In MiB, or with a unit, such as `4G`. At most {most}."), |most| format!("以 MiB 計，或加上單位，例如 `4G`。上限為 {most}。");
         at_most(&str): |most| format!("At most {most}."), |most| format!("上限為 {most}。");
         disk_size_help: "It can grow later, but not shrink.", "之後可以擴大，但無法縮小。";
         unit_of(&str): |field| format!("Unit ({field})"), |field| format!("單位（{field}）");

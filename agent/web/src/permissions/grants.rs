@@ -41,7 +41,7 @@ pub(super) async fn render_grants_on(
         section.panel {
             header { h2 { (labels.grants_panel) } span.soft { (labels.add_up) } }
             @if grants.is_empty() { div.body { p.soft { (labels.no_grants) } } }
-            @else { (render_grants_table(view, current_page, grants).await) div.body { p.small.soft { (labels.apart) } } }
+            @else { (render_grants_table(view, current_page, grants, path).await) div.body { p.small.soft { (labels.apart) } } }
             @match may_not {
                 Some(why) => { div.foot { (why) } }
                 None => (render_add_grant_form(view, current_page, rejected, path).await),
@@ -50,10 +50,13 @@ pub(super) async fn render_grants_on(
     }
 }
 
+/// Renders the table. On the page of one `path`, a grant from elsewhere cannot be removed, because
+/// that would also affect other objects.
 async fn render_grants_table(
     view: &View,
     current_page: &PermissionsPage,
     grants: &[Grant],
+    path: &str,
 ) -> Markup {
     let checked = view.visible_items(Detailed(ListGrants {})).await.into_iter();
     let warnings = BTreeMap::from_iter(
@@ -115,7 +118,13 @@ async fn render_grants_table(
                             @if grant.id.starts_with("default:") { (view.render_phrase(reason)) } @else { (reason) }
                             @if let Some(by) = &grant.by { span.sub2 { ((labels.granted_by)(&view.translate(by))) } }
                         }
-                        td.num { @if may(&grant.id) { (current_page.render_confirmation_link("end", &grant.id, view.messages().lists.remove)) } }
+                        td.num {
+                            @if !path.is_empty() && grant.path != path {
+                                span.soft { (labels.inherited) }
+                            } @else if may(&grant.id) {
+                                (current_page.render_confirmation_link("end", &grant.id, view.messages().lists.remove))
+                            }
+                        }
                     }
                 }
             }

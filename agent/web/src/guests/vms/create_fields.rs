@@ -5,7 +5,7 @@
 //! one of the collapsed groups.
 
 use maud::{Markup, html};
-use peerage_api::vms::fields::{Blank, Control, DISK_FIELDS, Input, NIC_FIELDS, Placement};
+use peerage_api::vms::fields::{DISK_FIELDS, NIC_FIELDS, Placement};
 use peerage_api::vms::{HardwareItem, ImageRef, VmHost};
 use peerage_server::api::NodeOutline;
 
@@ -16,7 +16,6 @@ use super::node_choice::eligible_nodes;
 use super::offers::ImageOffers;
 use super::passthrough::render_device_group;
 use super::review::STEP;
-use super::sizes::{SIZE_FIELDS, SizeField};
 use super::widgets::{Field, Group, Widgets};
 use crate::setup::render_bridge_remedy;
 
@@ -134,38 +133,11 @@ fn render_cloud_init(widgets: &Widgets<'_>) -> Markup {
     Group { title: "cloud-init", about: &about, is_open }.render(&fields)
 }
 
-/// Renders those of the controls that are not advanced. A size gets a list of units.
+/// Renders those of the controls that are not advanced.
 fn render_common(widgets: &Widgets<'_>, host: &VmHost, mut controls: Vec<NamedControl>) -> Markup {
     controls.retain(|(_, control)| matches!(control.placement, Placement::Common(_)));
     controls.sort_by_key(|(_, control)| control.placement);
-    html! {
-        @for (name, control) in controls {
-            @match SIZE_FIELDS.iter().find(|size| size.name == name) {
-                Some(size) => (render_size(widgets, host, size, control)),
-                None => (widgets.control_with_default(host, name, control, None)),
-            }
-        }
-    }
-}
-
-fn render_size(
-    widgets: &Widgets<'_>,
-    host: &VmHost,
-    size: &SizeField,
-    control: &Control,
-) -> Markup {
-    let labels = &widgets.view.messages().vms;
-    let language = widgets.view.language;
-    let help = match control.input {
-        Input::Size(limit_of) => (labels.at_most)(&format_rounded(limit_of(host))),
-        _ => labels.disk_size_help.to_owned(),
-    };
-    let placeholder = match control.blank {
-        Blank::Default(description) => widgets.default_label(language.pick(description)),
-        _ => String::new(),
-    };
-    let field = widgets.field(size.name, language.pick(control.label));
-    field.help(&help).placeholder(&placeholder).size(size)
+    widgets.controls_with_defaults(host, &controls)
 }
 
 /// Renders the networks, and the bridges that root has yet to allow, each with its command.

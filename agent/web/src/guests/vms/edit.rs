@@ -57,7 +57,11 @@ async fn submit(
 ) -> Result<Response, EntryError> {
     let VmView { view, guest, vm } = page;
     entries.reject_and_erase_private_key(view)?;
-    let changes = kind.to_changes(view, vm, entries)?;
+    let mut complete = entries.clone();
+    if matches!(kind, EditKind::Fields(_) | EditKind::AddDisk) {
+        complete.append_units();
+    }
+    let changes = kind.to_changes(view, vm, &complete)?;
     if changes == VmChanges::default() {
         return Ok(Redirect::to(&page.hardware_url()).into_response());
     }

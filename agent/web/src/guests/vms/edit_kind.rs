@@ -188,6 +188,7 @@ impl<'e> EditKind<'e> {
         for field in VM_FIELDS.iter().filter(|field| is_prefilled(&field.control)) {
             entries.set(field.item.as_str(), (field.get)(vm).unwrap_or_default());
         }
+        entries.split_units();
         let iso = match self {
             Self::AddCd => &None,
             Self::SetCd(cd) => &cd.iso,

@@ -6,12 +6,13 @@
 
 use maud::{Markup, html};
 use peerage_api::vms::fields::{
-    Blank, Control, DeviceField, Input, Placement, VM_FIELDS, ValueError,
+    Blank, Control, DISK_SIZE, DeviceField, Input, Placement, VM_FIELDS, ValueError,
 };
 use peerage_api::vms::{ByteSize, HardwareItem, VmHost};
 
 use super::choices::Choices;
 use super::entries::{Entries, EntryError};
+use super::sizes::SIZE_FIELDS;
 use super::widgets::{Group, Widgets};
 use crate::view::View;
 
@@ -174,12 +175,16 @@ impl Widgets<'_> {
     ) -> Markup {
         let language = self.view.language;
         let label = language.pick(control.label);
-        let help = self.help_text(host, control).unwrap_or_default();
+        let help = self.help_text(host, name, control).unwrap_or_default();
         let field = self.field(name, label).help(&help);
 
         let mut choices = match control.input {
             Input::Text | Input::Size(_) | Input::Number(_) => {
-                return field.placeholder(blank_label.unwrap_or_default()).input();
+                let field = field.placeholder(blank_label.unwrap_or_default());
+                return match SIZE_FIELDS.iter().find(|size| size.name == name) {
+                    Some(size) => field.size(size),
+                    None => field.input(),
+                };
             }
             Input::Choice(_) | Input::Switch => {
                 let mut translated = Choices::default();
@@ -199,13 +204,17 @@ impl Widgets<'_> {
     }
 
     /// Returns the control's own help. A size or number without one states the host's limit.
-    fn help_text(&self, host: &VmHost, control: &Control) -> Option<String> {
+    fn help_text(&self, host: &VmHost, name: &str, control: &Control) -> Option<String> {
+        let labels = &self.view.messages().vms;
+        // Its own help explains units, which the form has in a list.
+        if name == DISK_SIZE {
+            return Some(labels.disk_size_help.to_owned());
+        }
         if let Some(help) = control.help {
             return Some(self.view.language.pick(help).to_owned());
         }
-        let labels = &self.view.messages().vms;
         match control.input {
-            Input::Size(limit_of) => Some((labels.size_help)(&format_rounded(limit_of(host)))),
+            Input::Size(limit_of) => Some((labels.at_most)(&format_rounded(limit_of(host)))),
             Input::Number(limit_of) => Some((labels.number_help)(limit_of(host))),
             _ => None,
         }

@@ -27,14 +27,23 @@ impl Widgets<'_> {
     /// Renders the field `pool` for a VM on `node`, if there is a pool to choose. Only a user who
     /// needs no pool is offered none.
     pub(super) fn pool_select(&self, node: &str) -> Markup {
+        let mut choices = Choices::default();
+        if self.view.can_create_vm_without_pool(node) {
+            choices = Choices::blank(self.view.messages().pools.no_pool);
+        }
+        self.render_pool_field(node, choices)
+    }
+
+    /// Like [`pool_select`](Self::pool_select), but the first choice leaves the pool to the node.
+    pub(super) fn pool_select_with_default(&self, node: &str, label: &str) -> Markup {
+        self.render_pool_field(node, Choices::blank(label))
+    }
+
+    fn render_pool_field(&self, node: &str, choices: Choices) -> Markup {
         let labels = &self.view.messages().pools;
         let names = self.view.pools_for_new_vms(node);
         if names.is_empty() {
             return Markup::default();
-        }
-        let mut choices = Choices::default();
-        if self.view.can_create_vm_without_pool(node) {
-            choices = Choices::blank(labels.no_pool);
         }
         self.field("pool", labels.pool).help(labels.pool_help).select(&choices.names(&names))
     }

@@ -43,6 +43,7 @@ async fn submit(
     entries: &Entries,
 ) -> Result<Response, EntryError> {
     request.options = parse_options(view, entries)?;
+    request.pool = entries.text("pool").filter(|_| !request.options.in_place);
     if request.options.in_place
         && let Some(node) = find_node_of_vm(view, &request).await?
     {
@@ -144,7 +145,7 @@ async fn load_form(
         html! {
             form.panel.form #restore method="post" action=(view.current_path()) {
                 header { h2.break { (label) (view.messages().guests.on_node) (node) } }
-                (render_fields(widgets, &host))
+                (render_fields(widgets, &host, &request.node))
                 div.foot {
                     button.btn.primary { (labels.restore) }
                     a.btn #one-disk href={ (view.current_path()) "/disk" } {
@@ -160,7 +161,7 @@ async fn load_form(
     render_page(view, labels.restore, &form, error)
 }
 
-fn render_fields(widgets: &Widgets<'_>, host: &VmHost) -> Markup {
+fn render_fields(widgets: &Widgets<'_>, host: &VmHost, node: &str) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().vm_backups;
     let modes = Choices::blank(labels.as_new).option("true", labels.in_place);
@@ -175,6 +176,7 @@ fn render_fields(widgets: &Widgets<'_>, host: &VmHost) -> Markup {
                 .input())
             (widgets.field("storage", labels.storage).select(&storages))
             (widgets.field("network", labels.network).select(&networks))
+            (widgets.pool_select_with_default(node, view.messages().pools.as_original))
             div.wide { (widgets.field("start", view.messages().vms.start).checkbox()) }
         }
     }

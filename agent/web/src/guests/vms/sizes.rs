@@ -1,4 +1,4 @@
-//! The sizes of a new VM, each entered as a number and a unit from a list.
+//! The sizes of memory and of a new disk, each entered as a number and a unit from a list.
 
 use peerage_api::vms::fields::DISK_SIZE;
 
@@ -32,6 +32,19 @@ impl Entries {
     pub(super) fn unit_of(&self, size: &SizeField) -> &'static str {
         let chosen = size.units.iter().find(|unit| **unit == self.raw(size.unit_name));
         chosen.copied().unwrap_or(size.default_unit)
+    }
+
+    /// Moves the unit of each size from its text to its list, if the list has that unit.
+    pub(super) fn split_units(&mut self) {
+        for size in &SIZE_FIELDS {
+            if let Some(text) = self.text(size.name)
+                && let Some((number, unit)) = text.split_once(' ')
+                && size.units.contains(&unit)
+            {
+                self.set(size.name, number);
+                self.set(size.unit_name, unit);
+            }
+        }
     }
 
     /// Appends the chosen unit to each size that is only a number. A unit that was typed stays.

@@ -35,6 +35,12 @@ fn every_tab_has_the_header_and_the_summary_has_the_guests_own_memory() {
     let console = get(&format!("/guests/pve-2/libvirt/{db}/console?kind=serial"));
     assert!(between(&console, r#"id="console-off""#, "</button>").ends_with("Start"), "{console}");
 
+    let memory = get(&format!("{page}/hardware/memory"));
+    assert!(memory.contains(r#"<select name="memory_unit""#), "{memory}");
+    let grants = get(&format!("{page}/permissions"));
+    let rows = between(&grants, "<tbody>", "</tbody>");
+    assert!(rows.contains("Inherited") && !rows.contains("Remove"), "{rows}");
+
     // Statistics and the buttons need the same privileges as the rest of a guest.
     let path = format!("/nodes/pve-2/guests/libvirt/{db}");
     let ada = sign_in_with_role(&fleet, "ada", "Auditor", &path);

@@ -31,6 +31,14 @@ fn running_vm_is_changed_cloned_and_given_a_backed_up_disk_by_clicking() {
         assert_eq!(run(host, "cat /run/libvirt/qemu/a.pid"), qemu);
         browser.open_page(&format!("{page}/hardware"));
         reset_and_restart(browser, host);
+
+        // This tab does not list the backups again and again, but its header follows the VM.
+        browser.open_page(&format!("{page}/backups"));
+        browser.wait_for_text("#guest-head h1", "Running");
+        run(host, "peerage guest kill shop");
+        browser.wait_for_text_within(LATER, "#guest-head h1", "Stopped");
+        browser.click("#guest-head #start");
+        browser.wait_for_text_within(LATER, "main:has(#back-up) #guest-head h1", "Running");
     });
 
     let vm = hardware(host, "shop");
@@ -80,11 +88,16 @@ fn change_hardware(browser: &Browser) {
     save(browser, "san");
 
     browser.click_text("Add hard disk");
-    browser.fill_input("#edit [name=size]", "2M");
+    browser.fill_input("#edit [name=size]", "2");
+    browser.click("#edit [name=size_unit] option:first-child");
     save(browser, "disk2");
     browser.click_text("Add network device");
     save(browser, "net1");
     assert_eq!(browser.count_elements("#pending"), 0);
+
+    browser.click("[aria-label='Edit Memory']");
+    browser.wait_for_text("#edit:has([name=memory][value='64']) option:checked", "MiB");
+    browser.click_text("Cancel");
 
     browser.click("[aria-label='Edit Processors']");
     browser.fill_field("Cores", "2");
