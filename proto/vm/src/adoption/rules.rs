@@ -91,6 +91,7 @@ const NEUTRAL_ADDITIONS: &[&str] = &[
     "disk/source/seclabel@*",
     "disk/source@startupPolicy=optional",
     "graphics[vnc]*",
+    "memballoon/stats*",
     "os/firmware/*",
     "os/nvram*",
 ];

@@ -26,8 +26,8 @@ pub(super) const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
 /// The slots of the root bus that neither chipset, nor a card or a disk prefers.
 pub(super) const SPARE_SLOTS: [u8; 3] = [0x1a, 0x1d, 0x1e];
 
-/// The slots of a PCI bridge that no card or disk prefers.
-const CONTROLLER_SLOTS: [u8; 13] = [1, 2, 3, 4, 5, 6, 7, 0x1a, 0x1b, 0x1c, 0x1d, 0x1e, 0x1f];
+/// The slots of a PCI bridge that no card, disk or cloud-init seed prefers.
+const CONTROLLER_SLOTS: [u8; 12] = [1, 2, 3, 4, 5, 6, 7, 0x1a, 0x1b, 0x1d, 0x1e, 0x1f];
 
 /// The slot of i440fx's south bridge.
 const I440FX_CHIPSET_SLOT: u8 = 1;
@@ -120,20 +120,24 @@ impl VmSpec {
 
         for device in devices {
             let is_placed = self.platform.settings.pci_addresses.0.contains_key(&device);
-            if is_placed || existing.contains(&device) {
+            // Without an address, the seed would be on the root bus, ahead of the disks of a bridge.
+            let needs_address = device == BuiltInDevice::CloudInit
+                && self.disks.iter().any(|disk| disk.address.is_some_and(|[bus, ..]| bus != 0));
+            if is_placed || (existing.contains(&device) && !needs_address) {
                 continue;
             }
             let preferred = self.preferred_slot(device).into_iter();
             let slots = preferred.chain(SPARE_SLOTS).chain(SLOTS.rev());
-            // A disk may bring its controller while the VM runs.
-            let hotplug_address = match device {
+            let on_bridge = match device {
+                // A disk may bring its controller while the VM runs.
                 BuiltInDevice::Scsi(_) => {
                     self.free_hotplug_address(CONTROLLER_SLOTS.into_iter(), &[])
                 }
+                BuiltInDevice::CloudInit => self.seed_address_on_bridge(),
                 _ => None,
             };
             // If the root bus is full, libvirt adds a bridge.
-            if let Some(address) = hotplug_address.or_else(|| self.first_free_slot(slots)) {
+            if let Some(address) = on_bridge.or_else(|| self.first_free_slot(slots)) {
                 self.platform.settings.pci_addresses.0.insert(device, PciLocation(address));
             }
         }

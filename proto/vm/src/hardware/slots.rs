@@ -10,7 +10,7 @@ use peerage_guest::vm::hardware::PciControllerModel::{
 use peerage_guest::vm::hardware::{FIRST_REVISION, PciController, PciLocation};
 
 use super::pci::{SLOTS, SPARE_SLOTS};
-use crate::spec::{PciAddress, Platform, VmSpec};
+use crate::spec::{PciAddress, Platform, SEED_ADDRESS, VmSpec};
 
 impl Platform {
     /// Returns whether a device at this address can be plugged and unplugged by itself.
@@ -50,6 +50,16 @@ impl VmSpec {
         let bridge = PciController { model: PciBridge, address: PciLocation(address) };
         self.platform.settings.pci_controllers.0.push(bridge);
         true
+    }
+
+    /// Returns the address of the cloud-init seed in a q35 machine with a bridge. Linux names the disks
+    /// of the root bus first, so there the seed would become `vda`.
+    pub(super) fn seed_address_on_bridge(&self) -> Option<PciAddress> {
+        let controllers = &self.platform.settings.pci_controllers.0;
+        let last_bridge =
+            controllers.iter().rposition(|controller| controller.model == PciBridge)?;
+        let address = [u8::try_from(last_bridge + 1).ok()?, SEED_ADDRESS[1], 0];
+        (self.platform.is_q35() && self.is_slot_free(address)).then_some(address)
     }
 
     /// Returns the first free one of `slots` on a bridge of a q35 machine, or else a free root port.

@@ -41,6 +41,15 @@ fn every_loss_that_a_guest_can_notice_needs_consent() {
 }
 
 #[test]
+fn balloon_that_begins_to_report_memory_is_no_difference() {
+    let spec = TestHost::new().spec(json!({}));
+    let xml = domain_xml(&spec, "");
+    let original = xml.replace("<stats period='10'/>", "");
+    assert_ne!(original, xml);
+    assert_eq!(list_differences(&original, &xml, &spec).unwrap(), []);
+}
+
+#[test]
 fn default_is_no_difference_and_a_password_is_not_shown() {
     assert_eq!(differences_without("<input type='mouse' bus='ps2'/>", "</devices>"), []);
     let lost = differences_without("passwd='secret' ", "type='vnc'").remove(0);

@@ -1,6 +1,7 @@
 //! Changes of a running VM: the steps for its disks and cards, and what must stay as it is.
 
 use peerage_guest::vm::VmChanges;
+use peerage_guest::vm::hardware::BuiltInDevice;
 use serde_json::{Value, json};
 
 use super::fixtures::{TestHost, assert_refused, domain};
@@ -41,6 +42,18 @@ fn every_disk_and_card_that_a_vm_may_have_can_be_plugged_in() {
         let live = domain(&new);
         assert!(new.disks.iter().all(|disk| disk_steps(&new, &live, disk).unwrap().is_empty()));
         assert!(new.nics.iter().all(|nic| card_steps(&new, &live, &nic.mac).unwrap().is_empty()));
+    }
+}
+
+/// Linux names VirtIO disks in the order of their addresses, and an image may boot from `/dev/vda1`.
+#[test]
+fn cloud_init_seed_follows_every_disk() {
+    let disks = vec![json!({"storage": "nas", "size": 1 << 20}); 9];
+    for hardware in [json!({}), json!({"machine": "i440fx"}), json!({"pci_addresses": "none"})] {
+        let options = json!({"hardware": hardware, "cloud_init": {"user": "ada"}});
+        let (_, new) = change(options, json!({"add_disks": disks}));
+        let seed = new.platform.settings.pci_addresses.0[&BuiltInDevice::CloudInit].0;
+        assert!(new.disks.iter().all(|disk| disk.address.unwrap() < seed), "{hardware}: {seed:?}");
     }
 }
 

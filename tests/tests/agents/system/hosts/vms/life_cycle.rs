@@ -87,18 +87,19 @@ fn change(from: &Host, host: &Host) {
             hardware(from, "web")["pending"].as_array().unwrap().iter().map(|it| &it["item"])
         ))
     };
-    assert_eq!(pending(), json!(["disk1", "memory"]));
+    assert_eq!(pending(), json!(["memory"]));
+    prints(host, "virsh domblklist web", "disk1.qcow2");
     run(host, "virsh blockresize web vda 32M");
     refuses(from, "peerage guest set pve-1/web --grow-disk disk0=24M", "shrinking");
     refuses(from, "peerage guest remove pve-1/web --yes", "stop it");
-    refuses(from, "peerage guest clone pve-1/web copy", "stop it");
+    run(from, "peerage guest clone pve-1/web copy; peerage guest remove pve-1/copy --yes");
     run(host, "virsh destroy web; virsh start web");
     assert_eq!(pending(), json!([]));
 
     let disk = disk_path(from, "web", 1);
     prints(
         from,
-        "peerage guest set pve-1/web --remove-disk disk1 --iso none --yes",
+        "peerage guest set pve-1/web --remove-disk disk1 --no-hotplug --iso none --yes",
         "keeps its data",
     );
     run(host, &format!("test -e {disk}; virsh destroy web"));

@@ -53,7 +53,10 @@ fn running_vm_on_a_shared_storage_keeps_its_snapshots_through_a_drain() {
     assert_eq!(list(second), before);
     assert_rolls_back(second);
 
-    run(second, "peerage guest snapshot remove a foreign --yes; peerage node resume pve-1");
+    run(
+        second,
+        "peerage guest snapshot remove a foreign --yes; peerage node resume pve-1 --migrate",
+    );
     wait_for(first, "virsh domstate a", "running");
     assert_rolls_back(first);
     wait_until_settled(&site);
