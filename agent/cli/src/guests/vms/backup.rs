@@ -8,7 +8,7 @@ use peerage_api::vm_backups::{
 };
 
 use super::backup_dates::warn_if_in_future;
-use super::backup_selector::{Choice, Nodes, select_backup, unique_label};
+use super::backup_selector::{Choice, Nodes, fetch_backups, select_backup, unique_label};
 use crate::completion::{guest_completer, node_completer, object_completer};
 use crate::confirm::Confirmation;
 use crate::guests::accepted_job::DetachArgs;
@@ -191,7 +191,7 @@ async fn list_backups(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let list = client.call(request).await?;
+    let list = fetch_backups(request, client).await?;
     for problem in &list.problems {
         console.warn(problem);
     }

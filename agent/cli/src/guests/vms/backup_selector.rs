@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use peerage_api::vm_backups::{ListVmBackups, VmBackup};
+use peerage_api::guests::{Guest, ListGuests};
+use peerage_api::vm_backups::{ListVmBackups, VmBackup, VmBackupList};
+use peerage_api::vms::VmId;
 use peerage_api::{ApiError, ErrorCode};
 
 use crate::guests::selector::usage_error;
@@ -81,7 +83,7 @@ pub(super) async fn select_backup(
         vm: Some(vm.to_owned()),
         all_nodes,
     };
-    let list = client.call(&request).await?;
+    let list = fetch_backups(&request, client).await?;
     let mut matches = list.backups;
     if let Some(prefix) = &time_prefix {
         matches.retain(|backup| backup.id.backup.as_str().starts_with(prefix));
@@ -120,6 +122,48 @@ pub(super) async fn select_backup(
         console.warn(problem);
     }
     Ok((list.node, newest.clone()))
+}
+
+/// Lists backups. A name selects those that were made under it, and all of the VM that has it now.
+pub(super) async fn fetch_backups(
+    request: &ListVmBackups,
+    client: &Client,
+) -> Result<VmBackupList, ApiError> {
+    let mut list = client.call(request).await?;
+    let Some(name) = request.vm.as_ref().filter(|vm| vm.parse::<VmId>().is_err()) else {
+        return Ok(list);
+    };
+    // A user may have the right to a backup without that to list VMs.
+    let Ok(Some(vm)) = find_existing_vm(name, None, client).await else { return Ok(list) };
+
+    let own = client.call(&ListVmBackups { vm: Some(vm.key.clone()), ..request.clone() }).await?;
+    list.backups.retain(|backup| backup.id.uuid.as_str() != vm.key);
+    list.backups.extend(own.backups);
+    list.backups.sort_by(|a, b| b.id.backup.cmp(&a.id.backup));
+    for problem in own.problems {
+        if !list.problems.contains(&problem) {
+            list.problems.push(problem);
+        }
+    }
+    Ok(list)
+}
+
+/// Returns the libvirt VM with this name or UUID, if there is exactly one. Ignores stale data.
+pub(super) async fn find_existing_vm(
+    name_or_uuid: &str,
+    node: Option<&str>,
+    client: &Client,
+) -> Result<Option<Guest>, ApiError> {
+    let mut vms = client.call(&ListGuests { target: "engine:libvirt".to_owned() }).await?;
+    vms.retain(|vm| {
+        let is_named = vm.name.eq_ignore_ascii_case(name_or_uuid) || vm.key == name_or_uuid;
+        let is_on_node =
+            node.is_none_or(|node| vm.node.eq_ignore_ascii_case(node) || vm.node_id == node);
+        // Only an outdated entry of the list has an age.
+        let is_current = vm.age_s.is_none();
+        is_named && is_on_node && is_current
+    });
+    if vms.len() == 1 { Ok(vms.pop()) } else { Ok(None) }
 }
 
 /// Keeps other nodes from making a name ambiguous that the first node knows. They can only add a

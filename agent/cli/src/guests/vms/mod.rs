@@ -42,7 +42,7 @@ pub enum VmCommand {
     ///
     /// What cannot change while the VM runs is pending until it has been stopped and started.
     Set(Box<change::SetArgs>),
-    /// Clone a stopped VM or a template, on its node
+    /// Clone a VM or a template, also to another node
     ///
     /// The clone gets its own UUID, MAC addresses and host name. It inherits the cloud-init user
     /// and keys, and a gateway that fits its --ip, but no fixed address.

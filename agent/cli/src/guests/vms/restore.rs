@@ -3,13 +3,13 @@
 
 use clap::Args;
 use peerage_api::ApiError;
-use peerage_api::guests::{Guest, ListGuests};
-use peerage_api::vm_backups::{BackupRef, DiskRestore, RestoreOptions, RestoreVm, VmBackup};
+use peerage_api::guests::Guest;
+use peerage_api::vm_backups::{BackupRef, DiskRestore, RestoreOptions, RestoreVm};
+use peerage_api::vms::VmName;
 use peerage_api::vms::hardware::Bus;
-use peerage_api::vms::{VmId, VmName};
 
 use super::backup_dates::warn_if_in_future;
-use super::backup_selector::{Choice, Nodes, select_backup};
+use super::backup_selector::{Choice, Nodes, find_existing_vm, select_backup};
 use super::job::{JobArgs, VmAction};
 use crate::completion::{
     guest_completer, network_completer, node_completer, node_prefix_completer, object_completer,
@@ -73,20 +73,32 @@ pub(super) async fn restore_vm(
     console: &mut Console,
 ) -> CliResult {
     let Destination { mut node, name } = parse_destination(args.name.as_deref(), args.on)?;
-    let is_disk_of_original = args.disk.is_some() && args.to.is_none();
-    let mut disk = None;
-    if let Some(name) = args.disk {
-        let (vm_node, to) = select_disk_target(&args.backup, args.to, client).await?;
+    let mut to = None;
+    if let Some(vm) = &args.to {
+        let (vm_node, uuid) = select_vm(vm, client).await?;
         node = Some(vm_node);
-        disk = Some(DiskRestore { name, to, bus: args.bus });
+        to = Some(uuid);
     }
-    let changes_vm = args.in_place || disk.is_some();
+    let changes_vm = args.in_place || args.disk.is_some();
 
-    let (node, selected) = if args.in_place || is_disk_of_original {
-        select_backup_of_existing_vm(&args.backup, node, client, console).await?
-    } else {
-        select_backup(&args.backup, Nodes::All(node), Choice::Newest, client, console).await?
-    };
+    let mut selector = args.backup.clone();
+    if changes_vm && to.is_none() {
+        match find_original(&args.backup, node.as_deref(), client, console).await? {
+            Some((vm, own_selector)) => {
+                node = Some(vm.node_id);
+                selector = own_selector;
+            }
+            None if args.disk.is_some() => {
+                let error = usage_error("the VM of this backup no longer exists".to_owned());
+                return Err(error.hint("name the VM that gets the disk with --to").into());
+            }
+            None => {}
+        }
+    }
+    let (node, selected) =
+        select_backup(&selector, Nodes::All(node), Choice::Newest, client, console).await?;
+    let to = to.unwrap_or_else(|| selected.id.uuid.clone());
+    let disk = args.disk.map(|name| DiskRestore { name, to, bus: args.bus });
 
     warn_if_in_future(&selected, console);
     let label = selected.label();
@@ -121,50 +133,30 @@ pub(super) async fn restore_vm(
     args.job.follow_and_report(action, &accepted, client, console).await
 }
 
-/// Returns the node and the UUID of the VM that gets a restored disk. By default that is the VM in
-/// `selector`, which is STORAGE/VM/TIME.
-async fn select_disk_target(
-    selector: &str,
-    to: Option<String>,
-    client: &Client,
-) -> Result<(String, VmId), ApiError> {
-    if let Some(vm) = to {
-        return select_vm(&vm, client).await;
-    }
-    let original = selector.split('/').nth(1).unwrap_or_default();
-    let vm = find_existing_vm(original, None, client).await?;
-    match vm.and_then(|vm| Some((vm.node_id, vm.key.parse().ok()?))) {
-        Some(found) => Ok(found),
-        None => {
-            let error = usage_error(format!("there is not exactly one VM named {original:?}"));
-            Err(error.hint("name the VM that gets the disk with --to"))
-        }
-    }
-}
-
-/// Selects the backup for a restore in place, and returns it with the name of the node to use.
+/// Returns the existing VM whose backup `selector` names, and the selector with that VM's UUID.
 ///
-/// The storage may also hold backups of a deleted VM of the same name. To rule those out, the name
-/// in STORAGE/VM/TIME is replaced by the UUID of the existing VM, and that VM's node restores it.
-async fn select_backup_of_existing_vm(
+/// The storage may also hold backups of a deleted VM of the same name, so the VM that has the name now
+/// comes first. Otherwise the name is the one in the backup, and the VM may have been renamed.
+async fn find_original(
     selector: &str,
-    node: Option<String>,
+    node: Option<&str>,
     client: &Client,
     console: &mut Console,
-) -> Result<(String, VmBackup), ApiError> {
+) -> Result<Option<(Guest, String)>, ApiError> {
     const VM_PART: usize = 1;
-    let mut parts: Vec<String> = selector.split('/').map(str::to_owned).collect();
-    let existing_vm = match parts.get(VM_PART) {
-        Some(name) => find_existing_vm(name, node.as_deref(), client).await?,
-        None => None,
-    };
-    let Some(Guest { node_id, key: uuid, .. }) = existing_vm else {
-        return select_backup(selector, Nodes::All(node), Choice::Newest, client, console).await;
-    };
+    let mut parts: Vec<&str> = selector.split('/').collect();
+    if let Some(name) = parts.get(VM_PART)
+        && let Some(vm) = find_existing_vm(name, node, client).await?
+    {
+        parts[VM_PART] = &vm.key;
+        let own_selector = parts.join("/");
+        return Ok(Some((vm, own_selector)));
+    }
 
-    parts[VM_PART] = uuid;
-    select_backup(&parts.join("/"), Nodes::All(Some(node_id)), Choice::Newest, client, console)
-        .await
+    let nodes = Nodes::All(node.map(str::to_owned));
+    let (_, backup) = select_backup(selector, nodes, Choice::Newest, client, console).await?;
+    let vm = find_existing_vm(backup.id.uuid.as_str(), node, client).await?;
+    Ok(vm.map(|vm| (vm, backup.id.to_string())))
 }
 
 /// Combines the argument `[NODE/]NAME` with the node of `--on`.
@@ -189,22 +181,4 @@ async fn preview_replacement(request: &RestoreVm, client: &Client) -> Result<Str
         "this replaces the disks of {}/{}, and discards all changes since that backup",
         preview.node, preview.plan.name
     ))
-}
-
-/// Returns the libvirt VM with this name or UUID, if there is exactly one. Ignores stale data.
-async fn find_existing_vm(
-    name_or_uuid: &str,
-    node: Option<&str>,
-    client: &Client,
-) -> Result<Option<Guest>, ApiError> {
-    let mut vms = client.call(&ListGuests { target: "engine:libvirt".to_owned() }).await?;
-    vms.retain(|vm| {
-        let is_named = vm.name.eq_ignore_ascii_case(name_or_uuid) || vm.key == name_or_uuid;
-        let is_on_node =
-            node.is_none_or(|node| vm.node.eq_ignore_ascii_case(node) || vm.node_id == node);
-        // Only an outdated entry of the list has an age.
-        let is_current = vm.age_s.is_none();
-        is_named && is_on_node && is_current
-    });
-    if vms.len() == 1 { Ok(vms.pop()) } else { Ok(None) }
 }
