@@ -61,6 +61,10 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
             "the order has no effect, because {problem}: as root, run `peerage helper allow vms`"
         ));
     }
+    if changes.revert && seed::pending_change(&worker.state, old, live)?.is_some() {
+        let warning = "the change of cloud-init cannot be reverted: set its former values again";
+        plan.warnings.push(warning.to_owned());
+    }
     if plan.spec.platform.firmware != old.platform.firmware {
         plan.warnings.extend(secure_boot::certificate_warning(worker.system.root(), &plan.spec));
     }

@@ -34,9 +34,9 @@ fn read_usage(worker: &Worker, id: VmId, bridges: &[HostBridge]) -> Result<VmUsa
     let state = worker.hypervisor.state(&id)?;
     for xml in state.iter().flat_map(|state| state.live_xml.iter().chain([&state.xml])) {
         let domain = Domain::parse(xml)?;
-        usage.name = domain.name;
         nics.extend(domain.ports.into_iter().map(|port| port.nic));
         if spec.is_none() {
+            usage.name = domain.name;
             for path in domain.sources {
                 usage.volumes.push(VolumeUsage { path: Some(path), ..VolumeUsage::default() });
             }

@@ -19,6 +19,7 @@ impl Draft<'_> {
         };
         let changes = domain.differences(&self.spec)?;
         if changes.is_empty() {
+            self.warnings.push("the VM's hardware has no pending changes".to_owned());
             return Ok(());
         }
 

@@ -113,7 +113,7 @@ pub(super) fn connected_cards<'p>(request: &VmRequest, plan: &'p VmDetails) -> V
         VmRequest::Create(..) | VmRequest::Clone(..) => plan.nets.iter().collect(),
         VmRequest::Backup(
             BackupRequest::Restore(_, options) | BackupRequest::RestoreFrom(_, options, _),
-        ) if !options.in_place => plan.nets.iter().collect(),
+        ) if !options.in_place && options.disk.is_none() => plan.nets.iter().collect(),
         VmRequest::Change(_, changes) => {
             let is_connected = |nic: &&NicDetails| {
                 changes.add_nets.iter().any(|added| added.network == nic.network)

@@ -124,6 +124,9 @@ fn what_the_hardware_or_the_guest_refuses_stays_pending_and_keeps_its_data() {
 
     run(host, "peerage guest set a --revert");
     assert_eq!(pending(), json!([]));
+    prints(host, "peerage guest set a --revert", "has no pending changes");
+    run(host, "peerage guest set a --hostname other");
+    prints(host, "peerage guest set a --revert", "cloud-init cannot be reverted");
     wait_for_counter(&mut serial, 1);
 
     run(host, "peerage guest create old --disk 4M --memory 64M --hardware-revision 1 --start");

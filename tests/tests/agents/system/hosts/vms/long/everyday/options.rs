@@ -28,6 +28,7 @@ fn renamed_vm_keeps_its_snapshots_backups_and_permissions() {
 
     let rename = "peerage guest set a --name shop --notes '<b> & \"ü\"\nsecond line'";
     prints(first, rename, "a backup job selects the VM by its name");
+    refuses(first, "peerage storage remove san", "shop");
     assert_eq!(hardware(first, "shop")["notes"], "<b> & \"ü\"\nsecond line");
     prints(
         first,
@@ -51,6 +52,16 @@ fn renamed_vm_keeps_its_snapshots_backups_and_permissions() {
         "peerage guest set shop --name store; peerage guest snapshot rollback store ram --yes",
     );
     wait_for_counter(&mut console(second, "pve-2/store"), 1);
+
+    // Its backup has the second name. Both names find it, and the VM on the other node.
+    wait_for(first, "peerage guest backup list store", "san/shop/");
+    run(
+        first,
+        "peerage guest backup verify san/store; peerage guest restore san/store r --dry-run",
+    );
+    for name in ["shop", "store"] {
+        prints(first, &format!("peerage guest restore san/{name} --disk disk0 --dry-run"), "disk1");
+    }
     let vm = second.cli(&["guest", "hardware", "store", "--json"]).assert_exit(0).json();
     assert_eq!(json!([vm["id"], vm["onboot"], vm["pending"]]), json!([uuid, true, []]));
     assert_eq!(vm["notes"], "<b> & \"ü\"\nsecond line");
