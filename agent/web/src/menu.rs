@@ -369,8 +369,12 @@ impl View {
         base: &str,
         entries: &[(&str, &'static str, Icon, bool)],
     ) -> Vec<Entry> {
-        let segment =
-            self.current_path().split('/').nth(base.split('/').count()).unwrap_or_default();
+        let path = self.current_path();
+        let mut segment = path.split('/').nth(base.split('/').count()).unwrap_or_default();
+        // The forms that restore a VM's backup have their paths below those of all backups.
+        if path.starts_with(Page::Backup.path()) {
+            segment = "backups";
+        }
         let current = entries.iter().position(|entry| entry.0 == segment).unwrap_or_default();
         let shown = entries.iter().enumerate().filter(|(_, entry)| entry.3);
         let entry = |(at, &(segment, label, icon, _)): (usize, &(&str, _, _, _))| {

@@ -1,7 +1,7 @@
 //! The pools in the sidebar's tree, below the nodes.
 
 use maud::{Markup, html};
-use peerage_api::guests::Branch;
+use peerage_api::guests::{Branch, Guest};
 use peerage_api::pools::{Pool, PoolGuest};
 use peerage_api::text::url_encoded;
 
@@ -37,6 +37,22 @@ impl View {
                         ((self.messages().guests.more)(pools.len() - ENTRIES_MAX))
                     }
                 }
+            }
+        }
+    }
+
+    /// Renders the entry of a description list with a guest's pool, if the user may see one.
+    pub(super) fn render_pool_of(&self, guest: &Guest) -> Markup {
+        let Ok(caller) = &self.request_context.who else { return Markup::default() };
+        let Ok(node) = guest.node_id.parse() else { return Markup::default() };
+        let access = self.agent.sign_in().rights().policy().access;
+        let own = access.pools_of(node, guest.engine, &guest.key).sure.map(|id| id.to_string());
+        let Some(id) = own else { return Markup::default() };
+        let visible = self.agent.pools_of_tree(caller, &[]);
+        html! {
+            @if let Some(pool) = visible.iter().find(|pool| pool.id == id) {
+                dt { (self.messages().pools.pool) }
+                dd #guest-pool { a.named href=(pool_url(&id)) { (pool.name) } }
             }
         }
     }

@@ -339,7 +339,7 @@ if (linkInput && secret) {
 }
 
 // Reloading the response to a form must not send the form again.
-if (root.dataset.source) history.replaceState(null, '', root.dataset.source);
+if (root.dataset.source && !root.dataset.part) history.replaceState(null, '', root.dataset.source);
 
 /** @param {string} name */
 const checkboxesNamed = (name) => [.../** @type {NodeListOf<HTMLInputElement>} */ (document.querySelectorAll(`input[type=checkbox][name="${name}"]`))];

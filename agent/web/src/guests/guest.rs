@@ -4,6 +4,7 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, GetGuest, GuestDetail};
+use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ByteSize};
 use peerage_model::access::Privilege;
 
@@ -39,11 +40,22 @@ pub(super) async fn run_guest_action(
         Ok(detail) => detail,
         Err(error) => return view.render_error_page(&error),
     };
-    if let Err(error) = run_item(&view, &detail.guest, &form).await {
-        return render_guest_page(&view, &detail, Some(&error)).await;
-    }
+    let task = match run_item(&view, &detail.guest, &form).await {
+        Ok(task) => task,
+        Err(error) => return render_guest_page(&view, &detail, Some(&error)).await,
+    };
     let back = form.back.unwrap_or_else(|| guest_url(&detail.guest));
+    let back = with_task(&back, task.as_deref());
     Redirect::to(SignInRedirect::from_target(Some(back)).safe_target_path()).into_response()
+}
+
+/// Returns `url` with this task as its parameter `task`, in place of an earlier one.
+fn with_task(url: &str, task: Option<&str>) -> String {
+    let (path, query) = url.split_once('?').unwrap_or((url, ""));
+    let kept = query.split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("task="));
+    let mut pairs = Vec::from_iter(kept.map(str::to_owned));
+    pairs.extend(task.map(|id| format!("task={}", url_encoded(id, false))));
+    if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) }
 }
 
 async fn render_guest_page(
@@ -73,7 +85,7 @@ async fn render_guest_page(
                 div.host { (usage) (render_details(view, detail, &vm, &ssh)) }
                 (render_ids_and_paths(view, detail))
             }
-            (vm.render_notes(view))
+            (vm.render_notes(view, guest))
             @if !is_template(guest) { (graphs) }
             (log)
             (render_events_panel(view, detail))
@@ -124,6 +136,7 @@ fn render_details(view: &View, detail: &GuestDetail, vm: &VmSummary, ssh: &Marku
                 dt { (labels.is_member) }
                 dd { a href={ "/nodes/" (member) } { (member) } }
             }
+            (view.render_pool_of(guest))
             dt { (labels.tags) }
             dd #guest-tags {
                 (render_named_tags(view, &guest.tags))

@@ -11,14 +11,13 @@ use peerage_model::access::Privilege;
 use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
-use super::power_runner::{new_operation_id, run_power_action};
+use super::power_runner::{new_operation_id, run_on_one_guest};
 use crate::i18n::MessageCatalog;
 use crate::layout::Confirmation;
 use crate::state::{guest_url, is_template};
 use crate::view::View;
 
-/// How long the page waits for an action. After that, live updates and the guest's events show the
-/// result.
+/// How long the page waits for an action. After that, it shows the action's task.
 const ACTION_WAIT: Duration = Duration::from_secs(3);
 
 /// The entries, in the order of the menu. Each needs `guest.power`.
@@ -42,7 +41,8 @@ const RESET: Runner = Runner { is_possible: is_reset_possible, run: run_reset };
 struct Runner {
     /// Returns whether the entry with this name applies to the guest now.
     is_possible: fn(&Guest, &str) -> bool,
-    run: for<'r> fn(&'r View, &'r Guest, &'r PowerForm) -> BoxFuture<'r, ApiResult<()>>,
+    /// Runs it, and returns the task that the page is to follow.
+    run: for<'r> fn(&'r View, &'r Guest, &'r PowerForm) -> BoxFuture<'r, ApiResult<Option<String>>>,
 }
 
 /// Selects the sentence that says what an entry does, given the names of the guest and its node.
@@ -86,8 +86,12 @@ pub(super) fn possible_items(view: &View, guest: &Guest) -> Vec<&'static PowerIt
     POWER_MENU.iter().filter(|item| (item.runner.is_possible)(guest, item.name)).collect()
 }
 
-/// Runs the entry that the form names.
-pub(super) async fn run_item(view: &View, guest: &Guest, form: &PowerForm) -> ApiResult<()> {
+/// Runs the entry that the form names. Returns the task that the page is to follow.
+pub(super) async fn run_item(
+    view: &View,
+    guest: &Guest,
+    form: &PowerForm,
+) -> ApiResult<Option<String>> {
     let item = POWER_MENU.iter().find(|item| item.name == form.action);
     (item.ok_or_else(unknown_action_error)?.runner.run)(view, guest, form).await
 }
@@ -114,14 +118,10 @@ fn run_action<'r>(
     view: &'r View,
     guest: &'r Guest,
     form: &'r PowerForm,
-) -> BoxFuture<'r, ApiResult<()>> {
+) -> BoxFuture<'r, ApiResult<Option<String>>> {
     Box::pin(async move {
         let action = find_action(&form.action).ok_or_else(unknown_action_error)?;
-        let guests = std::slice::from_ref(guest);
-        let mut outcomes =
-            run_power_action(view, action, guests, &form.operation, ACTION_WAIT).await;
-        // The only guest has index 0. It has no outcome if the action is still running.
-        outcomes.remove(&0).transpose().map(drop)
+        run_on_one_guest(view, action, guest, &form.operation, ACTION_WAIT).await
     })
 }
 
@@ -133,10 +133,10 @@ fn run_reset<'r>(
     view: &'r View,
     guest: &'r Guest,
     _: &'r PowerForm,
-) -> BoxFuture<'r, ApiResult<()>> {
+) -> BoxFuture<'r, ApiResult<Option<String>>> {
     let request =
         ResetGuest { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() };
-    Box::pin(async move { view.call(request).await.map(drop) })
+    Box::pin(async move { Ok(Some(view.call(request).await?.task)) })
 }
 
 impl PowerItem {

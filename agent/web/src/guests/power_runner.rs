@@ -12,7 +12,7 @@ use peerage_base::task::spawn;
 use peerage_model::access::Caller;
 use peerage_server::api::{Agent, ApiResult};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::view::View;
 
@@ -27,6 +27,46 @@ pub(super) fn new_operation_id() -> String {
     format!("{:016x}", rand::random::<u64>())
 }
 
+fn power_request(guest: &Guest, action: Action, operation: &str) -> PowerGuest {
+    PowerGuest {
+        node: guest.node_id.clone(),
+        engine: guest.engine,
+        key: guest.key.clone(),
+        action,
+        timeout: None,
+        operation: Some(operation.to_owned()),
+    }
+}
+
+/// Runs an action on one guest, and waits up to `wait_max`. Returns its task, unless the guest's state
+/// already shows the result.
+pub(super) async fn run_on_one_guest(
+    view: &View,
+    action: Action,
+    guest: &Guest,
+    operation: &str,
+    wait_max: Duration,
+) -> ApiResult<Option<String>> {
+    let read_only = false;
+    let caller = view.authorized_caller(read_only)?;
+    let request = StartPowerTask::from(power_request(guest, action, operation));
+    let task = match view.agent.serve_form(&caller, request).await {
+        Ok(started) => started.task,
+        // The node is too old for tasks.
+        Err(error) if error.code == ErrorCode::NotFound => {
+            let guests = std::slice::from_ref(guest);
+            let mut outcomes = run_power_action(view, action, guests, operation, wait_max).await;
+            return outcomes.remove(&0).transpose().map(|_| None);
+        }
+        Err(error) => return Err(error),
+    };
+    match timeout(wait_max, wait_for_outcome(&view.agent, &caller, &task)).await {
+        Ok(Some(Err(error))) => Err(error),
+        Ok(Some(Ok(_))) if action != Action::Restart => Ok(None),
+        _ => Ok(Some(task)),
+    }
+}
+
 /// Runs an action on these guests. Returns the outcomes that arrive in time, keyed by index in
 /// `guests`.
 pub(super) async fn run_power_action(
@@ -38,14 +78,7 @@ pub(super) async fn run_power_action(
 ) -> BTreeMap<usize, ApiResult<Powered>> {
     let mut pending = Vec::new();
     for (index, guest) in guests.iter().enumerate() {
-        let request = PowerGuest {
-            node: guest.node_id.clone(),
-            engine: guest.engine,
-            key: guest.key.clone(),
-            action,
-            timeout: None,
-            operation: Some(operation.to_owned()),
-        };
+        let request = power_request(guest, action, operation);
         let agent = view.agent.clone();
         let read_only = false;
         let caller = view.authorized_caller(read_only);

@@ -116,7 +116,7 @@ texts! {
         maintenance: "Maintenance", "維護中";
         marked: "No guest was stopped.", "未停止任何客體。";
         draining: "Its guests are being stopped.", "正在停止客體。";
-        drained: "Its guests are stopped.", "客體已停止。";
+        drained: "No guest runs on it.", "其上沒有執行中的客體。";
         resuming: "Its guests are being started.", "正在啟動客體。";
         incomplete:
             "Some guests did not change state, or the operation was interrupted. Drain again, or \

@@ -87,7 +87,7 @@ fn check_drain_and_resume(browser: &Browser, dockerd: &Dockerd) {
     browser.wait_for_text("#plan", "web docker");
     screenshot_and_check_accessibility(browser, "drain");
     browser.fill_input("#reason", "new disks\n");
-    browser.wait_for_text("#maintenance", "In maintenance: pve-2. Its guests are stopped.");
+    browser.wait_for_text("#maintenance", "In maintenance: pve-2. No guest runs on it.");
     screenshot_and_check_accessibility(browser, "node-in-maintenance");
     browser.click("#resume");
     browser.click("#plan button");

@@ -51,13 +51,21 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
         vm: Some(vm.id.to_string()),
         all_nodes: true,
     };
-    let list = view.call(request).await;
+    let mut list = view.call(request).await;
+    let mut entries = entries.clone();
+    if let Ok(VmBackupList { backups, .. }) = &mut list {
+        // The node sorts by name first, and the VM may have had several.
+        backups.sort_by(|a, b| b.id.backup.cmp(&a.id.backup));
+        if let Some(newest) = backups.first().filter(|_| !entries.has("storage")) {
+            entries.set("storage", &newest.id.storage);
+        }
+    }
 
     let not_set_up = notice_for_node(view, Need::Backups, &guest.node_id).await;
     // Other nodes can have backups of this VM.
     let has_backups = list.as_ref().is_ok_and(|list| !list.backups.is_empty());
 
-    let panels = Widgets::render_form(view, entries, error, |widgets| {
+    let panels = Widgets::render_form(view, &entries, error, |widgets| {
         html! {
             @if let Some(notice) = &not_set_up {
                 (notice)

@@ -104,13 +104,9 @@ fn render_fields(widgets: &Widgets<'_>, page: &VmView, host: &VmHost) -> Markup 
     let labels = &widgets.view.messages().vms;
     let forms = &widgets.view.messages().forms;
     let default = widgets.default_label(labels.linked_if_possible);
-    let modes = if vm.template {
-        Choices::blank(&default)
-            .option("true", labels.linked_clone)
-            .option("false", labels.full_clone)
-    } else {
-        Choices::default().option("false", labels.full_clone)
-    };
+    let modes = Choices::blank(&default)
+        .option("true", labels.linked_clone)
+        .option("false", labels.full_clone);
 
     let inherited_user = vm.cloud_init.as_ref().and_then(|init| init.user.as_deref());
     let default_user = inherited_user.unwrap_or(labels.user_of_image);
@@ -122,7 +118,9 @@ fn render_fields(widgets: &Widgets<'_>, page: &VmView, host: &VmHost) -> Markup 
         div.body.fields.two {
             (widgets.field("name", labels.name).help(labels.name_help).input())
             (widgets.field("target", view.messages().vm_changes.target_node).select(&nodes))
-            (widgets.field("linked", labels.mode).help(labels.mode_help).select(&modes))
+            @if vm.template {
+                (widgets.field("linked", labels.mode).help(labels.mode_help).select(&modes))
+            }
             (widgets.storage_select(host, labels.storage_of_source))
             (widgets.pool_select(&guest.node_id))
             div.wide { (widgets.field("start", labels.start).checkbox()) }

@@ -23,6 +23,7 @@ use super::passthrough::{render_new_device_fields, render_option_fields};
 use super::startup;
 use super::target::VmView;
 use super::widgets::{Widgets, render_warning};
+use crate::view::View;
 
 pub(super) fn render_fields(
     page: &VmView,
@@ -42,10 +43,7 @@ pub(super) fn render_fields(
         }
         EditKind::Notes => widgets.field("notes", view.messages().vm_import.notes).textarea(),
         EditKind::Startup => startup::render_fields(widgets),
-        EditKind::Revert => html! {
-            p { (view.messages().vm_changes.revert_means) }
-            (render_changes(view, &vm.pending))
-        },
+        EditKind::Revert => render_reverted(view, vm),
         EditKind::MoveDisk(disk) => render_move_fields(widgets, host, disk),
         EditKind::Cdrom => html! {
             (render_image_field(widgets, vm.iso.as_ref(), images))
@@ -126,6 +124,21 @@ pub(super) fn render_fields(
                 div { (render_card(view, card, VmStage::Existing)) }
             }
         }
+    }
+}
+
+/// Renders what a revert does, which is the reverse of each pending change.
+fn render_reverted(view: &View, vm: &VmDetails) -> Markup {
+    let labels = &view.messages().vm_changes;
+    let (kept, mut reverted): (Vec<_>, Vec<_>) =
+        vm.pending.iter().cloned().partition(|change| change.item == HardwareItem::CloudInit);
+    for change in &mut reverted {
+        std::mem::swap(&mut change.current, &mut change.next);
+    }
+    html! {
+        p { (labels.revert_means) }
+        (render_changes(view, &reverted))
+        @if !kept.is_empty() { (render_warning(&html! { (labels.cloud_init_stays) })) }
     }
 }
 

@@ -232,7 +232,10 @@ impl<'e> EditKind<'e> {
             Self::Fields(row) => parse_row_into(view, vm, row, entries, &mut changes)?,
             Self::Name => changes.name = Some(entries.require("name", labels.enter_value)?),
             Self::Notes => changes.notes = Some(entries.raw("notes").to_owned()),
-            Self::Startup => changes.startup = Some(startup::parse(view, entries)?),
+            Self::Startup => {
+                changes.startup = Some(startup::parse(view, entries)?);
+                changes.onboot = Some(entries.is_on("onboot"));
+            }
             Self::Revert => changes.revert = true,
             Self::MoveDisk(disk) => {
                 let storage = entries.require("storage", labels.enter_value)?;

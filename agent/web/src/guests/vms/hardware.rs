@@ -176,6 +176,8 @@ pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> M
                 div {
                     @if may_clone { a href={ (url) "/clone" } { (labels.clone) } }
                     @if may_modify {
+                        a href={ (url) "/hardware/name" } { (view.messages().vm_changes.rename) }
+                        a href={ (url) "/hardware/notes" } { (view.messages().vm_changes.edit_notes) }
                         a href={ (url) "/hardware/template" } {
                             (if is_template { labels.to_vm } else { labels.to_template })
                         }
@@ -341,13 +343,18 @@ fn render_pending(page: &VmView, may_modify: bool) -> Markup {
 }
 
 pub(super) fn render_changes(view: &View, changes: &[PendingChange]) -> Markup {
+    // Only cloud-init has words in place of its values.
+    let render_value = |item: &HardwareItem, value: &str| match item {
+        HardwareItem::CloudInit => view.render_phrase(value),
+        _ => html! { (value) },
+    };
     html! {
         dl.diff.labelled {
             @for PendingChange { item, current, next } in changes {
                 dt { (item_label(view, item)) }
                 dd {
-                    @if let Some(current) = current { del { (current) } }
-                    ins { (next.as_deref().unwrap_or(view.messages().vms.is_removed)) }
+                    @if let Some(current) = current { del { (render_value(item, current)) } }
+                    ins { (render_value(item, next.as_deref().unwrap_or(view.messages().vms.is_removed))) }
                 }
             }
         }

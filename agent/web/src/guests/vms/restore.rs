@@ -7,16 +7,16 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::guests::ListGuests;
 use peerage_api::vm_backups::{ListVmBackups, RestoreOptions, RestoreVm, VmBackup};
 use peerage_api::vms::{GetVmHost, VmHost};
 use peerage_server::api::ApiResult;
 
-use super::backup_layout::render_page;
+use super::backup_layout::{RestorePage, find_vm};
 use super::backup_list_url;
 use super::choices::Choices;
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
+use super::node_choice::eligible_nodes;
 use super::widgets::Widgets;
 use crate::view::View;
 
@@ -44,9 +44,11 @@ async fn submit(
 ) -> Result<Response, EntryError> {
     request.options = parse_options(view, entries)?;
     request.pool = entries.text("pool").filter(|_| !request.options.in_place);
-    if request.options.in_place
-        && let Some(node) = find_node_of_vm(view, &request).await?
-    {
+    if request.options.in_place {
+        if let Some(vm) = find_vm(view, &request.uuid).await? {
+            request.node = vm.node_id;
+        }
+    } else if let Some(node) = entries.text("node") {
         request.node = node;
     }
     let (_, found) = find_backup(view, &request).await?;
@@ -58,17 +60,6 @@ async fn submit(
     let task = view.submit(request).await?.task;
     // Only a dry run has no task ID, so the empty default is never used.
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
-}
-
-/// Returns the ID of the node that has the backup's VM now, if exactly one does.
-async fn find_node_of_vm(view: &View, request: &RestoreVm) -> ApiResult<Option<String>> {
-    let mut vms = view.call(ListGuests { target: "engine:libvirt".to_owned() }).await?.all();
-    // Only an outdated entry of the list has an age.
-    vms.retain(|vm| vm.key == request.uuid.as_str() && vm.age_s.is_none());
-    match vms.as_slice() {
-        [vm] => Ok(Some(vm.node_id.clone())),
-        _ => Ok(None),
-    }
 }
 
 /// Returns the name of the restoring node, and the backup, preferably an intact copy on that node.
@@ -110,7 +101,10 @@ async fn check_typed_name(
 ) -> Result<(), EntryError> {
     let preview = view.submit(RestoreVm { dry_run: true, ..request.clone() }).await?;
     if preview.plan.name.trim() != entries.raw("name").trim() {
-        return Err(EntryError::at("name", view.messages().vms.wrong_name));
+        return Err(EntryError::at(
+            "name",
+            (view.messages().vm_changes.type_name)(&preview.plan.name),
+        ));
     }
     Ok(())
 }
@@ -141,30 +135,35 @@ async fn load_form(
         Some(listed) => listed.label(),
         None => backup.to_string(),
     };
+    let page = RestorePage::load(view, &node, &uuid).await;
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #restore method="post" action=(view.current_path()) {
-                header { h2.break { (label) (view.messages().guests.on_node) (node) } }
-                (render_fields(widgets, &host, &request.node))
+                header { h2.break { (label) } }
+                (render_fields(widgets, &host, &node))
                 div.foot {
                     button.btn.primary { (labels.restore) }
                     a.btn #one-disk href={ (view.current_path()) "/disk" } {
                         (view.messages().vm_changes.restore_disk)
                     }
-                    a.btn href=(backup_list_url::url(&node, uuid.as_str())) {
+                    a.btn href=(page.cancel_url) {
                         (view.messages().shell.cancel)
                     }
                 }
             }
         }
     });
-    render_page(view, labels.restore, &form, error)
+    page.render(view, labels.restore, &form, error)
 }
 
 fn render_fields(widgets: &Widgets<'_>, host: &VmHost, node: &str) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().vm_backups;
     let modes = Choices::blank(labels.as_new).option("true", labels.in_place);
+    let mut nodes = Choices::blank(node);
+    for other in eligible_nodes(view).filter(|other| other.name != node) {
+        nodes = nodes.option(&other.id, &other.name);
+    }
     let storages = Choices::blank(labels.as_in_backup).names(&host.storages);
     let networks =
         Choices::blank(labels.as_in_backup).option("none", labels.no_network).names(&host.networks);
@@ -174,10 +173,11 @@ fn render_fields(widgets: &Widgets<'_>, host: &VmHost, node: &str) -> Markup {
             (widgets.field("name", view.messages().vms.name)
                 .help(labels.restored_name_help)
                 .input())
+            div.if-new { (widgets.field("node", view.messages().vm_changes.target_node).select(&nodes)) }
             (widgets.field("storage", labels.storage).select(&storages))
             (widgets.field("network", labels.network).select(&networks))
-            (widgets.pool_select_with_default(node, view.messages().pools.as_original))
-            div.wide { (widgets.field("start", view.messages().vms.start).checkbox()) }
+            div.if-new { (widgets.pool_select_with_default(node, view.messages().pools.as_original)) }
+            div.wide { (widgets.field("start", view.messages().vm_changes.start_restored).checkbox()) }
         }
     }
 }

@@ -8,8 +8,7 @@ use peerage_api::vm_backups::{DiskRestore, RestoreOptions, RestoreVm};
 use peerage_api::vms::{GetVmHost, TEMPLATE_STATUS};
 use peerage_model::access::Privilege;
 
-use super::backup_layout::render_page;
-use super::backup_list_url;
+use super::backup_layout::RestorePage;
 use super::choices::Choices;
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
@@ -107,6 +106,7 @@ async fn load_form(
     };
 
     let title = found.as_ref().map_or_else(|| request.backup.to_string(), |backup| backup.label());
+    let page = RestorePage::load(view, &node, &request.uuid).await;
     let form = Widgets::render_form(view, entries, error, |widgets| {
         let buses = Choices::blank(&widgets.default_label(labels.bus_of_first_disk))
             .option("virtio", "VirtIO")
@@ -131,12 +131,12 @@ async fn load_form(
                 }
                 div.foot {
                     button.btn.primary { (messages.vm_backups.restore) }
-                    a.btn href=(backup_list_url::url(&node, request.uuid.as_str())) {
+                    a.btn href=(page.cancel_url) {
                         (messages.shell.cancel)
                     }
                 }
             }
         }
     });
-    render_page(view, labels.restore_disk, &form, error)
+    page.render(view, labels.restore_disk, &form, error)
 }

@@ -13,8 +13,8 @@ pub(super) fn render_value(view: &View, startup: &Startup) -> Markup {
         Some(order) => format!("{} {order}", labels.order),
         None => labels.any_order.to_owned(),
     }];
-    parts.extend(startup.up.map(|seconds| format!("{} {seconds}", labels.up)));
-    parts.extend(startup.down.map(|seconds| format!("{} {seconds}", labels.down)));
+    parts.extend(startup.up.map(labels.then_waits));
+    parts.extend(startup.down.map(labels.forced_after));
     html! { (parts.join(view.messages().forms.separator)) }
 }
 
@@ -30,6 +30,7 @@ pub(super) fn prefill(vm: &VmDetails, entries: &mut Entries) {
 pub(super) fn render_fields(widgets: &Widgets<'_>) -> Markup {
     let labels = &widgets.view.messages().vm_changes;
     html! {
+        (widgets.field("onboot", widgets.view.messages().vms.onboot).checkbox())
         (widgets.field("order", labels.order).help(labels.order_help).input())
         (widgets.field("up", labels.up).placeholder("0").input())
         (widgets.field("down", labels.down).help(labels.down_help).input())

@@ -1,9 +1,12 @@
 //! The parts of a guest's Summary that only a libvirt VM has.
 
+use std::collections::BTreeSet;
+
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, Guest};
 use peerage_api::vm_statistics::{ListVmStatistics, VmStatistics};
 use peerage_api::vms::{GetVm, VmDetails};
+use peerage_model::access::Privilege;
 use tokio::time::timeout;
 
 use super::fields::item_label;
@@ -93,7 +96,7 @@ impl VmSummary {
     /// Renders entries of the description list with the VM's details.
     pub(crate) fn render_facts(&self, view: &View) -> Markup {
         let nets = self.details.iter().flat_map(|vm| &vm.nets);
-        let networks = Vec::from_iter(nets.map(|card| card.network.as_str()));
+        let networks = Vec::from_iter(BTreeSet::from_iter(nets.map(|card| card.network.as_str())));
         html! {
             @if !networks.is_empty() {
                 dt { (view.messages().vms.network) }
@@ -120,11 +123,17 @@ impl VmSummary {
         }
     }
 
-    pub(crate) fn render_notes(&self, view: &View) -> Markup {
+    pub(crate) fn render_notes(&self, view: &View, guest: &Guest) -> Markup {
+        let may_modify = view.denial_reason(Privilege::GuestModify.on(guest.resource())).is_none();
         html! {
             @if let Some(notes) = self.details.as_ref().and_then(|vm| vm.notes.as_ref()) {
                 section.panel #notes {
-                    header { h2 { (view.messages().vm_import.notes) } }
+                    header {
+                        h2 { (view.messages().vm_import.notes) }
+                        @if may_modify {
+                            a.btn href={ (guest_url(guest)) "/hardware/notes" } { (view.messages().lists.edit) }
+                        }
+                    }
                     div.body.lines.break { (notes) }
                 }
             }

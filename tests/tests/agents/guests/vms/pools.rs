@@ -297,6 +297,7 @@ fn pages_manage_a_pool_and_name_what_its_users_lack() {
     let page = ada.get(&fleet[0], "/pools/dev");
     assert!(page.contains("/guests/new?pool=dev") && page.contains(">web<"), "{page}");
     assert!(!page.contains("foreign") && !page.contains("remove-pool"), "{page}");
+    assert!(ada.get(&fleet[0], &format!("/guests/{guest}")).contains(r#"id="guest-pool""#));
     assert!(ada.get(&fleet[0], "/guests?q=pool:dev").contains("1 of 1"));
     assert!(ada.get(&fleet[0], "/guests/new?pool=dev").contains(r#"<option value="dev" selected"#));
     assert!(root.get(&fleet[0], &format!("/guests/{guest}/permissions")).contains("user:ada"));

@@ -37,6 +37,7 @@ fn running_vm_is_changed_cloned_and_given_a_backed_up_disk_by_clicking() {
         browser.wait_for_text("#guest-head h1", "Running");
         run(host, "peerage guest kill shop");
         browser.wait_for_text_within(LATER, "#guest-head h1", "Stopped");
+        assert_eq!(browser.current_path(), format!("{page}/backups"));
         browser.click("#guest-head #start");
         browser.wait_for_text_within(LATER, "main:has(#back-up) #guest-head h1", "Running");
     });
@@ -104,6 +105,7 @@ fn change_hardware(browser: &Browser) {
     save(browser, "Pending");
     inspect(browser, "pending");
     browser.click_text("Revert");
+    browser.wait_for_text("#edit del", "2");
     inspect(browser, "revert");
     browser.click("#edit .primary");
     browser.wait_for_text_within(LATER, "main:has(#hardware):not(:has(#pending))", "disk2");
@@ -112,6 +114,8 @@ fn change_hardware(browser: &Browser) {
 fn restore_disk(browser: &Browser) {
     browser.click_text("Backups");
     browser.click_text("Restore");
+    browser.wait_for_text("main:has(#restore) #guest-head", "shop");
+    inspect(browser, "restore");
     browser.click_text("Restore one disk");
     browser.wait_for_text("#restore-disk", "UUIDs");
     browser.choose_option("Hard disk", "disk1 (4 MiB)");
@@ -138,14 +142,15 @@ fn reset_and_restart(browser: &Browser, host: &Host) {
     browser.click("#reset");
     browser.wait_for_text("#confirm-reset", "loses what it has not saved");
     browser.click("#confirm-reset .danger");
-    wait_for(host, "peerage task list", "guest.reset");
+    browser.wait_for_text_within(LATER, "#job", "was reset");
 
     run(host, "peerage guest set shop --cores 2");
     browser.open_page(&browser.current_path());
     browser.click("#pending #page-restart");
     browser.click("#page-confirm-restart .primary");
     // This guest has no ACPI, so the test ends it in its place.
-    wait_for(host, "peerage task list", "guest.restart");
+    browser.wait_for_text_within(LATER, "#job", "it is shut down and started again");
     run(host, "virsh qemu-monitor-command a --hmp quit || true");
     wait_for(host, "virsh vcpucount a --live --active", "2");
+    browser.wait_for_text_within(LATER, "#job", "has applied its pending changes");
 }
