@@ -37,7 +37,7 @@ fn vms_are_created_changed_cloned_and_removed_by_clicking() {
         remove(&browser, host);
 
         host.run_engine_command(ENGINES[3].create);
-        let key = &other.wait_for_guest("libvirt", "one", |_| true)["key"];
+        let key = &other.wait_for_guest("libvirt", "one", |guest| !guest.is_null())["key"];
         browser.open_page(&format!("/guests/pve-1/libvirt/{}/hardware", key.as_str().unwrap()));
         browser.wait_for_text("#unmanaged", "peerage guest adopt");
         inspect(&browser, "unmanaged");

@@ -76,7 +76,7 @@ fn linux_gets_and_loses_disks_and_cards_and_then_migrates() {
 
     change(first, "--add-disk san:4M --add-disk san:5M,bus=scsi --add-net lan1");
     wait_in_guest(first, disks, "4 5 8");
-    let backend_mtu = run(first, "cat /sys/class/net/backend/mtu");
+    let backend_mtu = run(first, "ip -o link show backend | awk '{ print $5 }'");
     wait_in_guest(first, cards, &format!("{backend_mtu} 1500"));
 
     change(first, "--set-net net1=lan2");

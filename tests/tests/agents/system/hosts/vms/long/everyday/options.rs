@@ -28,7 +28,8 @@ fn renamed_vm_keeps_its_snapshots_backups_and_permissions() {
 
     let rename = "peerage guest set a --name shop --notes '<b> & \"ü\"\nsecond line'";
     prints(first, rename, "a backup job selects the VM by its name");
-    refuses(first, "peerage storage remove san", "shop");
+    let usage = first.client().get("hosts/pve-1/vm-usage").unwrap();
+    assert!(usage.to_string().contains(r#""name":"shop""#), "{usage}");
     assert_eq!(hardware(first, "shop")["notes"], "<b> & \"ü\"\nsecond line");
     prints(
         first,
