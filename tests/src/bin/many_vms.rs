@@ -19,7 +19,7 @@ const HARDWARE: &str = "--disk one:64M --memory 64M --net lan";
 /// The arguments of `peerage guest` that follow the creation of `vm`. They leave no VM behind.
 const OPERATIONS: [&str; 15] = [
     "show vm",
-    "set vm --cpus 2",
+    "set vm --cores 2",
     "set vm --move-disk disk0=two",
     "snapshot add vm first",
     "snapshot rollback vm first --yes",
