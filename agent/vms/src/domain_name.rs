@@ -24,13 +24,14 @@ pub(crate) fn prepare(
     let id = &spec.id;
     let wanted = &spec.name;
     let Some(state) = state else {
-        let is_taken = is_taken(worker, id, wanted)?;
-        return Ok(if is_taken { format!("{wanted}-{id:.8}") } else { wanted.clone() });
+        // If another VM really has the name, libvirt refuses the definition.
+        let is_former = is_former_name_of_other(worker, id, wanted)?;
+        return Ok(if is_former { format!("{wanted}-{id:.8}") } else { wanted.clone() });
     };
 
     let current = Domain::parse(&state.xml)?.name;
     let is_in_use = state.live_xml.is_some() || state.is_saved;
-    if current == *wanted || is_in_use || is_taken(worker, id, wanted)? {
+    if current == *wanted || is_in_use || other_domain(worker, id, wanted)?.is_some() {
         return Ok(current);
     }
     if let Err(error) = worker.hypervisor.rename(id, wanted) {
@@ -50,7 +51,16 @@ fn read(worker: &Worker, id: &VmId) -> Result<String> {
     }
 }
 
-fn is_taken(worker: &Worker, id: &VmId, name: &str) -> Result<bool> {
-    let domains = worker.hypervisor.list()?;
-    Ok(domains.iter().any(|(other, other_name)| other != id && other_name == name))
+/// Returns the domain other than `id` that has a name.
+fn other_domain(worker: &Worker, id: &VmId, name: &str) -> Result<Option<VmId>> {
+    let mut domains = worker.hypervisor.list()?.into_iter();
+    let found = domains.find(|(other, other_name)| other != id && other_name == name);
+    Ok(found.map(|(other, _)| other))
+}
+
+/// Returns whether a domain other than `id` has a name that its VM no longer has.
+fn is_former_name_of_other(worker: &Worker, id: &VmId, name: &str) -> Result<bool> {
+    let Some(other) = other_domain(worker, id, name)? else { return Ok(false) };
+    let Some(state) = worker.hypervisor.state(&other)? else { return Ok(false) };
+    Ok(Domain::parse(&state.xml)?.vm_name != name)
 }

@@ -143,14 +143,8 @@ fn remedy_for_moving_disks_within_a_node_works() {
     let Some(site) = migration_site(2) else { return };
     let host = &site[0];
     create(host, "a", "--start");
-    refuses(host, "peerage guest migrate pve-1/a pve-1 --storage san", "to another node and back");
-    prints(
-        host,
-        &format!(
-            "{MIGRATE}; peerage guest migrate pve-2/a pve-1 --storage san; virsh domblklist a"
-        ),
-        "/mnt/san/",
-    );
+    refuses(host, "peerage guest migrate pve-1/a pve-1 --storage san", "--move-disk DISK=STORAGE");
+    prints(host, "peerage guest set a --move-disk disk0=san; virsh domblklist a", "/mnt/san/");
 }
 
 /// OpenNebula 6767: a locked VM blocked the maintenance. PegaProx 276: a node in maintenance was chosen
