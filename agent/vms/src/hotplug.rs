@@ -23,6 +23,7 @@ use peerage_vm::spec::{Disk, Nic, VmSpec};
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
+use crate::device_labels::reset_use_count;
 use crate::error::interrupted;
 use crate::hypervisor::read_live_domain;
 use crate::open_files::check_open_files;
@@ -176,15 +177,19 @@ impl Hotplug<'_> {
             return Ok(());
         }
         info!(vm = %self.spec.id, disk = disk.name(), "changing a disk of the running VM");
-        if disk.is_detached { self.unplug_disk(disk, steps) } else { self.plug_disk(disk, steps) }
+        if disk.is_detached {
+            return self.unplug_disk(disk, steps);
+        }
+        self.plug_disk(live, disk, steps)
     }
 
-    fn plug_disk(&self, disk: &Disk, steps: Vec<DiskStep>) -> Result<()> {
+    fn plug_disk(&self, live: &Domain, disk: &Disk, steps: Vec<DiskStep>) -> Result<()> {
         // These are the checks that the hook makes at a start.
         let driver = self.worker.driver(&disk.chain.volume);
         driver.open(&disk.chain)?;
         driver.check_locks()?;
         driver.give_to_qemu(self.qemu_user, DiskAccess::ReadWrite)?;
+        reset_use_count(self.worker.system.as_ref(), live, disk);
         self.run_disk_steps(steps)?;
 
         let live = self.require_live()?;

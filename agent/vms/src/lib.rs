@@ -10,6 +10,7 @@ mod backup;
 mod backup_export;
 mod bridges;
 mod channel;
+mod device_labels;
 mod disk_metadata;
 mod domain_name;
 mod durable;

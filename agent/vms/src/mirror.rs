@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tracing::{info, warn};
 
+use crate::device_labels::reset_use_count;
 use crate::hypervisor::read_live_domain;
 use crate::migration_journal::boot_id;
 use crate::open_files::check_open_files;
@@ -104,6 +105,7 @@ pub(crate) fn copy_and_pivot(
 
     let calls = worker.hypervisor.live_changes();
     worker.channel.report(format_args!("copying {} while the VM runs", destination.name()));
+    reset_use_count(worker.system.as_ref(), live, destination);
     calls.begin_mirror(id, target, destination)?;
     check_opened_destination(worker, id)?;
     wait_until_ready(worker, id, target, destination)?;
