@@ -42,8 +42,10 @@ struct Runner {
     /// Returns whether the entry with this name applies to the guest now.
     is_possible: fn(&Guest, &str) -> bool,
     /// Runs it, and returns the task that the page is to follow.
-    run: for<'r> fn(&'r View, &'r Guest, &'r PowerForm) -> BoxFuture<'r, ApiResult<Option<String>>>,
+    run: for<'r> fn(&'r View, &'r Guest, &'r PowerForm) -> TaskFuture<'r>,
 }
+
+type TaskFuture<'r> = BoxFuture<'r, ApiResult<Option<String>>>;
 
 /// Selects the sentence that says what an entry does, given the names of the guest and its node.
 type Consequence = fn(&MessageCatalog) -> fn(&str, &str) -> String;
@@ -114,11 +116,7 @@ fn is_action_possible(guest: &Guest, name: &str) -> bool {
     action == Action::Kill || !is_migrating
 }
 
-fn run_action<'r>(
-    view: &'r View,
-    guest: &'r Guest,
-    form: &'r PowerForm,
-) -> BoxFuture<'r, ApiResult<Option<String>>> {
+fn run_action<'r>(view: &'r View, guest: &'r Guest, form: &'r PowerForm) -> TaskFuture<'r> {
     Box::pin(async move {
         let action = find_action(&form.action).ok_or_else(unknown_action_error)?;
         run_on_one_guest(view, action, guest, &form.operation, ACTION_WAIT).await
@@ -129,11 +127,7 @@ fn is_reset_possible(guest: &Guest, _name: &str) -> bool {
     ResetGuest::is_offered(guest.engine, guest.kind) && is_action_possible(guest, "restart")
 }
 
-fn run_reset<'r>(
-    view: &'r View,
-    guest: &'r Guest,
-    _: &'r PowerForm,
-) -> BoxFuture<'r, ApiResult<Option<String>>> {
+fn run_reset<'r>(view: &'r View, guest: &'r Guest, _: &'r PowerForm) -> TaskFuture<'r> {
     let request =
         ResetGuest { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() };
     Box::pin(async move { Ok(Some(view.call(request).await?.task)) })
