@@ -21,7 +21,7 @@ pub(super) async fn find_vm(view: &View, uuid: &VmId) -> ApiResult<Option<Guest>
     Ok(if vms.len() == 1 { vms.pop() } else { None })
 }
 
-/// Where a form that restores a backup is shown: among the pages of the backup's VM, if that exists.
+/// The layout of a restore form. It has the header and tabs of the backup's VM, if that exists.
 pub(super) struct RestorePage {
     vm: Option<Guest>,
     /// The list from which the user has come.
