@@ -6,7 +6,12 @@
 //!
 //! A backup and the clone of a running VM use this on the VM's host. A *bitmap* tracks the blocks
 //! that were written since a backup, and a *checkpoint* is libvirt's name for one bitmap in each disk.
+//!
+//! libvirt's checkpoints need qcow2. Any other open disk gets a *transient* bitmap in QEMU's memory.
+//! That begins just before the job, and is read just after the next one has begun. So it may mark a
+//! few blocks too many, but never too few.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::net::Shutdown;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -16,14 +21,15 @@ use std::time::{Duration, Instant};
 
 use peerage_engines::RunState;
 use peerage_guest::vm::{ByteSize, Consistency, DataChannel, VmErrorKind, VmId};
-use peerage_vm::backup::{OpenDisk, PullBackup, checkpoint_xml};
+use peerage_vm::backup::{OpenDisk, PullBackup, checkpoint_xml, exported_node};
 use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tracing::{info, warn};
 
-use crate::disk_metadata::{BITMAP_PREFIX, DiskEditor};
+use crate::disk_metadata::{BITMAP_PREFIX, BitmapSupport, DiskEditor};
 use crate::error::{AtPath as _, interrupted, optional};
 use crate::freeze::while_frozen;
 use crate::host::Host;
@@ -75,6 +81,13 @@ impl Stored for Journal {
     }
 }
 
+/// How an NBD client asks for a disk.
+pub(crate) struct ExportNames {
+    pub(crate) export: String,
+    /// The bitmap of the changes, for an incremental backup.
+    pub(crate) bitmap: Option<String>,
+}
+
 /// An export in progress. It holds a lock, so that [`recover`] does not take it for abandoned.
 pub(crate) struct Export<'a> {
     worker: &'a Worker,
@@ -82,6 +95,8 @@ pub(crate) struct Export<'a> {
     spec: &'a VmSpec,
     /// For an incremental backup, the dirty bitmap that the previous backup has started.
     base_bitmap: Option<&'a str>,
+    /// The indexes of the disks whose bitmaps are transient.
+    transient: BTreeSet<u8>,
     journal: Journal,
     _lock: File,
 }
@@ -100,6 +115,13 @@ impl<'a> Export<'a> {
             LOCK_TIMEOUT,
         )?;
 
+        let mut transient = BTreeSet::new();
+        for disk in spec.disks.iter().filter(|disk| editor.is_open(disk)) {
+            if editor.inspect(disk)?.bitmap_support == BitmapSupport::Transient {
+                transient.insert(disk.index);
+            }
+        }
+
         let scratch_root = worker.policy.backups.scratch.as_ref().unwrap_or(&worker.state.0);
         let journal = Journal {
             qemu_sockets: random_socket_dir(),
@@ -107,7 +129,7 @@ impl<'a> Export<'a> {
             scratch: format!("{}/{}.scratch", scratch_root.display(), spec.id),
         };
         worker.state.write_json(&spec.id, EXPORT, &journal).map_err(interrupted)?;
-        Ok(Self { worker, editor, spec, base_bitmap, journal, _lock })
+        Ok(Self { worker, editor, spec, base_bitmap, transient, journal, _lock })
     }
 
     /// Captures the disks as they are now, and returns how consistent that state is. A bitmap with
@@ -118,12 +140,13 @@ impl<'a> Export<'a> {
             DirBuilder::new().mode(0o711).create(dir).at(dir)?;
         }
 
-        // Closed disks get their bitmap here, and open disks from libvirt's job below.
+        // Open disks with persistent bitmaps get theirs from libvirt's job below.
         let mut open_disks = Vec::new();
         for disk in &self.spec.disks {
-            if let Some(open_disk) = self.editor.find_open(disk) {
-                open_disks.push((disk, open_disk));
-            } else if let Some(name) = new_bitmap {
+            open_disks.extend(self.editor.find_open(disk).map(|open_disk| (disk, open_disk)));
+            if let Some(name) = new_bitmap
+                && (!self.editor.is_open(disk) || self.transient.contains(&disk.index))
+            {
                 self.editor.add_bitmap(disk, name)?;
             }
         }
@@ -135,6 +158,13 @@ impl<'a> Export<'a> {
         self.begin_job(&open_disks, new_bitmap, freeze)
     }
 
+    /// Returns the XML of a checkpoint, unless no open disk has persistent bitmaps.
+    fn checkpoint(&self, name: Option<&str>, open_disks: &[(&Disk, &OpenDisk)]) -> Option<String> {
+        let mut disks = open_disks.to_vec();
+        disks.retain(|(disk, _)| !self.transient.contains(&disk.index));
+        if disks.is_empty() { None } else { Some(checkpoint_xml(name?, &disks)) }
+    }
+
     /// Checks the scratch space, lets QEMU create its socket, and registers the base bitmap.
     fn prepare_job(&self, open_disks: &[(&Disk, &OpenDisk)]) -> Result<()> {
         let worker = self.worker;
@@ -144,8 +174,7 @@ impl<'a> Export<'a> {
             self.qemu_sockets().give_to_qemu(record.qemu_user)?;
         }
         // libvirt exports a bitmap only if it knows a checkpoint of that name.
-        if let Some(name) = self.base_bitmap {
-            let xml = checkpoint_xml(name, open_disks);
+        if let Some(xml) = self.checkpoint(self.base_bitmap, open_disks) {
             worker.hypervisor.backup_jobs().record_checkpoint(id, &xml)?;
         }
         Ok(())
@@ -161,14 +190,16 @@ impl<'a> Export<'a> {
         let Self { worker, journal, .. } = self;
         let id = &self.spec.id;
         let socket = &self.qemu_sockets().path(QEMU_SOCKET);
+        let has_persistent_bitmaps = open_disks.len() > self.transient.len();
         let job = PullBackup {
             disks: open_disks,
+            transient: &self.transient,
             socket,
             scratch_dir: &journal.scratch,
-            since: self.base_bitmap,
+            since: self.base_bitmap.filter(|_| has_persistent_bitmaps),
         };
         let job_xml = job.to_xml();
-        let checkpoint = new_bitmap.map(|name| checkpoint_xml(name, open_disks));
+        let checkpoint = self.checkpoint(new_bitmap, open_disks);
         let begin_job =
             || worker.hypervisor.backup_jobs().begin_backup(id, &job_xml, checkpoint.as_deref());
         if freeze == Freeze::IfPossible {
@@ -200,19 +231,49 @@ impl<'a> Export<'a> {
         Ok(())
     }
 
-    /// Calls `read` with a connection to a disk's export, and the name of its exported bitmap.
+    /// Calls `read` with a connection to a disk's export.
     pub(crate) fn read_disk<T>(
         &self,
         disk: &Disk,
-        read: impl FnOnce(UnixStream, Option<String>) -> Result<T>,
+        read: impl FnOnce(UnixStream, ExportNames) -> Result<T>,
     ) -> Result<T> {
-        if self.editor.is_open(disk) {
-            let sockets = self.qemu_sockets();
-            let bitmap = if self.base_bitmap.is_some() { Some(PullBackup::BITMAP) } else { None };
-            return read_export(&sockets, QEMU_SOCKET, bitmap, read);
-        }
+        let Some(open_disk) = self.editor.find_open(disk) else {
+            return self.read_closed_disk(disk, read);
+        };
+        let names = match self.base_bitmap {
+            None => ExportNames { export: disk.name(), bitmap: None },
+            Some(base) if self.transient.contains(&disk.index) => {
+                self.export_transient_bitmap(disk, open_disk, base)?
+            }
+            Some(_) => {
+                ExportNames { export: disk.name(), bitmap: Some(PullBackup::BITMAP.to_owned()) }
+            }
+        };
+        read_export(&self.qemu_sockets(), QEMU_SOCKET, names, read)
+    }
 
-        self.read_closed_disk(disk, read)
+    /// Exports a disk of the job a second time, with its bitmap. The export ends with the job.
+    fn export_transient_bitmap(
+        &self,
+        disk: &Disk,
+        open_disk: &OpenDisk,
+        base: &str,
+    ) -> Result<ExportNames> {
+        let hypervisor = &self.worker.hypervisor;
+        let id = &self.spec.id;
+        let Some(job_xml) = hypervisor.backup_jobs().backup_xml(id)? else { return ended_early() };
+        let Some(node) = exported_node(&job_xml, open_disk)? else {
+            fail!(Failed, "QEMU does not report the state of {}", disk.name());
+        };
+
+        let bitmap = format!("{base}-copy");
+        let export = format!("{}-changes", disk.name());
+        self.editor.copy_bitmap(disk, base, &bitmap)?;
+        let arguments = json!({
+            "type": "nbd", "id": export, "name": export, "node-name": node, "bitmaps": [bitmap],
+        });
+        hypervisor.run_qmp(id, "block-export-add", arguments)?;
+        Ok(ExportNames { export, bitmap: Some(bitmap) })
     }
 
     /// Serves a disk with qemu-nbd while `read` runs. If `read` fails, the whole operation is
@@ -220,7 +281,7 @@ impl<'a> Export<'a> {
     fn read_closed_disk<T>(
         &self,
         disk: &Disk,
-        read: impl FnOnce(UnixStream, Option<String>) -> Result<T>,
+        read: impl FnOnce(UnixStream, ExportNames) -> Result<T>,
     ) -> Result<T> {
         let sockets = Sockets::in_dir(&self.journal.own_sockets, "vm");
         let channel = &self.worker.channel;
@@ -228,11 +289,12 @@ impl<'a> Export<'a> {
         let qemu_img = QemuImg::new(channel, &disk.path())?;
         let layers = volumes::open(self.worker, &disk.chain)?;
         let socket = sockets.path(QEMU_NBD_SOCKET);
+        let names = ExportNames { export: disk.name(), bitmap: base_bitmap.map(str::to_owned) };
         thread::scope(|scope| {
             let server = scope.spawn(move || {
                 qemu_img.export(&layers, &socket, &disk.name(), base_bitmap, CacheMode::of(disk))
             });
-            let result = read_export(&sockets, QEMU_NBD_SOCKET, base_bitmap, read);
+            let result = read_export(&sockets, QEMU_NBD_SOCKET, names, read);
             if result.is_err() {
                 channel.cancel();
             }
@@ -274,20 +336,19 @@ pub(crate) fn random_socket_dir() -> String {
 fn read_export<T>(
     sockets: &Sockets,
     kind: DataChannel,
-    bitmap: Option<&str>,
-    read: impl FnOnce(UnixStream, Option<String>) -> Result<T>,
+    names: ExportNames,
+    read: impl FnOnce(UnixStream, ExportNames) -> Result<T>,
 ) -> Result<T> {
-    let Some(stream) = sockets.connect(kind) else {
-        fail!(
-            Failed,
-            "QEMU has ended the copy early, as it does when the VM is stopped: try again"
-        );
-    };
-    let result = read(stream.try_clone().at("NBD")?, bitmap.map(str::to_owned));
+    let Some(stream) = sockets.connect(kind) else { return ended_early() };
+    let result = read(stream.try_clone().at("NBD")?, names);
     // The reader may be stuck, and must not hold the export up. A failure means that the connection
     // has already ended.
     let _ = stream.shutdown(Shutdown::Both);
     result
+}
+
+fn ended_early<T>() -> Result<T> {
+    fail!(Failed, "QEMU has ended the copy early, as it does when the VM is stopped: try again")
 }
 
 /// Ends the export of a worker process that has died. This takes only the export lock, because

@@ -1,12 +1,12 @@
-//! The internal snapshots and dirty bitmaps of a VM's qcow2 disks. They are reached through QMP
-//! while QEMU has a disk open, and with qemu-img otherwise.
+//! The snapshots and dirty bitmaps of a VM's disks. Those of a qcow2 image are reached through QMP
+//! while QEMU has it open, and with qemu-img otherwise.
 //!
 //! A dirty bitmap tracks the blocks that were written since a backup, for the next incremental
 //! one. A *node* here is a block node: the name by which QMP addresses an open image.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_guest::vm::VmId;
+use peerage_guest::vm::{ImageFormat, VmId};
 use peerage_vm::backup::{OpenDisk, open_disks};
 use peerage_vm::domain::Domain;
 use peerage_vm::spec::Disk;
@@ -30,7 +30,18 @@ pub(crate) struct DiskEditor<'a> {
     domain_name: String,
 }
 
-/// What an image holds besides its data.
+/// Where a disk keeps its dirty bitmaps.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum BitmapSupport {
+    #[default]
+    None,
+    /// In the memory of the QEMU that has the disk open.
+    Transient,
+    /// In its image, which has version 3 of qcow2.
+    Persistent,
+}
+
+/// What a disk holds besides its data.
 #[derive(Default)]
 pub(crate) struct DiskMetadata {
     pub(crate) snapshots: Vec<String>,
@@ -39,8 +50,7 @@ pub(crate) struct DiskMetadata {
     pub(crate) bitmaps: BTreeMap<String, bool>,
     /// The bitmaps of other programs.
     pub(crate) foreign_bitmaps: Vec<String>,
-    /// Whether the image has version 3 of qcow2.
-    pub(crate) supports_bitmaps: bool,
+    pub(crate) bitmap_support: BitmapSupport,
 }
 
 impl<'a> DiskEditor<'a> {
@@ -66,31 +76,58 @@ impl<'a> DiskEditor<'a> {
         self.open_node(disk).is_some()
     }
 
-    /// Reads a disk's snapshots and bitmaps. Only a qcow2 disk has any.
+    /// Reads a disk's bitmaps, and the snapshots inside its image.
     pub(crate) fn inspect(&self, disk: &Disk) -> Result<DiskMetadata> {
-        match disk.capabilities().snapshots {
-            SnapshotMethod::None => return Ok(DiskMetadata::default()),
-            SnapshotMethod::Qcow2 => {}
-        }
-
-        match self.open_node(disk) {
-            Some(node) => {
-                let reply = self.run_qmp("query-named-block-nodes", json!({"flat": true}))?;
-                let Some(info) = items(&reply).find(|info| info["node-name"] == *node) else {
-                    fail!(Failed, "QEMU does not report the state of {}", disk.name());
-                };
-                Ok(parse_metadata(&info["image"], &info["dirty-bitmaps"]))
+        if self.is_open(disk) {
+            let node = self.query_node(disk)?;
+            let mut metadata = parse_metadata(&node["image"], &node["dirty-bitmaps"]);
+            if metadata.bitmap_support == BitmapSupport::None {
+                metadata.bitmap_support = BitmapSupport::Transient;
             }
-            None => {
-                let image = self.worker.images.info(&volumes::open(self.worker, &disk.chain)?)?;
-                Ok(parse_metadata(&image, &image["format-specific"]["data"]["bitmaps"]))
+            if disk.chain.format != ImageFormat::Qcow2 {
+                // QEMU passes on those of an RBD image.
+                metadata.snapshots.clear();
             }
+            return Ok(metadata);
         }
+        if disk.chain.format != ImageFormat::Qcow2 {
+            return Ok(DiskMetadata::default());
+        }
+        let image = self.worker.images.info(&volumes::open(self.worker, &disk.chain)?)?;
+        Ok(parse_metadata(&image, &image["format-specific"]["data"]["bitmaps"]))
     }
 
-    /// Adds a bitmap to a disk that is not open.
+    /// Returns QEMU's description of the top node of an open disk.
+    fn query_node(&self, disk: &Disk) -> Result<Value> {
+        let reply = self.run_qmp("query-named-block-nodes", json!({"flat": true}))?;
+        for name in self.find_open(disk).iter().flat_map(|open| [&open.node, &open.storage_node]) {
+            if let Some(node) = items(&reply).find(|node| node["node-name"] == *name) {
+                return Ok(node.clone());
+            }
+        }
+        fail!(Failed, "QEMU does not report the state of {}", disk.name())
+    }
+
+    /// Adds a bitmap to a disk that is not open, or a transient one to a disk that is.
     pub(crate) fn add_bitmap(&self, disk: &Disk, name: &str) -> Result<()> {
-        self.edit_closed(disk, ImageEdit::AddBitmap(name))
+        if !self.is_open(disk) {
+            return self.edit_closed(disk, ImageEdit::AddBitmap(name));
+        }
+        let node = self.query_node(disk)?;
+        self.run_qmp("block-dirty-bitmap-add", json!({"node": node["node-name"], "name": name}))?;
+        Ok(())
+    }
+
+    /// Copies a bitmap of an open disk to a new one that records no further writes. NBD exports only
+    /// such a bitmap. The copy counts as invalid, so the next removal of bitmaps includes it.
+    pub(crate) fn copy_bitmap(&self, disk: &Disk, from: &str, to: &str) -> Result<()> {
+        let node = &self.query_node(disk)?["node-name"];
+        let actions = json!([
+            {"type": "block-dirty-bitmap-add", "data": {"node": node, "name": to, "disabled": true}},
+            {"type": "block-dirty-bitmap-merge", "data": {"node": node, "target": to, "bitmaps": [from]}},
+        ]);
+        self.run_qmp("transaction", json!({"actions": actions}))?;
+        Ok(())
     }
 
     /// Removes peerage's bitmaps that are invalid, or for which `is_obsolete` holds.
@@ -113,13 +150,12 @@ impl<'a> DiskEditor<'a> {
     }
 
     fn remove_bitmap(&self, disk: &Disk, name: &str) -> Result<()> {
-        match self.open_node(disk) {
-            Some(node) => {
-                self.run_qmp("block-dirty-bitmap-remove", json!({"node": node, "name": name}))?;
-                Ok(())
-            }
-            None => self.edit_closed(disk, ImageEdit::RemoveBitmap(name)),
+        if !self.is_open(disk) {
+            return self.edit_closed(disk, ImageEdit::RemoveBitmap(name));
         }
+        let node = &self.query_node(disk)?["node-name"];
+        self.run_qmp("block-dirty-bitmap-remove", json!({"node": node, "name": name}))?;
+        Ok(())
     }
 
     /// Takes a snapshot of those of the disks that are open, all at one instant.
@@ -216,11 +252,12 @@ fn parse_metadata(image: &Value, bitmap_list: &Value) -> DiskMetadata {
             foreign_bitmaps.insert(name);
         }
     }
+    let is_version_3 = image["format-specific"]["data"]["compat"] == "1.1";
     DiskMetadata {
         snapshots: items(&image["snapshots"]).filter_map(item_name).collect(),
         bitmaps,
         foreign_bitmaps: foreign_bitmaps.into_iter().collect(),
-        supports_bitmaps: image["format-specific"]["data"]["compat"] == "1.1",
+        bitmap_support: if is_version_3 { BitmapSupport::Persistent } else { BitmapSupport::None },
     }
 }
 

@@ -8,7 +8,7 @@ use peerage_vm::backup::{CHAIN_LENGTH_MAX, Catalog, Manifest};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
-use crate::disk_metadata::{BITMAP_PREFIX, DiskEditor, DiskMetadata};
+use crate::disk_metadata::{BITMAP_PREFIX, BitmapSupport, DiskEditor, DiskMetadata};
 
 /// The dirty bitmaps that a VM's disks had when a backup began.
 pub(super) struct DiskBitmaps<'a> {
@@ -46,7 +46,8 @@ impl<'a> DiskBitmaps<'a> {
     /// Returns a random name for a new bitmap, or `None` if the disks cannot have one.
     pub(super) fn generate_name(&self) -> Option<String> {
         // A template's disks cannot be changed, because its linked clones keep them locked.
-        if self.spec.template || self.metadata.iter().any(|disk| !disk.supports_bitmaps) {
+        let lacks_support = |disk: &DiskMetadata| disk.bitmap_support == BitmapSupport::None;
+        if self.spec.template || self.metadata.iter().any(lacks_support) {
             return None;
         }
         let prefix = &self.storage_prefix;
@@ -80,8 +81,8 @@ impl<'a> DiskBitmaps<'a> {
             fail!(Refused, "the disks of a template have no dirty bitmaps");
         }
         for (disk, disk_metadata) in self.spec.disks.iter().zip(&self.metadata) {
-            if !disk_metadata.supports_bitmaps {
-                fail!(Refused, "{} is not a qcow2 image that can hold a dirty bitmap", disk.name());
+            if disk_metadata.bitmap_support == BitmapSupport::None {
+                fail!(Refused, "{} has a dirty bitmap only while the VM runs", disk.name());
             }
         }
 
@@ -114,7 +115,7 @@ impl<'a> DiskBitmaps<'a> {
             fail!(
                 Refused,
                 "the dirty bitmap of the last one is gone, as after a crash, a migration or a \
-                 rollback"
+                 rollback, or after any stop if a disk is not a qcow2 file"
             );
         };
         Ok(BaseBackup { name, bitmap })

@@ -19,7 +19,7 @@ use super::copy::{copy_disk, read_error};
 use super::nbd::NbdClient;
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
-use crate::backup_export::{Export, Freeze};
+use crate::backup_export::{Export, ExportNames, Freeze};
 use crate::state_files::StateFiles;
 use crate::vm::Vm;
 use crate::worker::Worker;
@@ -125,10 +125,9 @@ impl NewBackup<'_> {
     ) -> Result<BackupFile> {
         let disk = disk_copy.disk.clone();
         let check_space = || export.check_scratch_space();
-        export.read_disk(&disk, |stream, bitmap| {
-            self.storage.run_while(check_space, move |repository| {
-                disk_copy.run(repository, stream, bitmap.as_deref())
-            })
+        export.read_disk(&disk, |stream, names| {
+            self.storage
+                .run_while(check_space, move |repository| disk_copy.run(repository, stream, &names))
         })
     }
 
@@ -167,10 +166,10 @@ impl DiskCopy {
         &self,
         repository: &Repository,
         stream: UnixStream,
-        bitmap: Option<&str>,
+        names: &ExportNames,
     ) -> Result<BackupFile> {
         let Self { disk, backup, base, .. } = self;
-        let client = open_export(stream, disk, bitmap)?;
+        let client = open_export(stream, disk, names)?;
         let target = repository.image_file(backup, &disk_file(disk));
         let backing = base.as_ref().map(|base| repository.backing_name(backup, base, disk));
         copy_disk(client, &target, backing, |offset| {
@@ -182,8 +181,9 @@ impl DiskCopy {
 }
 
 /// Opens the NBD export of a disk, and checks that it has the size in the spec.
-fn open_export(stream: UnixStream, disk: &Disk, bitmap: Option<&str>) -> Result<NbdClient> {
-    let client = NbdClient::open(stream, &disk.name(), bitmap).map_err(read_error)?;
+fn open_export(stream: UnixStream, disk: &Disk, names: &ExportNames) -> Result<NbdClient> {
+    let client =
+        NbdClient::open(stream, &names.export, names.bitmap.as_deref()).map_err(read_error)?;
     if client.size != disk.chain.size.0 {
         fail!(Failed, "{} was resized outside of peerage: stop and start the VM", disk.name());
     }

@@ -107,7 +107,7 @@ fn copy_disk(worker: &Worker, export: &Export<'_>, original: &Disk, copy: &Disk)
     let layers = volumes::open(worker, &copy.chain)?;
     let qemu_img = QemuImg::new(&worker.channel, &copy.path())?;
 
-    export.read_disk(original, |stream, _bitmap| {
+    export.read_disk(original, |stream, _names| {
         thread::scope(|scope| {
             let copying = scope
                 .spawn(|| qemu_img.copy_export(stream.into(), &name, &layers, CacheMode::of(copy)));

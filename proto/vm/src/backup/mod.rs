@@ -10,4 +10,4 @@ mod xml;
 pub use catalog::{CHAIN_LENGTH_MAX, Catalog, CatalogEntry};
 pub use manifest::{BackupFile, Manifest, backup_name, disk_file};
 pub use qcow2::{CLUSTER_BYTES, Qcow2Builder};
-pub use xml::{OpenDisk, PullBackup, checkpoint_xml, open_disks};
+pub use xml::{OpenDisk, PullBackup, checkpoint_xml, exported_node, open_disks};
