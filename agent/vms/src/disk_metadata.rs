@@ -1,5 +1,5 @@
 //! The snapshots and dirty bitmaps of a VM's disks. Those of a qcow2 image are reached through QMP
-//! while QEMU has it open, and with qemu-img otherwise.
+//! while QEMU has it open, and with qemu-img otherwise. Other snapshots are the storage's.
 //!
 //! A dirty bitmap tracks the blocks that were written since a backup, for the next incremental
 //! one. A *node* here is a block node: the name by which QMP addresses an open image.
@@ -15,7 +15,7 @@ use peerage_vm::{Result, fail};
 use serde_json::{Value, json};
 
 use crate::image_tool::ImageEdit;
-use crate::storage::volumes;
+use crate::storage::{snapshots, volumes};
 use crate::worker::Worker;
 
 /// How the names of peerage's bitmaps and checkpoints begin.
@@ -97,6 +97,22 @@ impl<'a> DiskEditor<'a> {
         Ok(parse_metadata(&image, &image["format-specific"]["data"]["bitmaps"]))
     }
 
+    /// Returns the names of a disk's snapshots, whether its image or its storage has them.
+    pub(crate) fn snapshot_names(&self, disk: &Disk) -> Result<Vec<String>> {
+        if !is_by_storage(disk) {
+            return Ok(self.inspect(disk)?.snapshots);
+        }
+        let snapshots = snapshots::list(self.worker, disk)?;
+        Ok(snapshots.into_iter().map(|snapshot| snapshot.name).collect())
+    }
+
+    /// Returns whether a snapshot of the open disks takes several steps, between which the guest must
+    /// not write.
+    pub(crate) fn needs_pause(&self, disks: &[Disk]) -> bool {
+        let open: Vec<&Disk> = disks.iter().filter(|disk| self.is_open(disk)).collect();
+        open.len() > 1 && open.into_iter().any(is_by_storage)
+    }
+
     /// Returns QEMU's description of the top node of an open disk.
     fn query_node(&self, disk: &Disk) -> Result<Value> {
         let reply = self.run_qmp("query-named-block-nodes", json!({"flat": true}))?;
@@ -158,25 +174,31 @@ impl<'a> DiskEditor<'a> {
         Ok(())
     }
 
-    /// Takes a snapshot of those of the disks that are open, all at one instant.
+    /// Takes a snapshot of those of the disks that are open. See [`Self::needs_pause`].
     pub(crate) fn snapshot_open(&self, disks: &[Disk], name: &str) -> Result<()> {
+        let open: Vec<&Disk> = disks.iter().filter(|disk| self.is_open(disk)).collect();
+        snapshots::take(self.worker, &open, name)?;
+
         let mut actions = Vec::new();
-        for node in disks.iter().filter_map(|disk| self.open_node(disk)) {
+        let images = disks.iter().filter(|disk| !is_by_storage(disk));
+        for node in images.filter_map(|disk| self.open_node(disk)) {
             actions.push(json!({
                 "type": "blockdev-snapshot-internal-sync",
                 "data": {"device": node, "name": name}
             }));
         }
-        self.run_qmp("transaction", json!({"actions": actions}))?;
+        if !actions.is_empty() {
+            self.run_qmp("transaction", json!({"actions": actions}))?;
+        }
         Ok(())
     }
 
     /// Takes a snapshot of those of the disks that are not open.
     pub(crate) fn snapshot_closed(&self, disks: &[Disk], name: &str) -> Result<()> {
-        for disk in disks {
-            if !self.is_open(disk) {
-                self.edit_closed(disk, ImageEdit::TakeSnapshot(name))?;
-            }
+        let closed: Vec<&Disk> = disks.iter().filter(|disk| !self.is_open(disk)).collect();
+        snapshots::take(self.worker, &closed, name)?;
+        for disk in closed.into_iter().filter(|disk| !is_by_storage(disk)) {
+            self.edit_closed(disk, ImageEdit::TakeSnapshot(name))?;
         }
         Ok(())
     }
@@ -186,6 +208,9 @@ impl<'a> DiskEditor<'a> {
     /// Removes peerage's dirty bitmaps first. They would not record the rollback, so QEMU refuses
     /// to roll back a disk that has one.
     pub(crate) fn apply_snapshot(&self, disk: &Disk, name: &str) -> Result<()> {
+        if is_by_storage(disk) {
+            return snapshots::roll_back(self.worker, disk, name);
+        }
         self.remove_own_bitmaps(disk)?;
         self.edit_closed(disk, ImageEdit::ApplySnapshot(name))
     }
@@ -193,6 +218,9 @@ impl<'a> DiskEditor<'a> {
     /// Deletes a snapshot, if the disk has it. A missing or damaged disk is skipped with a warning:
     /// restoring a backup over that disk is only possible once the VM has no snapshots.
     pub(crate) fn delete_snapshot(&self, disk: &Disk, name: &str) -> Result<()> {
+        if is_by_storage(disk) {
+            return snapshots::delete(self.worker, disk, name);
+        }
         if !self.is_open(disk)
             && let Err(why) = volumes::open(self.worker, &disk.chain)
         {
@@ -238,6 +266,10 @@ impl<'a> DiskEditor<'a> {
     fn edit_closed(&self, disk: &Disk, edit: ImageEdit<'_>) -> Result<()> {
         self.worker.images.edit(&volumes::open(self.worker, &disk.chain)?, edit)
     }
+}
+
+fn is_by_storage(disk: &Disk) -> bool {
+    disk.capabilities().snapshots.is_by_storage()
 }
 
 /// Parses the description of an image and the list of its bitmaps, from QMP or from qemu-img.

@@ -154,7 +154,7 @@ pub(crate) fn dispatch(
         VmRequest::Import(request) => import::serve(worker, request, frames),
         VmRequest::Backup(request) => backup::serve(worker, request, frames),
         VmRequest::ListSnapshots(id) => {
-            snapshots::list(worker, &Vm::load(worker, &id)?).map(VmOutcome::Snapshots)
+            snapshots::list_for_user(worker, &Vm::load(worker, &id)?).map(VmOutcome::Snapshots)
         }
         VmRequest::ChangeSnapshots(id, change) => {
             snapshot::change(worker, &id, &change).map(vm_outcome)

@@ -1,10 +1,12 @@
 //! What libvirt and the state directory have recorded of a VM's snapshots.
 
+use std::ops::Not;
+
 use peerage_guest::vm::snapshot::Snapshot;
 use peerage_guest::vm::{SnapshotName, VmId};
-use peerage_vm::format::{FIRST_FORMAT, Stored};
-use peerage_vm::snapshot::parse_snapshot;
-use peerage_vm::spec::VmSpec;
+use peerage_vm::format::{FIRST_FORMAT, Stored, VOLUMES_FORMAT};
+use peerage_vm::snapshot::{includes_disk, parse_snapshot};
+use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +65,7 @@ pub(crate) fn read_snapshot(worker: &Worker, id: &VmId, name: &str) -> Result<Sn
 /// A snapshot as libvirt lists it, whoever has taken it.
 pub(crate) struct LibvirtSnapshot {
     pub(crate) snapshot: Snapshot,
-    /// Whether it uses separate files. peerage takes only snapshots inside of the qcow2 disks.
+    /// Whether it uses separate files. peerage takes no such snapshots.
     pub(crate) is_external: bool,
     pub(crate) xml: String,
 }
@@ -75,6 +77,15 @@ pub(crate) fn libvirt_snapshots(worker: &Worker, id: &VmId) -> Result<Vec<Libvir
         snapshots.push(LibvirtSnapshot { snapshot, is_external, xml });
     }
     Ok(snapshots)
+}
+
+/// Returns whether one of the VM's snapshots includes any of these disks.
+pub(crate) fn is_in_a_snapshot(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Result<bool> {
+    if disks.is_empty() {
+        return Ok(false);
+    }
+    let records = worker.hypervisor.snapshots(id)?;
+    Ok(records.iter().any(|xml| disks.iter().any(|disk| includes_disk(xml, disk))))
 }
 
 /// What must become of a snapshot. A snapshot that is being taken has the intent `Delete` until it
@@ -90,11 +101,23 @@ pub(crate) enum Action {
 pub(crate) struct Intent {
     pub(crate) action: Action,
     pub(crate) name: String,
+    /// Whether the guest may have been paused for the snapshot.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) must_resume: bool,
+    /// The later snapshots that a rollback deletes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) discard: Vec<String>,
+}
+
+impl Intent {
+    pub(crate) fn new(action: Action, name: &str) -> Self {
+        Self { action, name: name.to_owned(), must_resume: false, discard: Vec::new() }
+    }
 }
 
 impl Stored for Intent {
     fn lowest_format(&self) -> u32 {
-        FIRST_FORMAT
+        if self.must_resume || !self.discard.is_empty() { VOLUMES_FORMAT } else { FIRST_FORMAT }
     }
 }
 

@@ -24,6 +24,9 @@ use crate::image_tool::{ImageTool, Layer};
 pub(crate) trait StorageDrivers {
     /// Returns the driver, without touching the storage.
     fn driver<'a>(&'a self, volume: &'a Volume) -> Box<dyn StorageDriver + 'a>;
+
+    /// Returns the volume's snapshots if its storage takes them, without touching the storage.
+    fn snapshots<'a>(&'a self, volume: &'a Volume) -> Option<Box<dyn SnapshotStore + 'a>>;
 }
 
 /// The operations of a storage on one volume. An argument `chain` has that volume on top.
@@ -59,7 +62,7 @@ pub(crate) trait StorageDriver {
     /// Zeroes what an interrupted growth has added, if the storage needs zeroing.
     fn zero_new_space(&self, context: DriverContext<'_>, old_size: ByteSize) -> Result<()>;
 
-    /// Deletes the volume. Succeeds if it is already gone.
+    /// Deletes the volume with its snapshots. Succeeds if it is already gone.
     fn remove(&self) -> Result<()>;
 
     /// Gives the volume another name in its location, durably. The name is free, or its own.
@@ -119,6 +122,31 @@ pub(crate) trait StorageDriver {
     /// Returns a VM's owner records in the volume's location, without touching the storage. Returns
     /// `None` only if no other host can reach the volume.
     fn owner_records(&self, vm: &VmId) -> Option<Box<dyn RecordStore>>;
+}
+
+/// The snapshots that a storage takes of one volume.
+pub(crate) trait SnapshotStore: Sync {
+    /// Returns them, also if the volume is missing. Where a rollback destroys later snapshots, the
+    /// oldest comes first.
+    fn list(&self) -> Result<Vec<StorageSnapshot>>;
+
+    /// Takes a snapshot. Fails if the name is taken. The volume may be in use.
+    fn take(&self, name: &str) -> Result<()>;
+
+    /// Gives the volume the data and the size of a snapshot. It can be repeated after a crash, which
+    /// may have left the volume missing.
+    fn roll_back(&self, name: &str) -> Result<()>;
+
+    /// Deletes a snapshot that exists.
+    fn delete(&self, name: &str) -> Result<()>;
+}
+
+/// A snapshot in a [`SnapshotStore`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StorageSnapshot {
+    pub(crate) name: String,
+    /// Why the storage would not delete it, and what to do about that.
+    pub(crate) obstacle: Option<String>,
 }
 
 /// The parts of one VM's owner records in one location. Only root may be able to read them.

@@ -111,6 +111,10 @@ change! {
     RollBackSnapshot, "guests/{node}/{engine}/{key}/snapshots/{snapshot}/rollback", {
         /// The name of the snapshot.
         pub snapshot: String,
+        /// The later snapshots that it may destroy. The list of snapshots names them in
+        /// `destroyed_by_rollback`, and the request is refused if one is missing here.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub discard: Vec<String>,
     }
 }
 

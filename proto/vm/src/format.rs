@@ -25,8 +25,11 @@ pub const HARDWARE_FORMAT: u32 = 3;
 /// The format that adds failover. It keeps a node that cannot hold leases from starting such a VM.
 pub const FAILOVER_FORMAT: u32 = 4;
 
+/// The format that adds volumes of ZFS and RBD, and the work on the snapshots of storages.
+pub const VOLUMES_FORMAT: u32 = 5;
+
 /// The newest format that this version reads.
-pub const NEWEST_FORMAT: u32 = 4;
+pub const NEWEST_FORMAT: u32 = 5;
 
 /// A value that is stored with a format number.
 pub trait Stored {

@@ -35,6 +35,17 @@ pub enum SnapshotMethod {
     None,
     /// Inside its qcow2 image.
     Qcow2,
+    /// The storage takes them.
+    Storage,
+    /// The storage takes them, and a rollback destroys all later ones.
+    LinearStorage,
+}
+
+impl SnapshotMethod {
+    /// Returns whether the storage takes the snapshots.
+    pub fn is_by_storage(self) -> bool {
+        matches!(self, Self::Storage | Self::LinearStorage)
+    }
 }
 
 /// When a volume takes its space.
@@ -204,7 +215,7 @@ impl LogicalVolume {
         let is_thin = self.pool.is_some();
         StorageCapabilities {
             format: ImageFormat::Raw,
-            snapshots: SnapshotMethod::None,
+            snapshots: if is_thin { SnapshotMethod::Storage } else { SnapshotMethod::None },
             has_linked_clones: is_thin,
             allocation: if is_thin { Allocation::Thin } else { Allocation::Thick },
             needs_zeroing: !is_thin,
@@ -237,13 +248,20 @@ impl Disk {
     /// Checks that a copy of its file in `volume` would keep its snapshots.
     ///
     /// # Errors
-    /// That volume is no qcow2 file, or the disk's file is incomplete without its base.
+    /// Either is no qcow2 file, or the disk's file is incomplete without its base.
     pub fn check_snapshots_fit(&self, volume: &Volume) -> Result<()> {
         let name = self.name();
+        if self.capabilities().snapshots.is_by_storage() {
+            fail!(
+                Refused,
+                "{name} has snapshots, which cannot leave the storage {storage}: remove them first",
+                storage = self.chain.volume.storage_label()
+            );
+        }
         if volume.capabilities().snapshots != SnapshotMethod::Qcow2 {
             fail!(
                 Refused,
-                "{name} has snapshots, which the storage {storage} cannot hold: choose a directory \
+                "{name} has snapshots, which the storage {storage} cannot take over: choose a directory \
                  or a share, or remove the snapshots",
                 storage = volume.storage_label()
             );

@@ -1,7 +1,7 @@
 //! `peerage guest snapshot`, which takes, lists, rolls back to and deletes snapshots.
 
 use clap::{Args, Subcommand};
-use peerage_api::guests::Guest;
+use peerage_api::guests::{Engine, Guest};
 use peerage_api::snapshots::{
     AcceptedJob, AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SNAPSHOT_ENGINES,
     SnapshotName, format_time_ms,
@@ -38,6 +38,7 @@ pub enum SnapshotCommand {
     /// Discard a guest's current state, and return to a snapshot
     ///
     /// Its consoles are closed. It then runs if it ran before, or if the snapshot has its memory.
+    /// On ZFS, later snapshots are destroyed: the question names them.
     #[command(aliases = ["revert", "restore"])]
     Rollback(SelectionArgs),
     /// Delete a snapshot; the guest and its other snapshots stay as they are
@@ -68,6 +69,22 @@ impl SelectionArgs {
                 "the name of the snapshot is missing: add it after the guest".to_owned(),
             )),
         }
+    }
+
+    /// Returns the snapshots that a rollback of a single guest would destroy. With several guests,
+    /// nobody confirms that, so their nodes refuse such a rollback.
+    async fn find_later_snapshots(
+        &self,
+        snapshot: &str,
+        client: &Client,
+    ) -> Result<Vec<String>, ApiError> {
+        let Some(name) = only_name(&self.guests) else { return Ok(Vec::new()) };
+        let Guest { node_id: node, engine, key, .. } = select_guest(name, client).await?;
+        if engine != Engine::Libvirt {
+            return Ok(Vec::new());
+        }
+        let mut list = client.call(&ListSnapshots { node, engine, key }).await?;
+        Ok(list.destroyed_by_rollback.remove(snapshot).unwrap_or_default())
     }
 
     /// Sends a request for each guest. `loss` describes what is lost for the given guests, if
@@ -130,16 +147,25 @@ pub(super) async fn run_snapshot_command(
         }
         SnapshotCommand::Rollback(mut selection) => {
             let name = selection.take_name()?;
+            let discard = selection.find_later_snapshots(&name, client).await?;
+            if !discard.is_empty() {
+                console.warn(format_args!(
+                    "the rollback destroys the later snapshots {}",
+                    discard.join(", ")
+                ));
+            }
             let request_for = |Guest { node_id: node, engine, key, .. }| RollBackSnapshot {
                 node,
                 engine,
                 key,
                 snapshot: name.clone(),
+                discard: discard.clone(),
             };
             let loss = |guests: &str| {
+                let later = if discard.is_empty() { "" } else { ", destroys those snapshots" };
                 Some(format!(
-                    "this discards all changes to {guests} since the snapshot {name}, and closes \
-                     its consoles"
+                    "this discards all changes to {guests} since the snapshot {name}{later}, and \
+                     closes its consoles"
                 ))
             };
             selection.run(request_for, loss, client, console).await

@@ -44,9 +44,9 @@ impl Serve<RollBackSnapshot> for Agent {
             let request = RollBackSnapshot { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
-        let RollBackSnapshot { engine, key, snapshot, .. } = request;
-        self.change_snapshots(caller, GuestKey { engine, key }, SnapshotChange::Rollback(snapshot))
-            .await
+        let RollBackSnapshot { engine, key, snapshot: name, discard, .. } = request;
+        let change = SnapshotChange::Rollback { name, discard };
+        self.change_snapshots(caller, GuestKey { engine, key }, change).await
     }
 }
 
@@ -73,7 +73,7 @@ impl Agent {
             Resource::Guest { node: &self.id(), engine: guest.engine.as_str(), key: &guest.key };
         self.visibility_filter(caller).authorize(Privilege::GuestAudit.on(resource))?;
         let guest = self.guests.local_guest(&guest).await?;
-        if let (Engine::Libvirt, SnapshotChange::Rollback(_), Ok(uuid)) =
+        if let (Engine::Libvirt, SnapshotChange::Rollback { .. }, Ok(uuid)) =
             (guest.engine, &change, guest.id.parse())
         {
             self.check_rollback(caller, uuid, change.clone()).await?;

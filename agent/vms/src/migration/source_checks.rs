@@ -11,9 +11,9 @@ use peerage_vm::{Result, fail};
 
 use crate::libvirt::qemu_pid;
 use crate::ownership;
-use crate::snapshot_records::libvirt_snapshots;
+use crate::snapshot_records::{is_in_a_snapshot, libvirt_snapshots};
 use crate::state::SEED;
-use crate::storage::dependents;
+use crate::storage::{dependents, snapshots};
 use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
 
@@ -160,14 +160,22 @@ fn may_have_arrived_by_migration(name: &str) -> bool {
     command_line.split(|byte| *byte == 0).any(|argument| argument == b"-incoming")
 }
 
-/// Checks that the source may delete its volumes once they have been copied: no other VM uses them,
-/// and no other node has adopted this VM. `disks_to_copy` has the indexes of the disks.
+/// Checks that the source may delete its volumes once they have been copied: no snapshot is lost,
+/// no other VM uses them, and no other node has adopted this VM.
+/// `disks_to_copy` has the indexes of the disks.
 pub(super) fn check_disks_can_be_deleted(
     worker: &Worker,
     spec: &VmSpec,
     disks_to_copy: &BTreeSet<u8>,
 ) -> Result<()> {
     let disks = spec.disks.iter().filter(|disk| disks_to_copy.contains(&disk.index));
+    for disk in disks.clone().filter(|disk| disk.capabilities().snapshots.is_by_storage()) {
+        if is_in_a_snapshot(worker, &spec.id, &[disk])? {
+            disk.check_snapshots_fit(&disk.chain.volume)?;
+        }
+        snapshots::check_volume_deletable(worker, disk)?;
+    }
+
     let volumes: Vec<&Volume> = disks.map(|disk| &disk.chain.volume).collect();
     match dependents::check_unused(worker, &volumes, Some(&spec.id)) {
         Err(why) if why.kind == VmErrorKind::Refused && spec.template => fail!(

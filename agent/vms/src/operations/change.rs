@@ -11,7 +11,6 @@ use peerage_helper::shutdown_unit;
 use peerage_vm::domain::{Domain, Drive, cd_item};
 use peerage_vm::hotplug::HotplugIntent;
 use peerage_vm::plan::{Plan, plan_change};
-use peerage_vm::snapshot::includes_disk;
 use peerage_vm::spec::{CDROM, CdDrive, Disk, FileRef, VmSpec};
 use peerage_vm::storage::LiveGrowth;
 use peerage_vm::{Result, fail};
@@ -30,6 +29,7 @@ use crate::ownership::local::{LocalOwnership, set_stores_secrets};
 use crate::secure_boot;
 use crate::seed;
 use crate::selinux;
+use crate::snapshot_records::is_in_a_snapshot;
 use crate::storage::{dependents, direct_io, space, volumes};
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
@@ -275,14 +275,6 @@ fn check_data_loss(worker: &Worker, vm: &Vm, new: &VmSpec, changes: &VmChanges) 
     }
 
     Ok(())
-}
-
-fn is_in_a_snapshot(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Result<bool> {
-    if disks.is_empty() {
-        return Ok(false);
-    }
-    let records = worker.hypervisor.snapshots(id)?;
-    Ok(records.iter().any(|xml| disks.iter().any(|disk| includes_disk(xml, disk))))
 }
 
 /// Returns the warnings about the disks that the change removes.

@@ -16,8 +16,9 @@ use crate::disk_metadata::DiskEditor;
 use crate::host::Host;
 use crate::image_tool::CacheMode;
 use crate::lease::checks::check_spec;
+use crate::snapshot_records::is_in_a_snapshot;
 use crate::state::Record;
-use crate::storage::{dependents, space, volumes, whole_file};
+use crate::storage::{dependents, snapshots, space, volumes, whole_file};
 use crate::transaction::{Transaction, settle};
 use crate::vm::Vm;
 use crate::worker::Worker;
@@ -67,9 +68,17 @@ pub(super) fn check(
     if method == Method::Mirror {
         check_granularity(worker, disk, volume)?;
         dependents::check_unused(worker, &[&disk.chain.volume], Some(&old.id))?;
+        snapshots::check_volume_deletable(worker, disk)?;
         ownership::check_may_delete(worker, &old.id, disk)?;
     } else {
         check_deletable(worker, &old.id, &[disk])?;
+    }
+
+    if !snapshots::list(worker, disk)?.is_empty() {
+        plan.warnings.push(format!(
+            "the old volume of {name} is deleted with the snapshots that other programs have taken",
+            name = disk.name()
+        ));
     }
 
     if method != Method::Convert {
@@ -83,7 +92,11 @@ pub(super) fn check(
 fn choose_method(worker: &Worker, vm: &Vm, disk: &Disk, volume: &Volume) -> Result<Method> {
     let is_open = vm.live.as_ref().is_some_and(|live| live.uses(disk));
     let has_snapshots = vm.has_snapshots
-        && !DiskEditor::new(worker, &vm.spec.id)?.inspect(disk)?.snapshots.is_empty();
+        && if disk.capabilities().snapshots.is_by_storage() {
+            is_in_a_snapshot(worker, &vm.spec.id, &[disk])?
+        } else {
+            !DiskEditor::new(worker, &vm.spec.id)?.inspect(disk)?.snapshots.is_empty()
+        };
     if !has_snapshots {
         return Ok(if is_open { Method::Mirror } else { Method::Convert });
     }

@@ -15,7 +15,7 @@ use crate::error::interrupted;
 use crate::lease;
 use crate::ownership;
 use crate::state::{LockMode, Record, SEED, TOMBSTONE};
-use crate::storage::dependents;
+use crate::storage::{dependents, snapshots};
 use crate::transaction::settle;
 use crate::vm::Vm;
 use crate::vm_lock::lock_definition;
@@ -123,6 +123,7 @@ pub(crate) fn check_deletable(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Re
             fail!(Refused, "{why}; to go on without deleting this disk, use --keep-disks");
         }
         dependents::check_unused(worker, &[volume], Some(id))?;
+        snapshots::check_volume_deletable(worker, disk)?;
         if driver.is_in_use()? {
             fail!(
                 Refused,

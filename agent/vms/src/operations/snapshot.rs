@@ -6,6 +6,7 @@
 
 use std::fs::File;
 
+use peerage_engines::RunState;
 use peerage_guest::vm::snapshot::{Snapshot, SnapshotChange};
 use peerage_guest::vm::{ByteSize, Consistency, VmDetails, VmErrorKind, VmId};
 use peerage_vm::plan::PlanHost as _;
@@ -21,12 +22,12 @@ use crate::freeze::while_frozen;
 use crate::host::Host;
 use crate::lease::checks::check_spec;
 use crate::ownership::publish_or_warn;
-use crate::snapshot_records::{Action, SavedVm, libvirt_snapshots, read_snapshot};
-use crate::snapshots::intent;
+use crate::snapshot_records::{Action, Intent, SavedVm, libvirt_snapshots, read_snapshot};
 use crate::snapshots::list::list;
+use crate::snapshots::{intent, later};
 use crate::state::{LockMode, SNAPSHOT_INTENT};
 use crate::state_files::StateFiles;
-use crate::storage::{dependents, space};
+use crate::storage::{dependents, snapshots, space};
 use crate::vm::{ExternalEdits, Vm};
 use crate::vm_lock::lock_vm;
 use crate::worker::{Worker, now_ms};
@@ -63,8 +64,10 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
             };
             add(worker, &vm, &snapshot)?;
         }
-        SnapshotChange::Rollback(_) => return roll_back(worker, &vm, name, lock),
-        SnapshotChange::Remove(_) => remove(worker, id, name)?,
+        SnapshotChange::Rollback { discard, .. } => {
+            return roll_back(worker, &vm, name, &discard, lock);
+        }
+        SnapshotChange::Remove(_) => remove(worker, &vm.spec, name)?,
     }
     if !worker.context.is_dry_run {
         publish_or_warn(worker, &vm.spec);
@@ -72,11 +75,16 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
     Vm::load(worker, id)?.details(worker)
 }
 
-fn remove(worker: &Worker, id: &VmId, name: &str) -> Result<()> {
+fn remove(worker: &Worker, spec: &VmSpec, name: &str) -> Result<()> {
+    let id = &spec.id;
+    for disk in &spec.disks {
+        let on_disk = snapshots::list(worker, disk)?;
+        snapshots::check_deletable(disk, on_disk.iter().filter(|other| other.name == name))?;
+    }
     if worker.context.is_dry_run {
         return Ok(());
     }
-    intent::begin(worker, id, Action::Delete, name)?;
+    intent::begin(worker, id, &Intent::new(Action::Delete, name))?;
     intent::finish(worker, id)
 }
 
@@ -108,7 +116,7 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
 
     // The deletion is recorded in advance, so that a crash leaves no partial snapshot behind.
     // `take_and_commit` withdraws this intent once the snapshot is complete.
-    intent::begin(worker, id, Action::Delete, name)?;
+    intent::begin(worker, id, &Intent::new(Action::Delete, name))?;
     if let Err(cause) = take_and_commit(worker, vm, &spec, &editor, snapshot) {
         warn!(vm = %id, snapshot = name, error = %cause, "snapshot failed");
         let deletion = intent::finish(worker, id);
@@ -125,7 +133,7 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
 /// Checks that no disk has a snapshot of this name, which undoing a failed attempt would delete.
 fn check_name_is_free(editor: &DiskEditor<'_>, spec: &VmSpec, name: &str) -> Result<()> {
     for disk in &spec.disks {
-        if editor.inspect(disk)?.snapshots.iter().any(|snapshot| snapshot == name) {
+        if editor.snapshot_names(disk)?.iter().any(|snapshot| snapshot == name) {
             fail!(
                 Exists,
                 "{} already has a snapshot {name}, which libvirt does not know: choose another \
@@ -204,7 +212,7 @@ fn snapshot_open_disks(
     name: &str,
 ) -> Result<()> {
     let consistency = while_frozen(worker, &spec.id, editor.domain_name(), || {
-        editor.snapshot_open(&spec.disks, name)
+        snapshot_at_one_instant(worker, spec, editor, name)
     })?;
     if consistency == Consistency::Frozen {
         worker.channel.report("the file systems were frozen");
@@ -212,8 +220,35 @@ fn snapshot_open_disks(
     Ok(())
 }
 
+/// Takes a snapshot of the open disks, and pauses the guest if that takes several steps.
+fn snapshot_at_one_instant(
+    worker: &Worker,
+    spec: &VmSpec,
+    editor: &DiskEditor<'_>,
+    name: &str,
+) -> Result<()> {
+    let id = &spec.id;
+    if !editor.needs_pause(&spec.disks) || worker.hypervisor.run_state(id)? != RunState::Running {
+        return editor.snapshot_open(&spec.disks, name);
+    }
+
+    intent::begin(worker, id, &Intent { must_resume: true, ..Intent::new(Action::Delete, name) })?;
+    let paused = worker.hypervisor.live_changes().pause(id);
+    let taken = paused.and_then(|()| editor.snapshot_open(&spec.disks, name));
+    // The guest must run again before it can be thawed, whatever has failed.
+    let resumed = intent::resume(worker, id);
+    taken.and(resumed)
+}
+
 /// Rolls a VM back. Starts it afterwards if it was running, or if the snapshot has its memory.
-fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetails> {
+/// `confirmed` has the later snapshots that the user is willing to lose.
+fn roll_back(
+    worker: &Worker,
+    vm: &Vm,
+    name: &str,
+    confirmed: &[String],
+    lock: File,
+) -> Result<VmDetails> {
     let id = &vm.spec.id;
     vm.check_unchanged(ExternalEdits::Refuse)?;
     let snapshot_spec = SavedVm::read(worker, id, name)?.spec;
@@ -235,6 +270,7 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
         );
     }
     check_disks(&editor, &snapshot_spec, name)?;
+    let destroyed = later::check_confirmed(worker, &snapshot_spec.disks, name, confirmed)?;
     let volumes: Vec<_> = snapshot_spec.disks.iter().map(|disk| &disk.chain.volume).collect();
     dependents::check_unused(worker, &volumes, Some(id))?;
     check_bridges(&host, &vm.spec, &new_spec)?;
@@ -257,7 +293,14 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
             ));
         }
     }
-    intent::begin(worker, id, Action::Rollback, name)?;
+    for later in &destroyed {
+        worker.channel.report(format_args!("the later snapshot {later} is destroyed"));
+    }
+    // The storage's rollback destroys the snapshots of other programs.
+    let own = libvirt_snapshots(worker, id)?;
+    let mut discard = destroyed;
+    discard.retain(|later| own.iter().any(|entry| entry.snapshot.name == *later));
+    intent::begin(worker, id, &Intent { discard, ..Intent::new(Action::Rollback, name) })?;
     // The owner record shows a takeover whether the disks may be from different times.
     publish_or_warn(worker, &vm.spec);
     intent::finish(worker, id)?;
@@ -306,11 +349,11 @@ fn check_limits(host: &Host<'_>, current: &VmSpec, rolled_back: &VmSpec) -> Resu
     Ok(())
 }
 
-/// Checks that QEMU can roll each disk of `saved` back to the snapshot `name`.
+/// Checks that each disk of `saved` can be rolled back to the snapshot `name`.
 fn check_disks(editor: &DiskEditor<'_>, saved: &VmSpec, name: &str) -> Result<()> {
     for disk in &saved.disks {
-        let metadata = editor.inspect(disk)?;
-        if let Some(bitmap) = metadata.foreign_bitmaps.first() {
+        let is_in_image = !disk.capabilities().snapshots.is_by_storage();
+        if is_in_image && let Some(bitmap) = editor.inspect(disk)?.foreign_bitmaps.first() {
             fail!(
                 Refused,
                 "{} has the dirty bitmap {bitmap:?} of another program, so QEMU cannot roll it \
@@ -318,7 +361,7 @@ fn check_disks(editor: &DiskEditor<'_>, saved: &VmSpec, name: &str) -> Result<()
                 disk.name()
             );
         }
-        if !metadata.snapshots.iter().any(|snapshot| snapshot == name) {
+        if !editor.snapshot_names(disk)?.iter().any(|snapshot| snapshot == name) {
             fail!(
                 Refused,
                 "{} no longer has the snapshot {name}, so nothing was rolled back",

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use peerage_engines::RunState;
 use peerage_guest::vm::VmId;
 use peerage_vm::snapshot::rolled_back_spec;
 use peerage_vm::spec::VmSpec;
@@ -25,17 +26,17 @@ use crate::vm::Vm;
 use crate::worker::Worker;
 
 /// Stores an intent for [`finish`]. The caller holds the VM's lock.
-pub(crate) fn begin(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
-    let intent = Intent { action, name: name.to_owned() };
-    worker.state.write_json(id, SNAPSHOT_INTENT, &intent).map_err(interrupted)
+pub(crate) fn begin(worker: &Worker, id: &VmId, intent: &Intent) -> Result<()> {
+    worker.state.write_json(id, SNAPSHOT_INTENT, intent).map_err(interrupted)
 }
 
 /// Carries out the VM's intent, if it has one. The caller holds the VM's lock.
 pub(crate) fn finish(worker: &Worker, id: &VmId) -> Result<()> {
-    let Some(Intent { action, name }) = worker.state.read_json(id, SNAPSHOT_INTENT)? else {
+    let Some(intent) = worker.state.read_json::<Intent>(id, SNAPSHOT_INTENT)? else {
         return Ok(());
     };
-    if let Err(why) = carry_out(worker, id, action, &name) {
+    let name = &intent.name;
+    if let Err(why) = carry_out(worker, id, &intent) {
         warn!(vm = %id, snapshot = name, error = %why, "cannot finish the snapshot intent");
         let path = worker.state.path(id, SNAPSHOT_INTENT);
         fail!(
@@ -49,14 +50,31 @@ pub(crate) fn finish(worker: &Worker, id: &VmId) -> Result<()> {
     Ok(())
 }
 
-fn carry_out(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
+fn carry_out(worker: &Worker, id: &VmId, intent: &Intent) -> Result<()> {
     let vm = Vm::load(worker, id)?;
     check_may_use(worker, id, &vm.spec.disks)?;
+    if intent.must_resume {
+        resume(worker, id)?;
+    }
     // The intent's writer may have failed to sync it, and no disk may change before it is durable.
     worker.state.sync()?;
-    match action {
-        Action::Delete => delete(worker, &vm, name),
-        Action::Rollback => roll_back(worker, &vm, name),
+    match intent.action {
+        Action::Delete => delete(worker, &vm, &intent.name),
+        Action::Rollback => roll_back(worker, &vm, intent),
+    }
+}
+
+/// Resumes a guest that was paused for a snapshot, and notes that in the intent, so that a retry does
+/// not undo a user's pause.
+pub(crate) fn resume(worker: &Worker, id: &VmId) -> Result<()> {
+    // After its restart, libvirt may no longer know why a guest is paused.
+    let state = worker.hypervisor.run_state(id)?;
+    if matches!(state, RunState::PausedByUser | RunState::PausedByMigration) {
+        worker.hypervisor.migration().resume(id)?;
+    }
+    match worker.state.read_json::<Intent>(id, SNAPSHOT_INTENT)? {
+        Some(intent) => begin(worker, id, &Intent { must_resume: false, ..intent }),
+        None => Ok(()),
     }
 }
 
@@ -103,14 +121,18 @@ fn remove_saved_vm(
 }
 
 /// Leaves the VM stopped, with the disks, the firmware state and the hardware of the snapshot.
-fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
+fn roll_back(worker: &Worker, vm: &Vm, intent: &Intent) -> Result<()> {
     let id = &vm.spec.id;
+    let name = intent.name.as_str();
     info!(vm = %id, snapshot = name, "rolling back to the snapshot");
     let saved = SavedVm::read(worker, id, name)?;
     let mut new_spec = rolled_back_spec(&vm.spec, &saved.spec)?;
     new_spec.platform.renew_generation_id(rand::random());
     if vm.live.is_some() {
         power_off(worker, id)?;
+    }
+    for later in &intent.discard {
+        delete(worker, &Vm::load(worker, id)?, later)?;
     }
 
     let editor = DiskEditor::new(worker, id)?;

@@ -1,14 +1,28 @@
 //! The snapshots that a VM has, and which kinds it can get.
 
+use std::collections::BTreeMap;
+
 use peerage_guest::vm::Firmware;
 use peerage_guest::vm::snapshot::{SNAPSHOTS_MAX, Snapshot, SnapshotList};
 use peerage_vm::spec::Disk;
 use peerage_vm::storage::SnapshotMethod;
 use peerage_vm::{Result, fail};
 
+use super::later;
 use crate::snapshot_records::{FOREIGN, LibvirtSnapshot, SavedVm, libvirt_snapshots};
 use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
+
+/// Like [`list`], and asks the storages which snapshots a rollback would destroy.
+pub(crate) fn list_for_user(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {
+    let mut list = list(worker, vm)?;
+    match later::find(worker, &vm.spec.disks, &list.snapshots) {
+        Ok(later) => list.destroyed_by_rollback = later,
+        // A rollback asks again, and destroys nothing that the user has not confirmed.
+        Err(why) => list.unavailable = Some(why.message),
+    }
+    Ok(list)
+}
 
 /// Returns a VM's snapshots, with the reasons why it cannot get another one.
 pub(crate) fn list(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {
@@ -24,6 +38,7 @@ pub(crate) fn list(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {
         unavailable: check_can_take_snapshot(vm, snapshots.len()).err().map(|error| error.message),
         memory_unavailable: memory_obstacle(vm),
         snapshots,
+        destroyed_by_rollback: BTreeMap::new(),
     })
 }
 
@@ -39,7 +54,12 @@ fn memory_obstacle(vm: &Vm) -> Option<String> {
              the snapshot without memory"
         ));
     }
-    None
+    let disk = vm.used_disks().find(|disk| disk.capabilities().snapshots.is_by_storage())?;
+    Some(format!(
+        "libvirt saves the memory only if all disks are qcow2 files, and {disk} is not: take the \
+         snapshot without memory",
+        disk = disk.name()
+    ))
 }
 
 /// Checks that a VM with `count` snapshots can get another one.
@@ -57,7 +77,8 @@ fn check_can_take_snapshot(vm: &Vm, count: usize) -> Result<()> {
     if let Some(disk) = vm.used_disks().find(lacks_snapshots) {
         fail!(
             Refused,
-            "{} is not a qcow2 file, so it cannot have snapshots: make a backup instead",
+            "{} is not a qcow2 file, and its storage takes no snapshots: move it to another storage, \
+             or make a backup instead",
             disk.name()
         );
     }

@@ -1,4 +1,4 @@
-//! Internal qcow2 snapshots of a VM.
+//! The snapshots of a VM. Their data is inside its qcow2 disks, or the storage has it.
 //!
 //! libvirt has a record of each, so virsh shows them, and it saves and loads the memory. The worker
 //! does the rest, because libvirt's operations are not crash-safe, leave out the firmware's state,
@@ -6,7 +6,7 @@
 //!
 //! # States
 //!
-//! A complete snapshot has three parts: an internal snapshot in each disk, libvirt's record, and a
+//! A complete snapshot has three parts: a snapshot of each disk, libvirt's record, and a
 //! saved file in the state directory with the spec and the firmware's state. Every change first
 //! writes an [`intent`], and removes it when the parts agree again. A VM has at most one intent.
 //!
@@ -33,8 +33,8 @@
 //! **Taking** a snapshot is undone. The steps after the intent `Delete`:
 //!
 //! 1. The disks get the snapshot. A crash leaves it in some of them. It can also leave the guest
-//!    frozen, until a recovery thaws it, or libvirt still saving the memory, in which case the
-//!    deletion is retried later.
+//!    frozen or paused, until a recovery undoes that, or libvirt still saving the memory, in which
+//!    case the deletion is retried later.
 //! 2. libvirt gets its record, then the saved file is written. A crash leaves a snapshot that is
 //!    listed, but is deleted all the same.
 //! 3. The intent is removed. This is the commit.
@@ -46,13 +46,15 @@
 //! **Rolling back** is completed. The steps after the intent `Rollback`:
 //!
 //! 1. The VM is powered off. A crash before that leaves it running until [`finish`] is called.
-//! 2. Each disk is rolled back, then the firmware's state. A crash leaves a mix of old and new.
+//! 2. The [`later`] snapshots that ZFS cannot keep are removed. Each disk is rolled back, then the
+//!    firmware's state. A crash leaves a mix of old and new.
 //! 3. The snapshot's hardware is committed. A crash leaves a [`crate::transaction`] to settle.
 //! 4. The intent is removed, and the VM is started if it was running or the snapshot has memory.
 //!    A recovery never starts the VM, so after a crash it stays stopped.
 
 pub(crate) mod intent;
+pub(crate) mod later;
 pub(crate) mod list;
 
 pub(crate) use intent::finish;
-pub(crate) use list::list;
+pub(crate) use list::list_for_user;

@@ -90,6 +90,13 @@ pub(crate) fn snapshot(volume: &LogicalVolume, origin_name: &str) -> Result<()> 
         .map(drop)
 }
 
+/// Like [`snapshot`], for one that is never activated.
+pub(crate) fn inactive_snapshot(volume: &LogicalVolume, origin_name: &str) -> Result<()> {
+    let origin = format!("{}/{origin_name}", volume.group);
+    run(&["lvcreate", "--snapshot", "--setactivationskip=y", "--name", &volume.name, &origin])
+        .map(drop)
+}
+
 pub(crate) fn rename(volume: &LogicalVolume, new_name: &str) -> Result<()> {
     run(&["lvrename", &volume.group, &volume.name, new_name]).map(drop)
 }

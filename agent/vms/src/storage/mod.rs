@@ -16,6 +16,7 @@ pub(crate) mod locations;
 pub(crate) mod lvm;
 pub(crate) mod probes;
 pub(crate) mod qemu_img;
+pub(crate) mod snapshots;
 pub(crate) mod space;
 pub(crate) mod volumes;
 pub(crate) mod whole_file;

@@ -21,6 +21,9 @@ texts! {
         roll_back_means(&str, &str):
             |guest, name| format!("All changes to {guest} since the snapshot {name} are lost, and its consoles are closed."),
             |guest, name| format!("{guest} 在快照 {name} 之後的所有變更都會遺失，其主控台也會關閉。");
+        roll_back_destroys(&str):
+            |names| format!("The later snapshots {names} are destroyed."),
+            |names| format!("之後的快照 {names} 將被銷毀。");
         remove_means(&str): |name| format!("{name} is deleted for good."), |name| format!("{name} 將永久刪除。");
         backups: "Backups", "備份";
         vm_backups: "Backups of VMs", "虛擬機備份";

@@ -1,5 +1,7 @@
 //! The snapshots of a guest, for every engine that has them.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +43,10 @@ pub struct SnapshotList {
     pub unavailable: Option<String>,
     /// Why a snapshot cannot include the memory.
     pub memory_unavailable: Option<String>,
+    /// The later snapshots that a rollback would destroy, by the snapshot to which it returns. That
+    /// happens on ZFS, and includes the snapshots of other programs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub destroyed_by_rollback: BTreeMap<String, Vec<String>>,
 }
 
 /// A change to the snapshots of a guest.
@@ -58,7 +64,13 @@ pub enum SnapshotChange {
     },
     /// Discards the current state for that of this snapshot. The guest then runs if the snapshot
     /// includes the memory, or if it ran before.
-    Rollback(String),
+    Rollback {
+        /// Its name.
+        name: String,
+        /// The later snapshots that may be destroyed, if the storage cannot keep them.
+        #[serde(default)]
+        discard: Vec<String>,
+    },
     /// Deletes this snapshot.
     Remove(String),
 }
@@ -68,7 +80,7 @@ impl SnapshotChange {
     pub fn name(&self) -> &str {
         match self {
             Self::Add { name, .. } => name.as_str(),
-            Self::Rollback(name) | Self::Remove(name) => name,
+            Self::Rollback { name, .. } | Self::Remove(name) => name,
         }
     }
 }
@@ -94,7 +106,7 @@ impl SnapshotList {
                     refuse_if_some(self.memory_unavailable.as_deref())?;
                 }
             }
-            SnapshotChange::Rollback(name) => {
+            SnapshotChange::Rollback { name, .. } => {
                 let snapshot = self.require(name)?;
                 refuse_if_some(snapshot.problem.as_deref())?;
             }

@@ -17,6 +17,7 @@ use peerage_vm::storage::DiskSource;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use serde_json::Value;
 
+use super::lvm_snapshots::ThinSnapshots;
 use crate::channel::Channel;
 use crate::error::AtPath as _;
 use crate::image_tool::Layer;
@@ -125,11 +126,19 @@ impl StorageDriver for LvmDriver<'_> {
     }
 
     fn remove(&self) -> Result<()> {
+        if self.volume.pool.is_some() {
+            ThinSnapshots(self.volume).delete_all()?;
+        }
         lvm::remove(self.volume)
     }
 
     fn rename(&self, name: &str) -> Result<()> {
-        if name == self.volume.name { Ok(()) } else { lvm::rename(self.volume, name) }
+        if name == self.volume.name {
+            return Ok(());
+        }
+        // The volume goes last, because its name shows whether this has to be repeated.
+        ThinSnapshots(self.volume).rename_all(name)?;
+        lvm::rename(self.volume, name)
     }
 
     fn remove_empty_parent(&self) {

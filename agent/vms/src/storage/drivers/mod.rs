@@ -2,13 +2,15 @@
 
 mod directory;
 mod lvm;
+mod lvm_snapshots;
 mod record_files;
 
 use peerage_vm::spec::Volume;
 
 use self::directory::DirectoryDriver;
 use self::lvm::LvmDriver;
-use crate::storage_driver::{StorageDriver, StorageDrivers};
+use self::lvm_snapshots::ThinSnapshots;
+use crate::storage_driver::{SnapshotStore, StorageDriver, StorageDrivers};
 
 /// The drivers for this host's real storages.
 pub(crate) struct HostDrivers;
@@ -18,6 +20,15 @@ impl StorageDrivers for HostDrivers {
         match volume {
             Volume::File(file) => Box::new(DirectoryDriver { file }),
             Volume::Logical(volume) => Box::new(LvmDriver { volume }),
+        }
+    }
+
+    fn snapshots<'a>(&'a self, volume: &'a Volume) -> Option<Box<dyn SnapshotStore + 'a>> {
+        match volume {
+            Volume::Logical(volume) if volume.pool.is_some() => {
+                Some(Box::new(ThinSnapshots(volume)))
+            }
+            Volume::File(_) | Volume::Logical(_) => None,
         }
     }
 }

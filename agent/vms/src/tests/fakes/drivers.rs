@@ -12,10 +12,12 @@ use serde_json::Value;
 
 use super::lvm::FakeLvm;
 use super::machine::Machine;
+use super::snapshots::FakeSnapshots;
 use crate::image_tool::Layer;
 use crate::storage::drivers::HostDrivers;
 use crate::storage_driver::{
-    DiskAccess, DriverContext, MarkerStore, RecordStore, StorageDriver, StorageDrivers,
+    DiskAccess, DriverContext, MarkerStore, RecordStore, SnapshotStore, StorageDriver,
+    StorageDrivers,
 };
 
 pub(super) struct TestDrivers(pub(super) Arc<Machine>);
@@ -28,6 +30,15 @@ impl StorageDrivers for TestDrivers {
             Volume::Logical(_) => Box::new(FakeLvm { machine, volume }),
         };
         Box::new(FaultyDriver { machine, volume, inner })
+    }
+
+    fn snapshots<'a>(&'a self, volume: &'a Volume) -> Option<Box<dyn SnapshotStore + 'a>> {
+        let is_by_storage = volume.capabilities().snapshots.is_by_storage();
+        if is_by_storage {
+            Some(Box::new(FakeSnapshots { machine: &self.0, volume }))
+        } else {
+            None
+        }
     }
 }
 

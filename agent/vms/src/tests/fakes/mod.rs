@@ -9,4 +9,5 @@ mod live_changes;
 pub(super) mod log;
 mod lvm;
 pub(super) mod machine;
+mod snapshots;
 pub(crate) mod sysfs;

@@ -60,7 +60,10 @@ async fn submit(view: &View, lookup: GetGuest, entries: &Entries) -> Result<Resp
     let Guest { node_id: node, engine, key, .. } = view.call(lookup).await?.guest;
     let snapshot = entries.raw("snapshot").to_owned();
     let accepted = match entries.action(ACTIONS)? {
-        Action::RollBack => view.call(RollBackSnapshot { node, engine, key, snapshot }).await,
+        Action::RollBack => {
+            let discard = entries.raw("discard").split_terminator(',').map(str::to_owned).collect();
+            view.call(RollBackSnapshot { node, engine, key, snapshot, discard }).await
+        }
         Action::Remove => view.call(RemoveSnapshot { node, engine, key, snapshot }).await,
         Action::Take => {
             let snapshot = entries.require("name", view.messages().vms.enter_value)?;
@@ -179,7 +182,7 @@ fn render_tree(view: &View, guest: &Guest, list: &SnapshotList, may_change: bool
                     tbody { @for (depth, snapshot) in list.tree() {
                         tr data-key=(snapshot.name) {
                             (render_snapshot_cells(view, list, snapshot, depth))
-                            (render_actions_cell(view, guest, snapshot, may_change, may_roll_back))
+                            (render_actions_cell(view, guest, list, snapshot, may_change, may_roll_back))
                         }
                     } }
                 }
@@ -216,6 +219,7 @@ fn render_snapshot_cells(
 fn render_actions_cell(
     view: &View,
     guest: &Guest,
+    list: &SnapshotList,
     snapshot: &Snapshot,
     may_change: bool,
     may_roll_back: bool,
@@ -225,8 +229,7 @@ fn render_actions_cell(
     html! {
         td.do {
             @if may_roll_back && snapshot.problem.is_none() {
-                @let consequence = (labels.roll_back_means)(&guest.name, &snapshot.name);
-                (row.confirmed("rollback", labels.roll_back, &consequence))
+                (render_rollback(&row, guest, list, &snapshot.name))
             }
             @if may_change {
                 @let consequence = (labels.remove_means)(&snapshot.name);
@@ -234,4 +237,17 @@ fn render_actions_cell(
             }
         }
     }
+}
+
+/// Renders the button for a rollback. Its form confirms just the later snapshots that it names.
+fn render_rollback(row: &RowAction<'_>, guest: &Guest, list: &SnapshotList, name: &str) -> Markup {
+    let labels = &row.view.messages().vm_backups;
+    let consequence = (labels.roll_back_means)(&guest.name, name);
+    let Some(later) = list.destroyed_by_rollback.get(name) else {
+        return row.confirmed("rollback", labels.roll_back, &consequence);
+    };
+    let destroyed = (labels.roll_back_destroys)(&later.join(", "));
+    let discard = later.join(",");
+    let row = RowAction { fields: &[("snapshot", name), ("discard", &discard)], ..*row };
+    row.confirmed("rollback", labels.roll_back, &format!("{consequence} {destroyed}"))
 }

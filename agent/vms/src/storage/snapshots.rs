@@ -1,0 +1,99 @@
+//! The steps on the snapshots that a storage takes, which are the same for every storage driver.
+//!
+//! A volume can also have *foreign* snapshots, such as those of a replication tool.
+
+use std::panic::resume_unwind;
+use std::thread;
+
+use peerage_vm::spec::Disk;
+use peerage_vm::storage::SnapshotMethod;
+use peerage_vm::{Result, fail};
+
+use crate::storage_driver::{SnapshotStore, StorageSnapshot};
+use crate::worker::Worker;
+
+fn store<'a>(worker: &'a Worker, disk: &'a Disk) -> Option<Box<dyn SnapshotStore + 'a>> {
+    worker.drivers.snapshots(&disk.chain.volume)
+}
+
+/// Returns a disk's snapshots, or none if its storage takes none.
+pub(crate) fn list(worker: &Worker, disk: &Disk) -> Result<Vec<StorageSnapshot>> {
+    match store(worker, disk) {
+        Some(store) => store.list(),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Takes a snapshot of each of these disks whose storage takes them.
+pub(crate) fn take(worker: &Worker, disks: &[&Disk], name: &str) -> Result<()> {
+    let stores: Vec<_> = disks.iter().filter_map(|disk| store(worker, disk)).collect();
+    // The guest may be paused or frozen meanwhile, and a storage can need a second for each.
+    thread::scope(|scope| {
+        let threads: Vec<_> = stores.iter().map(|store| scope.spawn(|| store.take(name))).collect();
+        let mut outcome = Ok(());
+        for thread in threads {
+            outcome = outcome.and(thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        }
+        outcome
+    })
+}
+
+/// Rolls a disk back, if its storage takes the snapshots. No QEMU may have it open.
+pub(crate) fn roll_back(worker: &Worker, disk: &Disk, name: &str) -> Result<()> {
+    match store(worker, disk) {
+        Some(store) => store.roll_back(name),
+        None => Ok(()),
+    }
+}
+
+/// Deletes a snapshot, if the disk's storage has it.
+pub(crate) fn delete(worker: &Worker, disk: &Disk, name: &str) -> Result<()> {
+    let Some(store) = store(worker, disk) else { return Ok(()) };
+    if store.list()?.iter().any(|snapshot| snapshot.name == name) {
+        store.delete(name)?;
+    }
+    Ok(())
+}
+
+/// Returns the snapshots of a disk that must all be deleted before it can return to an earlier one,
+/// oldest first.
+pub(crate) fn list_linear(worker: &Worker, disk: &Disk) -> Result<Vec<StorageSnapshot>> {
+    if disk.capabilities().snapshots == SnapshotMethod::LinearStorage {
+        list(worker, disk)
+    } else {
+        Ok(Vec::new())
+    }
+}
+
+/// Returns those of `snapshots`, which are in the order of their age, that are newer than `name`.
+pub(crate) fn newer_than<'s>(
+    snapshots: &'s [StorageSnapshot],
+    name: &str,
+) -> &'s [StorageSnapshot] {
+    match snapshots.iter().position(|snapshot| snapshot.name == name) {
+        Some(position) => &snapshots[position + 1..],
+        None => &[],
+    }
+}
+
+/// Checks that the storage would delete these snapshots of a disk.
+pub(crate) fn check_deletable<'s>(
+    disk: &Disk,
+    snapshots: impl IntoIterator<Item = &'s StorageSnapshot>,
+) -> Result<()> {
+    for snapshot in snapshots {
+        if let Some(why) = &snapshot.obstacle {
+            fail!(
+                Refused,
+                "{disk} has a snapshot that cannot be deleted: {why}",
+                disk = disk.name()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a disk's volume can be deleted together with its snapshots.
+pub(crate) fn check_volume_deletable(worker: &Worker, disk: &Disk) -> Result<()> {
+    check_deletable(disk, &list(worker, disk)?)
+}
