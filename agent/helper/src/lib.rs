@@ -39,6 +39,7 @@ mod network;
 pub mod nofollow;
 pub mod packages;
 mod pool_records;
+pub mod pool_status;
 mod probe;
 pub mod program;
 pub mod seen_mounts;

@@ -23,6 +23,7 @@ use tokio::process::{Child, Command};
 use super::allowlist::{Allowlist, FILE};
 use super::disks;
 use super::libvirt_pool::{self, Pool};
+use super::pool_status::PoolStatus;
 use super::{network, volume};
 
 /// The first argument that selects the subprocess.
@@ -92,7 +93,7 @@ impl HostTask {
                 network::reconcile(&request, &state_dir).map(HostResponse::NetworkReport)
             }
             Self::Volume { volume, is_active } => {
-                volume::activate(&volume, is_active).map(HostResponse::Active)
+                volume::activate(&volume, is_active).map(PoolStatus::into_response)
             }
             Self::CheckDisks => disks::check().map(HostResponse::DiskCheck),
             Self::DefinePool { id, pool } => {

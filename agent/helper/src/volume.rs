@@ -11,6 +11,10 @@ use peerage_model::helper::{Usage, Volume, ceph_key};
 use peerage_types::address::bracketed;
 use tempfile::NamedTempFile;
 
+use super::pool_status::{
+    PoolStatus, THIN_COLUMNS, check_zfs_pool, read_zfs_state, thin_pool_status, zfs_pool,
+    zfs_status,
+};
 use super::program::{require_installed, run, run_with};
 
 const LVM_REPORT: &str = "--noheadings --units b --nosuffix -o";
@@ -24,10 +28,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The unit of a block device's `size` in sysfs.
 const SECTOR_BYTES: u64 = 512;
 
-/// Finds a storage and returns its usage. Unless it `is_active`, its volumes are activated.
-pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<Usage, String> {
+/// Finds a storage and returns its status. Unless it `is_active`, its volumes are activated.
+pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, String> {
     volume.check()?;
-    let usage = match volume {
+    let status = match volume {
         Volume::Lvm { vgname, shared } => {
             let report = volume_group_report(vgname)?;
             // A volume of a shared group must be active only on the node that uses it. Autoactivation
@@ -35,7 +39,7 @@ pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<Usage, String
             if !is_active && !shared {
                 run(&format!("vgchange --activate ay {vgname}"))?;
             }
-            Usage::from_vgs(&report)
+            Usage::from_vgs(&report).map(PoolStatus::of)
         }
         Volume::Lvmthin { vgname, thinpool } => {
             volume_group_report(vgname)?;
@@ -45,19 +49,22 @@ pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<Usage, String
             if kind.map_err(|why| format!("{why}; {remedy}"))?.trim() != "thin-pool" {
                 return Err(format!("{pool} is not a thin pool: {remedy}"));
             }
-            let usage = || run(&format!("lvs {LVM_REPORT} lv_size,data_percent {pool}"));
-            if Usage::from_lvs(&usage()?).is_none() {
+            let report = || run(&format!("lvs --separator | {LVM_REPORT} {THIN_COLUMNS} {vgname}"));
+            let status = thin_pool_status(&report()?, thinpool);
+            if status.is_some() {
+                status
+            } else {
                 run(&format!("lvchange --activate y {pool}"))?;
+                thin_pool_status(&report()?, thinpool)
             }
-            Usage::from_lvs(&usage()?)
         }
-        Volume::Zfspool { pool } => Usage::from_zfs(&import_and_list_dataset(pool)?),
-        Volume::Iscsi { portal, target } => Some(log_in(portal, target)?),
+        Volume::Zfspool { pool } => import_and_probe_dataset(pool)?,
+        Volume::Iscsi { portal, target } => Some(PoolStatus::of(log_in(portal, target)?)),
         Volume::Rbd { pool, monhost, username, keyring } => {
             let report = ceph_df(monhost, username, keyring.as_deref())?;
             let missing =
                 || format!("`ceph df` lists no pool {pool}: check `pool` and `data-pool`");
-            Some(Usage::from_ceph_df(&report, pool).ok_or_else(missing)?)
+            Some(PoolStatus::of(Usage::from_ceph_df(&report, pool).ok_or_else(missing)?))
         }
         Volume::Pbs { server, port, datastore, username, password, fingerprint } => {
             require_installed("proxmox-backup-client")?;
@@ -78,10 +85,11 @@ pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<Usage, String
             Usage::from_pbs_status(
                 &run_with(&argv, "", &variables).map_err(|why| format!("{why}; {remedy}"))?,
             )
+            .map(PoolStatus::of)
         }
         _ => return Err("the helper does not support this storage type".to_owned()),
     };
-    usage.ok_or_else(|| {
+    status.ok_or_else(|| {
         format!("the usage report of this {} storage cannot be read", volume.type_name())
     })
 }
@@ -93,17 +101,22 @@ fn volume_group_report(vgname: &str) -> Result<String, String> {
     })
 }
 
-fn import_and_list_dataset(dataset: &str) -> Result<String, String> {
+fn import_and_probe_dataset(dataset: &str) -> Result<Option<PoolStatus>, String> {
     require_installed("zfs")?;
-    let pool = dataset.split('/').next().unwrap_or(dataset);
-    if run(&format!("zpool list -H -o name {pool}")).is_err() {
+    let pool = zfs_pool(dataset);
+    if read_zfs_state(dataset).is_none() {
         // Without `-f`, a pool that another host uses is refused. Without `-N`, the pool would
         // choose where root mounts it.
         run(&format!("zpool import -N -d /dev/disk/by-id -o cachefile=none {pool}"))
             .map_err(|why| format!("{why}; attach its disks, or leave this node out of `nodes`"))?;
     }
-    run(&format!("zfs list -Hp -o used,available {dataset}"))
-        .map_err(|why| format!("{why}; create it with `zfs create`"))
+    check_zfs_pool(dataset)?;
+
+    let report = run(&format!("zfs list -Hp -o used,available {dataset}"))
+        .map_err(|why| format!("{why}; create it with `zfs create`"))?;
+    let volume_sizes = run(&format!("zfs list -Hp -o volsize -t volume -r {dataset}"))?;
+    let state = read_zfs_state(dataset).unwrap_or_default();
+    Ok(Usage::from_zfs(&report).map(|usage| zfs_status(usage, &state, &volume_sizes)))
 }
 
 /// Logs in to an iSCSI target unless there is a session. The total is the size of its LUNs.

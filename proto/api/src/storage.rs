@@ -56,7 +56,8 @@ pub struct StorageOnNode {
     pub total: Option<u64>,
     /// The bytes in use, if it is active and its type reports them.
     pub used: Option<u64>,
-    /// Why it is not active, and what to do. For an active storage, what it cannot do.
+    /// Why it is not active, and what to do. For an active storage, what it cannot do, or that it
+    /// is full, degraded or overcommitted.
     pub reason: Option<String>,
 }
 

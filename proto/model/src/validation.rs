@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::certs::{Issuer, Shape, Spec, check_ca_is_open};
 use crate::field_problem::FieldProblem;
-use crate::helper::{Storage, Volume};
+use crate::helper::{Storage, Volume, parse_block_size};
 use crate::notify::{ALL_EVENT_KINDS, Matcher, Webhook};
 use crate::settings::{self, Condition, Fields, Section, TYPE, deserialize_document};
 
@@ -83,6 +83,12 @@ fn check_storage(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
         return Err(FieldProblem::at(
             "share",
             "share must be the name of the share alone, without \\\\SERVER\\",
+        ));
+    }
+    if text(fields, "blocksize").is_some_and(|size| parse_block_size(size).is_none()) {
+        return Err(FieldProblem::at(
+            "blocksize",
+            "blocksize must be a power of two from 512 to 1m, such as 16k",
         ));
     }
     parse::<Volume>(path, fields).map_or(Ok(()), |volume| volume.check_fields())?;
@@ -228,6 +234,7 @@ mod tests {
         for (type_name, field, value) in [
             ("lvm", "vgname", "--all"),
             ("zfspool", "pool", "a b"),
+            ("zfspool", "blocksize", "10k"),
             ("dir", "path", "/a b"),
             ("nfs", "options", "suid"),
             ("nfs", "server", "-a"),

@@ -39,6 +39,9 @@ pub trait Stored {
 
 impl Stored for VmSpec {
     fn lowest_format(&self) -> u32 {
+        if lowest_format_of(&self.disks) == VOLUMES_FORMAT {
+            return VOLUMES_FORMAT;
+        }
         if self.failover.is_some() {
             return FAILOVER_FORMAT;
         }
@@ -72,10 +75,10 @@ impl Stored for CloudInit {
 
 impl Stored for Disk {
     fn lowest_format(&self) -> u32 {
-        if self.bus == DiskBus::Ide || !is_default(&self.settings) {
-            return HARDWARE_FORMAT;
-        }
+        let has_new_hardware = self.bus == DiskBus::Ide || !is_default(&self.settings);
         match self.chain.volume {
+            Volume::Zvol(_) => VOLUMES_FORMAT,
+            Volume::File(_) | Volume::Logical(_) if has_new_hardware => HARDWARE_FORMAT,
             Volume::File(_) | Volume::Logical(_) => FIRST_FORMAT,
         }
     }

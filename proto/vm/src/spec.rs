@@ -168,6 +168,21 @@ pub struct LogicalVolume {
     pub name: String,
 }
 
+/// A volume of ZFS.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ZfsVolume {
+    /// The ID of its storage, if it is on one.
+    pub storage: Option<String>,
+    /// The pool or the dataset that contains it.
+    pub dataset: String,
+    /// Its name there.
+    pub name: String,
+    /// Whether it takes its space only when it is written.
+    pub is_sparse: bool,
+    /// The size of its blocks.
+    pub block_size: ByteSize,
+}
+
 /// Where the data of a disk is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -176,6 +191,8 @@ pub enum Volume {
     File(FileRef),
     /// In a logical volume.
     Logical(LogicalVolume),
+    /// In a volume of ZFS.
+    Zvol(ZfsVolume),
 }
 
 /// A backing file.
@@ -390,12 +407,30 @@ impl LogicalVolume {
     }
 }
 
+impl ZfsVolume {
+    /// Returns the name by which the commands of ZFS know it.
+    pub fn full_name(&self) -> String {
+        format!("{}/{}", self.dataset, self.name)
+    }
+
+    /// Returns the full name of one of its snapshots.
+    pub fn snapshot_name(&self, snapshot: &str) -> String {
+        format!("{}@{snapshot}", self.full_name())
+    }
+
+    /// Returns the path of its device.
+    pub fn path(&self) -> String {
+        format!("/dev/zvol/{}", self.full_name())
+    }
+}
+
 impl Volume {
     /// Returns the path of the file or device, for users to read. Compare volumes by [`Self::id`].
     pub fn path(&self) -> String {
         match self {
             Self::File(file) => file.path(),
             Self::Logical(volume) => volume.path(),
+            Self::Zvol(volume) => volume.path(),
         }
     }
 
@@ -404,6 +439,7 @@ impl Volume {
         match self {
             Self::File(file) => file.dir.storage.as_deref(),
             Self::Logical(volume) => volume.storage.as_deref(),
+            Self::Zvol(volume) => volume.storage.as_deref(),
         }
     }
 
@@ -424,6 +460,10 @@ impl Volume {
             Self::Logical(volume) => {
                 let name = format!("{}{letter}", volume.name);
                 Self::Logical(LogicalVolume { name, ..volume.clone() })
+            }
+            Self::Zvol(volume) => {
+                let name = format!("{}{letter}", volume.name);
+                Self::Zvol(ZfsVolume { name, ..volume.clone() })
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The capabilities and the identity of each kind of volume, and how QEMU reaches it.
 //!
-//! A *volume* holds the data of one disk, and is a file or a logical volume of LVM. A *chain* is a
+//! A *volume* holds the data of one disk, and is a file, a volume of LVM or ZFS, or an RBD image. A *chain* is a
 //! volume with its backing files (`bases`). An *adopted* disk was created outside peerage. Whatever
 //! needs I/O is in the worker's storage drivers.
 //!
@@ -89,6 +89,8 @@ pub enum VolumeLocation {
     Directory(String),
     /// A volume group, with all of its thin pools.
     VolumeGroup(String),
+    /// The ZFS dataset that directly contains a volume.
+    Dataset(String),
 }
 
 /// How libvirt and QEMU's tools reach the data of a volume.
@@ -131,6 +133,14 @@ impl Volume {
                 live_growth: LiveGrowth::ByQemu,
             },
             Self::Logical(volume) => volume.capabilities(),
+            Self::Zvol(volume) => StorageCapabilities {
+                format: ImageFormat::Raw,
+                snapshots: SnapshotMethod::LinearStorage,
+                has_linked_clones: true,
+                allocation: if volume.is_sparse { Allocation::Thin } else { Allocation::Thick },
+                needs_zeroing: false,
+                live_growth: LiveGrowth::ByStorage,
+            },
         }
     }
 
@@ -147,6 +157,10 @@ impl Volume {
                 let location = VolumeLocation::VolumeGroup(volume.group.clone());
                 VolumeId { location, name: volume.name.clone() }
             }
+            Self::Zvol(volume) => {
+                let location = VolumeLocation::Dataset(volume.dataset.clone());
+                VolumeId { location, name: volume.name.clone() }
+            }
         }
     }
 
@@ -155,16 +169,22 @@ impl Volume {
         match self {
             Self::File(file) => DiskSource::File(file.clone()),
             Self::Logical(volume) => DiskSource::Block(volume.path()),
+            Self::Zvol(volume) => DiskSource::Block(volume.path()),
         }
     }
 
     /// Returns how messages name its storage: by its ID, or else by its location.
     pub fn storage_label(&self) -> &str {
-        let location = match self {
+        self.storage().unwrap_or(self.root())
+    }
+
+    /// Returns the directory, the volume group, the dataset or the pool of its storage.
+    pub fn root(&self) -> &str {
+        match self {
             Self::File(file) => &file.dir.root,
             Self::Logical(volume) => &volume.group,
-        };
-        self.storage().unwrap_or(location)
+            Self::Zvol(volume) => &volume.dataset,
+        }
     }
 
     /// Returns how this new volume can share the data of `source`, if it can.
@@ -181,7 +201,10 @@ impl Volume {
             {
                 Some(CloneLink::Native)
             }
-            (Self::File(_) | Self::Logical(_), _) => None,
+            (Self::Zvol(clone), Self::Zvol(origin)) if clone.dataset == origin.dataset => {
+                Some(CloneLink::Native)
+            }
+            (Self::File(_) | Self::Logical(_) | Self::Zvol(_), _) => None,
         }
     }
 
@@ -192,7 +215,7 @@ impl Volume {
     pub(crate) fn shared_chain(&self, offered: &Chain) -> Option<Chain> {
         let (local, remote) = match (self, &offered.volume) {
             (Self::File(local), Self::File(remote)) => (local, remote),
-            (Self::File(_) | Self::Logical(_), _) => return None,
+            (Self::File(_) | Self::Logical(_) | Self::Zvol(_), _) => return None,
         };
         let has_same_relative_path = local.file == remote.file;
         if !has_same_relative_path || offered.outside_base().is_some() {

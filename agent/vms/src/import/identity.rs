@@ -55,7 +55,7 @@ fn has_volumes(worker: &Worker, storage: &str, id: &VmId) -> Result<bool> {
     let volume = locations::disk_volume(worker, storage, id, 0)?;
     match &volume {
         Volume::File(file) => Ok(!files::list(&file.dir, file.split().0)?.is_empty()),
-        Volume::Logical(_) => {
+        Volume::Logical(_) | Volume::Zvol(_) => {
             let driver = worker.driver(&volume);
             Ok(driver.exists()? || driver.read_spec_copy(id)?.is_some())
         }

@@ -83,7 +83,7 @@ pub(crate) fn storage_of(spec: &VmSpec) -> Option<&StorageDir> {
     spec.failover.as_ref()?;
     match &spec.disks.first()?.chain.volume {
         Volume::File(file) => Some(&file.dir),
-        Volume::Logical(_) => None,
+        Volume::Logical(_) | Volume::Zvol(_) => None,
     }
 }
 

@@ -5,18 +5,18 @@
 
 use std::path::Path;
 
-use peerage_guest::vm::{ByteSize, ImageFormat, StorageBackend, StorageUse, VmId};
+use peerage_guest::vm::{ByteSize, ImageFormat, StorageBackend, StorageUse, VmId, VmStorage};
 use peerage_helper::vms::RECORD_EXTENSION;
 use peerage_vm::domain::Drive;
 use peerage_vm::image_header::{backing_format, backing_name};
 use peerage_vm::mounts::Mount;
 use peerage_vm::plan::BASES_MAX;
-use peerage_vm::spec::{Base, Chain, Disk, FileRef, StorageDir, Volume};
+use peerage_vm::spec::{Base, Chain, Disk, FileRef, StorageDir, Volume, ZfsVolume};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
 use crate::storage::chain::{fingerprint, read_header};
-use crate::storage::{dependents, files, locations, lvm, volumes};
+use crate::storage::{dependents, files, locations, lvm, volumes, zfs};
 use crate::worker::Worker;
 
 /// Returns a drive's *chain*: its volume, its current size, and the base images below it.
@@ -36,7 +36,7 @@ pub(super) fn inspect_chain(
                 Volume::File(file) if !is_known => find_bases(worker, id, file, drive)?,
                 // A disk that was managed may only have lost its bases. Any other base could be the
                 // choice of whoever can write to its storage.
-                Volume::File(_) | Volume::Logical(_) => Vec::new(),
+                Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) => Vec::new(),
             };
             // The size is a placeholder, because reading the real size takes a chain.
             Chain { volume, format: drive.format, size: ByteSize(0), bases }
@@ -139,13 +139,36 @@ fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<
     if !path.starts_with("/dev/") || path.starts_with("/dev/shm/") {
         return locate_file(worker, path, StorageUse::Disks).map(Volume::File);
     }
-    locate_logical_volume(worker, path, *format)
+    match path.strip_prefix("/dev/zvol/").and_then(|name| name.rsplit_once('/')) {
+        Some((dataset, name)) if *format == ImageFormat::Raw => locate_zvol(worker, dataset, name),
+        _ => locate_logical_volume(worker, path, *format),
+    }
+}
+
+fn locate_zvol(worker: &Worker, dataset: &str, name: &str) -> Result<Volume> {
+    let has_dataset = |storage: &&VmStorage| matches!(&storage.backend, StorageBackend::Zfs { dataset: own, .. } if own == dataset);
+    let storage = worker.context.storages.iter().find(has_dataset);
+    let mut volume = ZfsVolume {
+        storage: storage.map(|storage| storage.id.clone()),
+        dataset: dataset.to_owned(),
+        name: name.to_owned(),
+        is_sparse: false,
+        block_size: ByteSize(0),
+    };
+    // These fail for a partition, a snapshot, and a path that is not the volume's own.
+    let full_name = volume.full_name();
+    volume.block_size = ByteSize(zfs::read_number(&volume, "volblocksize", &full_name)?);
+    volume.is_sparse = zfs::read_number(&volume, "refreservation", &full_name)? == 0;
+    Ok(Volume::Zvol(volume))
 }
 
 fn locate_logical_volume(worker: &Worker, path: &str, format: ImageFormat) -> Result<Volume> {
     let mut logical = match lvm::identify(path) {
         Some(logical) if format == ImageFormat::Raw => logical,
-        _ => fail!(Refused, "{path} is a device of the host, and not a raw logical volume"),
+        _ => fail!(
+            Refused,
+            "{path} is a device of the host, and not a raw logical volume or ZFS volume"
+        ),
     };
 
     let backend = StorageBackend::Lvm { group: logical.group.clone(), pool: logical.pool.clone() };

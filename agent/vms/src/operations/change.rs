@@ -30,7 +30,7 @@ use crate::secure_boot;
 use crate::seed;
 use crate::selinux;
 use crate::snapshot_records::is_in_a_snapshot;
-use crate::storage::{dependents, direct_io, space, volumes};
+use crate::storage::{dependents, direct_io, snapshots, space, volumes};
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::worker::Worker;
@@ -162,6 +162,11 @@ fn apply(
     let old = &vm.spec;
     for warning in &plan.warnings {
         worker.channel.warn(warning);
+    }
+    if old.template && !plan.spec.template {
+        for disk in &old.disks {
+            snapshots::delete_links(worker, disk)?;
+        }
     }
     let removed = removed_disks(old, &plan.spec);
     if vm.live.is_some() {

@@ -74,7 +74,7 @@ pub(super) fn check(
         check_deletable(worker, &old.id, &[disk])?;
     }
 
-    if !snapshots::list(worker, disk)?.is_empty() {
+    if snapshots::has_any(worker, disk)? {
         plan.warnings.push(format!(
             "the old volume of {name} is deleted with the snapshots that other programs have taken",
             name = disk.name()

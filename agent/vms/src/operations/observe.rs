@@ -50,7 +50,7 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
     Ok(host)
 }
 
-/// Returns the attached disks in one directory or volume group that are missing or unavailable.
+/// Returns the attached disks in one directory, volume group or pool that are missing or unavailable.
 pub(crate) fn check_disks(worker: &Worker, location: &str) -> Result<Vec<DiskFault>> {
     let mut faults = Vec::new();
     for id in worker.state.list(RECORD_EXTENSION)? {
@@ -75,10 +75,7 @@ fn read_spec(worker: &Worker, id: &VmId) -> Option<VmSpec> {
 }
 
 fn location_of(disk: &Disk) -> String {
-    match &disk.chain.volume {
-        Volume::File(file) => file.dir.root.clone(),
-        Volume::Logical(volume) => volume.group.clone(),
-    }
+    disk.chain.volume.root().to_owned()
 }
 
 fn check_disk(worker: &Worker, disk: &Disk) -> Result<()> {

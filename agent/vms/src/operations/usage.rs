@@ -59,8 +59,8 @@ fn spec_volumes(worker: &Worker, spec: &VmSpec) -> Vec<VolumeUsage> {
     for disk in &spec.disks {
         let usage = match &disk.chain.volume {
             Volume::File(file) => file_usage(worker, file),
-            Volume::Logical(volume) => VolumeUsage {
-                storage: volume.storage.clone(),
+            volume @ (Volume::Logical(_) | Volume::Zvol(_)) => VolumeUsage {
+                storage: volume.storage().map(str::to_owned),
                 path: Some(volume.path()),
                 ..VolumeUsage::default()
             },

@@ -1,4 +1,4 @@
-//! Finds the directories and volume groups of storages.
+//! Finds the directories, volume groups, datasets and pools of storages.
 //!
 //! This code runs as root, but the list of storages comes from the unprivileged agent, which is not
 //! trusted. So each storage is checked against the *policy* that root has set in `helper.toml`.
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use peerage_guest::vm::{ImageRef, StorageBackend, StorageUse, VmId, VmStorage};
 use peerage_helper::nofollow::resolve_configured_path;
-use peerage_vm::spec::{FileRef, LogicalVolume, StorageDir, Volume};
+use peerage_vm::spec::{FileRef, LogicalVolume, StorageDir, Volume, ZfsVolume};
 use peerage_vm::{Result, fail};
 
 use crate::error::AtPath as _;
@@ -85,7 +85,7 @@ fn check_purpose_allowed(
     Ok(())
 }
 
-/// Returns the directory or the volume group of a storage, if the helper's policy allows a storage
+/// Returns the directory, the volume group, the dataset or the pool of a storage, if the helper's policy allows a storage
 /// of that type there.
 fn allowed_location<'s>(worker: &Worker, storage: &'s VmStorage) -> Option<&'s str> {
     let policy = &worker.policy;
@@ -104,6 +104,10 @@ fn allowed_location<'s>(worker: &Worker, storage: &'s VmStorage) -> Option<&'s s
             let is_plain = is_plain_name(group) && pool.as_deref().is_none_or(is_plain_name);
             let type_name = if pool.is_some() { "lvmthin" } else { "lvm" };
             if is_plain && allows_type(type_name) { Some(group.as_str()) } else { None }
+        }
+        StorageBackend::Zfs { dataset, .. } => {
+            let is_plain = dataset.split(['/', ':']).all(is_plain_name);
+            if is_plain && allows_type("zfspool") { Some(dataset.as_str()) } else { None }
         }
         StorageBackend::Unsupported => None,
     }
@@ -174,9 +178,16 @@ pub(crate) fn image_file(worker: &Worker, image: &ImageRef) -> Result<FileRef> {
 /// Returns the volume of a VM's disk, which is named after the VM's UUID.
 pub(crate) fn disk_volume(worker: &Worker, id: &str, vm: &VmId, index: u8) -> Result<Volume> {
     let storage = find(worker, id, StorageUse::Disks)?;
+    let name = format!("vm-{vm}-disk{index}");
     match storage.backend.clone() {
+        StorageBackend::Zfs { dataset, is_sparse, block_size } => {
+            let Some(block_size) = block_size else {
+                fail!(Refused, "the storage {id} has an invalid blocksize: set one such as 16k");
+            };
+            let storage = Some(id.to_owned());
+            Ok(Volume::Zvol(ZfsVolume { storage, dataset, name, is_sparse, block_size }))
+        }
         StorageBackend::Lvm { group, pool } => {
-            let name = format!("vm-{vm}-disk{index}");
             Ok(Volume::Logical(LogicalVolume { storage: Some(id.to_owned()), group, pool, name }))
         }
         // `find` has refused an unsupported storage.

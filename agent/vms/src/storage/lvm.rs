@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use peerage_guest::vm::ByteSize;
+use peerage_helper::pool_status::METADATA_FULL_PERCENT;
 use peerage_vm::spec::LogicalVolume;
 use peerage_vm::{Result, fail};
 
@@ -20,20 +21,23 @@ pub(crate) struct Report {
     /// The bytes that are allocated.
     pub(crate) used: u64,
     is_zeroing: bool,
+    is_metadata_full: bool,
 }
 
 /// Returns the report on a volume, if the group has it. A missing group is an error.
 pub(crate) fn find(group: &str, name: &str) -> Result<Option<Report>> {
-    let rows: Vec<[String; 4]> = query_rows("lvs", "lv_name,lv_size,data_percent,lv_attr", group)?;
+    let fields = "lv_name,lv_size,data_percent,metadata_percent,lv_attr";
+    let rows: Vec<[String; 5]> = query_rows("lvs", fields, group)?;
     let row = rows.into_iter().find(|[row_name, ..]| row_name == name);
-    let Some([_, size, percent, attributes]) = row else { return Ok(None) };
+    let Some([_, size, percent, metadata, attributes]) = row else { return Ok(None) };
 
     let size: u64 = size.parse().unwrap_or_default();
     // A volume without a percentage counts as fully allocated.
     let percent: f64 = percent.parse().unwrap_or(100.0);
     let used = (size as f64 * percent / 100.0) as u64;
     let is_zeroing = attributes.get(LV_ATTR_ZEROING) == Some("z");
-    Ok(Some(Report { size, used, is_zeroing }))
+    let is_metadata_full = metadata.parse().is_ok_and(|used: f64| used >= METADATA_FULL_PERCENT);
+    Ok(Some(Report { size, used, is_zeroing, is_metadata_full }))
 }
 
 /// Returns the logical volume behind the path of a device, if LVM knows the device.
@@ -54,6 +58,11 @@ pub(crate) fn free_bytes(LogicalVolume { group, pool, .. }: &LogicalVolume) -> R
 
     let Some(pool) = pool else { return Ok(free.parse().unwrap_or_default()) };
     match find(group, pool)? {
+        Some(report) if report.is_metadata_full => fail!(
+            Refused,
+            "the metadata of the thin pool {pool} is full: as root, extend it with `lvextend \
+             --poolmetadatasize`"
+        ),
         Some(report) if report.is_zeroing => Ok(report.size.saturating_sub(report.used)),
         Some(_) => fail!(
             Refused,

@@ -1,4 +1,4 @@
-//! Access to the files and logical volumes on storages.
+//! Access to the files and volumes on storages.
 //!
 //! Other hosts may be able to write to a storage, so its contents are not trusted: `files` follows
 //! no symbolic links, `chain` checks the headers of images, and `qemu_img` confines qemu-img.
@@ -20,3 +20,4 @@ pub(crate) mod snapshots;
 pub(crate) mod space;
 pub(crate) mod volumes;
 pub(crate) mod whole_file;
+pub(crate) mod zfs;

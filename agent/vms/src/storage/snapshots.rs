@@ -1,6 +1,7 @@
 //! The steps on the snapshots that a storage takes, which are the same for every storage driver.
 //!
-//! A volume can also have *foreign* snapshots, such as those of a replication tool.
+//! A volume can also have *foreign* snapshots, such as those of a replication tool. A *link* is
+//! the snapshot of a template from which a linked clone was made. The storage deletes it with that.
 
 use std::panic::resume_unwind;
 use std::thread;
@@ -11,6 +12,30 @@ use peerage_vm::{Result, fail};
 
 use crate::storage_driver::{SnapshotStore, StorageSnapshot};
 use crate::worker::Worker;
+
+/// How the names of links begin. A user's snapshot has no dot in its name.
+const LINK_PREFIX: &str = "peerage.link.";
+
+/// Returns a name for a link, which no other clone of the template has.
+pub(crate) fn new_link_name() -> String {
+    format!("{LINK_PREFIX}{:016x}", rand::random::<u64>())
+}
+
+/// Deletes the links that interrupted clones have left. They would keep old data once the disk is
+/// written to. The caller holds the VM's lock, so no clone is being made.
+pub(crate) fn delete_links(worker: &Worker, disk: &Disk) -> Result<()> {
+    for snapshot in list(worker, disk)? {
+        if snapshot.name.starts_with(LINK_PREFIX) {
+            delete(worker, disk, &snapshot.name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a disk has snapshots other than links.
+pub(crate) fn has_any(worker: &Worker, disk: &Disk) -> Result<bool> {
+    Ok(list(worker, disk)?.iter().any(|snapshot| !snapshot.name.starts_with(LINK_PREFIX)))
+}
 
 fn store<'a>(worker: &'a Worker, disk: &'a Disk) -> Option<Box<dyn SnapshotStore + 'a>> {
     worker.drivers.snapshots(&disk.chain.volume)

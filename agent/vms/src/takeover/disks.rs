@@ -123,11 +123,11 @@ fn on_storage_of(usual: &Volume, recorded: &Volume) -> Option<Volume> {
             let leaves_storage = remote.file.split('/').any(|name| matches!(name, "" | "." | ".."));
             if leaves_storage { None } else { Some(Volume::File(local.dir.file(&remote.file))) }
         }
-        // Any other logical volume could be one of the host's own.
-        (Volume::Logical(_), Volume::Logical(remote)) => {
-            usual.alternatives().find(|volume| volume.id().name == remote.name)
+        // Any other volume could be one of the host's own.
+        (Volume::Logical(_), Volume::Logical(_)) | (Volume::Zvol(_), Volume::Zvol(_)) => {
+            usual.alternatives().find(|volume| volume.id().name == recorded.id().name)
         }
-        (Volume::File(_) | Volume::Logical(_), _) => None,
+        (Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_), _) => None,
     }
 }
 
@@ -179,7 +179,7 @@ fn new_name(spec: &VmSpec, disk: &Disk, usual: &Volume, recorded: &Volume) -> Vo
             let extension = if disk.chain.format == ImageFormat::Qcow2 { "qcow2" } else { "raw" };
             Volume::File(file.sibling(&format!("{}-{stem}.{extension}", spec.id)))
         }
-        Volume::File(_) | Volume::Logical(_) => next,
+        Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) => next,
     }
 }
 

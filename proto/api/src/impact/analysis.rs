@@ -282,6 +282,7 @@ fn location(storage: &VmStorage) -> Option<String> {
     match &storage.backend {
         StorageBackend::Directory { path, .. } => Some(path.clone()),
         StorageBackend::Lvm { group, .. } => Some(format!("/dev/{group}")),
+        StorageBackend::Zfs { dataset, .. } => Some(format!("/dev/zvol/{dataset}")),
         StorageBackend::Unsupported => None,
     }
 }

@@ -5,14 +5,19 @@
 
 use std::collections::BTreeMap;
 
+use peerage_model::helper::parse_block_size;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::error::{VmError, VmErrorKind};
 use super::names::ImageName;
+use super::size::ByteSize;
 
 /// The types of the storages that peerage mounts.
 const SHARE_TYPES: [&str; 3] = ["nfs", "cifs", "cephfs"];
+
+/// The block size of ZFS volumes, as in Proxmox VE and OpenZFS 2.2.
+const DEFAULT_BLOCK_SIZE: &str = "16k";
 
 /// A storage, without its secrets. The worker checks its location against the allowlist.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +53,15 @@ pub enum StorageBackend {
         group: String,
         /// The thin pool.
         pool: Option<String>,
+    },
+    /// In volumes of ZFS.
+    Zfs {
+        /// The pool or the dataset that contains them.
+        dataset: String,
+        /// Whether a new volume takes its space only when it is written.
+        is_sparse: bool,
+        /// The block size of a new volume, or `None` if the setting is invalid.
+        block_size: Option<ByteSize>,
     },
     /// Somewhere that VMs cannot use.
     Unsupported,
@@ -93,6 +107,13 @@ impl VmStorage {
                 group: text_field(fields, "vgname").unwrap_or_default(),
                 pool: text_field(fields, "thinpool"),
             }
+        } else if type_name == "zfspool" {
+            let block_size = fields["blocksize"].as_str().unwrap_or(DEFAULT_BLOCK_SIZE);
+            StorageBackend::Zfs {
+                dataset: text_field(fields, "pool").unwrap_or_default(),
+                is_sparse: fields["sparse"] == true,
+                block_size: parse_block_size(block_size).map(ByteSize),
+            }
         } else if is_share || matches!(type_name.as_str(), "dir" | "btrfs") {
             directory_backend(id, fields, is_share)
         } else {
@@ -136,16 +157,16 @@ impl VmStorage {
             }
             StorageBackend::Unsupported => format!(
                 "the storage {id} has the type {type_name}, which VMs cannot use yet: choose one \
-                 of the type dir, btrfs, nfs, cifs, cephfs, lvm or lvmthin"
+                 of the type dir, btrfs, nfs, cifs, cephfs, lvm, lvmthin or zfspool"
             ),
-            StorageBackend::Lvm { .. } if purpose != StorageUse::Disks => {
+            _ if purpose != StorageUse::Disks => {
                 format!("the storage {id} cannot hold files: choose a directory or a share")
             }
             StorageBackend::Lvm { .. } if self.is_shared => format!(
                 "the storage {id} is shared LVM, where nothing would stop two nodes from writing \
                  to one volume: choose another storage"
             ),
-            StorageBackend::Lvm { .. } => return Ok(()),
+            StorageBackend::Lvm { .. } | StorageBackend::Zfs { .. } => return Ok(()),
         };
         Err(VmErrorKind::Refused.error(message))
     }

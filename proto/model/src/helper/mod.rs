@@ -20,7 +20,7 @@ pub use files::{FileAttributes, FilesOutcome, FilesRequest, GeneratedFile};
 pub use host::{BackupUpload, HostRequest, HostResponse};
 pub use section::HostConfigKind;
 pub use storage::{GUEST_UNITS, Layout, MOUNT_SECONDS, MountUnit, Storage};
-pub use volume::{Usage, Volume, ceph_key};
+pub use volume::{Usage, Volume, ceph_key, parse_block_size};
 
 /// Maximum size of a request, in bytes.
 pub const REQUEST_BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -169,6 +169,17 @@ pub(super) fn check_word(field: &str, value: &str, extra: &str) -> Result<(), Fi
     }
 }
 
+/// Parses the `blocksize` of a ZFS storage, such as `16k`, into bytes. Returns `None` for a size that
+/// is not a power of two from 512 bytes to 1 MiB.
+pub fn parse_block_size(text: &str) -> Option<u64> {
+    let bytes = match text.strip_suffix(['k', 'K']) {
+        Some(kibibytes) => kibibytes.parse::<u64>().ok()?.checked_mul(1 << 10)?,
+        None if text.eq_ignore_ascii_case("1m") => 1 << 20,
+        None => text.parse().ok()?,
+    };
+    (bytes.is_power_of_two() && (512..=1 << 20).contains(&bytes)).then_some(bytes)
+}
+
 /// Returns the key in a Ceph keyring file, or the text itself if it is a bare key.
 pub fn ceph_key(keyring: &str) -> &str {
     let key = |line| str::trim(line).strip_prefix("key")?.trim_start().strip_prefix('=');

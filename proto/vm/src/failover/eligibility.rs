@@ -32,7 +32,7 @@ pub fn lease_storage(spec: &VmSpec) -> Result<&StorageDir> {
         let disk_name = disk.name();
         let dir = match &disk.chain.volume {
             Volume::File(file) if file.dir.storage.is_some() => &file.dir,
-            Volume::File(_) | Volume::Logical(_) => fail!(
+            Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) => fail!(
                 Refused,
                 "{name} cannot have failover while {disk_name} is on {}, which other nodes cannot \
                  reach: keep its disks on one NFS 4 share",

@@ -4,7 +4,7 @@
 //! with other hosts therefore have nothing to do here.
 
 use std::fs::File;
-use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{Seek as _, SeekFrom};
 use std::path::Path;
 
 use peerage_guest::vm::{ByteSize, ImageFormat, VmId};
@@ -18,14 +18,12 @@ use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use serde_json::Value;
 
 use super::lvm_snapshots::ThinSnapshots;
+use super::spec_volume;
 use crate::channel::Channel;
 use crate::error::AtPath as _;
 use crate::image_tool::Layer;
 use crate::storage::{files, lvm};
 use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, RecordStore, StorageDriver};
-
-/// A copy of the VM's spec is kept beside its disks, as zero-padded JSON in a volume of this size.
-const SPEC_VOLUME_SIZE: ByteSize = ByteSize::mib(1);
 
 /// How much is zeroed between two checks for a cancellation.
 const ZERO_BYTES: u64 = 128 << 20;
@@ -79,7 +77,7 @@ impl LvmDriver<'_> {
     }
 
     fn spec_volume(&self, vm: &VmId) -> LogicalVolume {
-        LogicalVolume { name: format!("vm-{vm}-spec"), ..self.volume.clone() }
+        LogicalVolume { name: spec_volume::name(vm), ..self.volume.clone() }
     }
 }
 
@@ -196,14 +194,9 @@ impl StorageDriver for LvmDriver<'_> {
         let volume = self.spec_volume(vm);
         let driver = LvmDriver { volume: &volume };
         if !driver.exists()? {
-            lvm::create(&volume, SPEC_VOLUME_SIZE)?;
+            lvm::create(&volume, spec_volume::SIZE)?;
         }
-
-        let mut device = driver.open_device(OFlags::WRONLY)?;
-        let mut bytes = format!("{copy:#}\n").into_bytes();
-        bytes.resize(SPEC_VOLUME_SIZE.0 as usize, 0);
-        device.write_all(&bytes).at(volume.path())?;
-        device.sync_all().at(volume.path())
+        spec_volume::write(driver.open_device(OFlags::WRONLY)?, &volume.path(), copy)
     }
 
     fn read_spec_copy(&self, vm: &VmId) -> Result<Option<Value>> {
@@ -212,24 +205,13 @@ impl StorageDriver for LvmDriver<'_> {
         if !driver.exists()? {
             return Ok(None);
         }
-        let mut bytes = Vec::new();
-        let device = driver.open_device(OFlags::RDONLY)?;
-        device.take(SPEC_VOLUME_SIZE.0).read_to_end(&mut bytes).at(volume.path())?;
-        let json = bytes.split(|byte| *byte == 0).next().unwrap_or_default();
-        Ok(serde_json::from_slice(json).ok())
+        spec_volume::read(driver.open_device(OFlags::RDONLY)?, &volume.path())
     }
 
     fn find_spec_copies(&self) -> Result<Vec<(VmId, Volume)>> {
-        let mut found = Vec::new();
-        for name in lvm::neighbors(self.volume)? {
-            if let Some(rest) = name.strip_prefix("vm-")
-                && let Some(uuid) = rest.strip_suffix("-spec")
-                && let Ok(id) = uuid.parse()
-            {
-                found.push((id, Volume::Logical(self.volume.clone())));
-            }
-        }
-        Ok(found)
+        let names = lvm::neighbors(self.volume)?;
+        let ids = names.iter().filter_map(|name| spec_volume::parse_name(name));
+        Ok(ids.map(|id| (id, Volume::Logical(self.volume.clone()))).collect())
     }
 
     fn owner_records(&self, _vm: &VmId) -> Option<Box<dyn RecordStore>> {

@@ -4,12 +4,15 @@ mod directory;
 mod lvm;
 mod lvm_snapshots;
 mod record_files;
+mod spec_volume;
+mod zfs;
 
 use peerage_vm::spec::Volume;
 
 use self::directory::DirectoryDriver;
 use self::lvm::LvmDriver;
 use self::lvm_snapshots::ThinSnapshots;
+use self::zfs::ZfsDriver;
 use crate::storage_driver::{SnapshotStore, StorageDriver, StorageDrivers};
 
 /// The drivers for this host's real storages.
@@ -20,6 +23,7 @@ impl StorageDrivers for HostDrivers {
         match volume {
             Volume::File(file) => Box::new(DirectoryDriver { file }),
             Volume::Logical(volume) => Box::new(LvmDriver { volume }),
+            Volume::Zvol(volume) => Box::new(ZfsDriver { volume }),
         }
     }
 
@@ -28,6 +32,7 @@ impl StorageDrivers for HostDrivers {
             Volume::Logical(volume) if volume.pool.is_some() => {
                 Some(Box::new(ThinSnapshots(volume)))
             }
+            Volume::Zvol(volume) => Some(Box::new(ZfsDriver { volume })),
             Volume::File(_) | Volume::Logical(_) => None,
         }
     }

@@ -27,7 +27,7 @@ impl StorageDrivers for TestDrivers {
         let machine = self.0.as_ref();
         let inner = match volume {
             Volume::File(_) => HostDrivers.driver(volume),
-            Volume::Logical(_) => Box::new(FakeLvm { machine, volume }),
+            _ => Box::new(FakeLvm { machine, volume }),
         };
         Box::new(FaultyDriver { machine, volume, inner })
     }

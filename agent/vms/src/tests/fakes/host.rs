@@ -1,4 +1,4 @@
-//! A worker on a fake machine, with the storages `dir`, `thick` and `thin`.
+//! A worker on a fake machine, with the storages `dir`, `thick`, `thin` and `zfs`.
 
 use std::fs;
 use std::io::{ErrorKind, Read as _};
@@ -172,7 +172,7 @@ fn policy(machine: &Machine) -> VmPolicy {
         devices: Default::default(),
         failover: None,
         folders: vec![machine.root.clone().into()],
-        types: ["dir", "lvm", "lvmthin"].map(str::to_owned).into(),
+        types: ["dir", "lvm", "lvmthin", "zfspool"].map(str::to_owned).into(),
     }
 }
 
@@ -185,6 +185,7 @@ fn storages(machine: &Machine) -> Vec<VmStorage> {
         storage("dir", json!({"type": "dir", "path": machine.path("dir")})),
         storage("thick", json!({"type": "lvm", "vgname": "fake"})),
         storage("thin", json!({"type": "lvmthin", "vgname": "fake", "thinpool": "pool"})),
+        storage("zfs", json!({"type": "zfspool", "pool": "fake/vms"})),
     ]
 }
 

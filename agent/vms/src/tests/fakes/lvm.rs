@@ -1,4 +1,4 @@
-//! A fake driver for logical volumes, which are images in the directory `vg`.
+//! A fake driver for the volumes of LVM and ZFS, which are images in the directory `vg`.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -28,7 +28,7 @@ impl Machine {
     pub(crate) fn volume_file(&self, volume: &Volume) -> String {
         match volume {
             Volume::File(file) => file.path(),
-            Volume::Logical(logical) => self.path(&format!("vg/{}", logical.name)),
+            _ => self.path(&format!("vg/{}", volume.id().name)),
         }
     }
 }

@@ -34,6 +34,7 @@ pub(super) const ESSENTIAL: &[(&str, &str)] = &[
     ("storage:cephfs", "monhost username keyring"),
     ("storage:pbs", "username password fingerprint"),
     ("storage:rbd", "pool monhost username keyring"),
+    ("storage:zfspool", "sparse"),
     ("storage", "username password path content nodes"),
     ("templates", "reload nodes"),
     ("time", "servers"),

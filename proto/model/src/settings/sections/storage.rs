@@ -318,8 +318,8 @@ const ZFS: &[Rule] = &[
     Rule::new(
         "blocksize",
         Kind::Text(LINE),
-        "The block size of new volumes, such as 16k",
-        "新磁碟區的區塊大小，例如 16k",
+        "The block size of new volumes; 16k if unset",
+        "新磁碟區的區塊大小；未設定時為 16k",
     ),
     Rule::new("sparse", Kind::Switch, "Use thin provisioning", "使用時才配置空間")
         .with_default("false"),
