@@ -16,6 +16,7 @@ mod backups;
 mod boot_volumes;
 mod bundle;
 mod capability;
+pub mod ceph;
 mod client;
 mod compat;
 mod console;

@@ -21,7 +21,7 @@ const MESSAGE_CHARS_MAX: usize = 400;
 /// The Debian package of each program.
 const PACKAGES: [(&str, &str); 13] = [
     ("bridge ip", "iproute2"),
-    ("ceph mount.ceph", "ceph-common"),
+    ("ceph mount.ceph rados rbd", "ceph-common"),
     ("dnsmasq", "dnsmasq-base (dnsmasq)"),
     ("iscsiadm", "open-iscsi (iscsi-initiator-utils)"),
     ("lvchange lvcreate lvextend lvremove lvs vgchange vgs", "lvm2"),

@@ -321,6 +321,7 @@ impl HelperServer {
                 let mut outcome = remove_pools_except(&but).await.map(|()| false);
                 if boot_volumes::is_supported(&self.allowlist_path) {
                     outcome = boot_volumes::forget_except(&but).await.and(outcome);
+                    outcome = host_requests::remove_ceph_keys_except(&but).await.and(outcome);
                 }
                 let mut needs_reload = false;
                 for gone in ManagedMount::list_except(but).await? {

@@ -24,7 +24,7 @@ use super::allowlist::{Allowlist, FILE};
 use super::disks;
 use super::libvirt_pool::{self, Pool};
 use super::pool_status::PoolStatus;
-use super::{network, volume};
+use super::{ceph, network, volume};
 
 /// The first argument that selects the subprocess.
 pub const HOST_TASK: &str = "@host-task";
@@ -52,6 +52,13 @@ pub(super) enum HostTask {
         volume: Box<Volume>,
         is_active: bool,
     },
+    /// Probes an `rbd` storage. With its ID, also stores its connection.
+    Rbd {
+        id: Option<String>,
+        volume: Box<Volume>,
+        data_pool: Option<String>,
+    },
+    RemoveCephSecrets,
     DefinePool {
         id: String,
         pool: Pool,
@@ -94,6 +101,13 @@ impl HostTask {
             }
             Self::Volume { volume, is_active } => {
                 volume::activate(&volume, is_active).map(PoolStatus::into_response)
+            }
+            Self::Rbd { id, volume, data_pool } => {
+                ceph::probe(id.as_deref(), &volume, data_pool.as_deref())
+                    .map(PoolStatus::into_response)
+            }
+            Self::RemoveCephSecrets => {
+                ceph::remove_unused_secrets().map(|()| HostResponse::Allowed)
             }
             Self::CheckDisks => disks::check().map(HostResponse::DiskCheck),
             Self::DefinePool { id, pool } => {

@@ -2,15 +2,15 @@
 //! formats or deletes a volume.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use peerage_model::helper::{Usage, Volume, ceph_key};
+use peerage_model::helper::{Usage, Volume};
 use peerage_types::address::bracketed;
-use tempfile::NamedTempFile;
 
+use super::ceph;
 use super::pool_status::{
     PoolStatus, THIN_COLUMNS, check_zfs_pool, read_zfs_state, thin_pool_status, zfs_pool,
     zfs_status,
@@ -60,12 +60,7 @@ pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
         }
         Volume::Zfspool { pool } => import_and_probe_dataset(pool)?,
         Volume::Iscsi { portal, target } => Some(PoolStatus::of(log_in(portal, target)?)),
-        Volume::Rbd { pool, monhost, username, keyring } => {
-            let report = ceph_df(monhost, username, keyring.as_deref())?;
-            let missing =
-                || format!("`ceph df` lists no pool {pool}: check `pool` and `data-pool`");
-            Some(PoolStatus::of(Usage::from_ceph_df(&report, pool).ok_or_else(missing)?))
-        }
+        Volume::Rbd { .. } => Some(ceph::probe(None, volume, None)?),
         Volume::Pbs { server, port, datastore, username, password, fingerprint } => {
             require_installed("proxmox-backup-client")?;
             let user = username.as_deref().unwrap_or("root@pam");
@@ -171,21 +166,4 @@ fn children(folder: &Path) -> Vec<PathBuf> {
 
 fn read_line(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_default().trim().to_owned()
-}
-
-fn ceph_df(monitors: &[String], user: &str, keyring: Option<&str>) -> Result<String, String> {
-    require_installed("ceph")?;
-    let mut line = format!("ceph df --format json --connect-timeout 10 --id {user}");
-    if !monitors.is_empty() {
-        line += &format!(" --conf /dev/null -m {}", monitors.join(","));
-    }
-    let write_key = |keyring| {
-        let mut file = NamedTempFile::new_in("/run")?;
-        file.write_all(ceph_key(keyring).as_bytes()).map(|()| file)
-    };
-    let key_file = keyring.map(write_key).transpose();
-    let key_file = key_file
-        .map_err(|error| format!("the storage's key cannot be written to /run: {error}"))?;
-    line.extend(key_file.as_ref().map(|file| format!(" --keyfile {}", file.path().display())));
-    run(&line).map_err(|why| format!("{why}; check `monhost`, `username` and `keyring`"))
 }

@@ -1,5 +1,6 @@
 //! Serves the requests about the host's storage, network, logs and packages.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -20,7 +21,7 @@ use crate::unconfined::HostTask;
 use crate::updates::{DefaultCommand, PackageJob, refresh_record_path};
 use crate::vms::has_frozen_vm;
 use crate::{AllowlistEditor, Capability};
-use crate::{backups, boot_volumes, job, network, seen_mounts, updates};
+use crate::{backups, boot_volumes, ceph, job, network, seen_mounts, updates};
 
 const LOG_TIMEOUT: Duration = Duration::from_secs(8);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -139,10 +140,7 @@ impl HelperServer {
             HostRequest::ActivateVolume { id, volume, libvirt, is_active }
                 if storage_of(volume.type_name()).is_some() =>
             {
-                let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-                if !id.chars().all(is_plain) {
-                    return Err(format!("{id:.80?} is not a valid storage name"));
-                }
+                check_storage_id(&id)?;
                 let _lock = self.lock_storage(&format!("storage/{id}"), stream).await?;
                 let pool = match &*volume {
                     Volume::Lvm { vgname, .. } if libvirt => {
@@ -157,6 +155,15 @@ impl HelperServer {
                 }
                 self.record_for_boot(&id, Some(&volume)).await?;
                 offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
+            }
+            HostRequest::ActivateRbd { id, volume, data_pool } if storage_of("rbd").is_some() => {
+                check_storage_id(&id)?;
+                let _lock = self.lock_storage(&format!("storage/{id}"), stream).await?;
+                self.record_for_boot(&id, None).await?;
+                let recorded_id =
+                    boot_volumes::is_supported(&self.allowlist_path).then(|| id.clone());
+                let response = HostTask::Rbd { id: recorded_id, volume, data_pool }.run().await?;
+                offer_to_libvirt(&id, None, &allowlist).await.map(|()| response)
             }
             _ => Ok(HostResponse::NotAllowed),
         }
@@ -269,6 +276,24 @@ impl HelperServer {
     fn job_dir(&self) -> Result<PathBuf, String> {
         job::state_dir(&self.allowlist_path).map_err(|error| error.to_string())
     }
+}
+
+fn check_storage_id(id: &str) -> Result<(), String> {
+    if id.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
+        return Ok(());
+    }
+    Err(format!("{id:.80?} is not a valid storage name"))
+}
+
+/// Removes the Ceph keys of all storages except `retained`.
+pub(super) async fn remove_ceph_keys_except<T>(
+    retained: &BTreeMap<String, T>,
+) -> Result<(), String> {
+    ceph::forget_except(retained).await?;
+    if ceph::has_unused_secrets() {
+        HostTask::RemoveCephSecrets.run().await?;
+    }
+    Ok(())
 }
 
 async fn offer_to_libvirt(

@@ -44,6 +44,9 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(300);
 const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const SERVER_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The port of Ceph's monitors, for version 2 of its protocol.
+const MONITOR_PORT: u16 = 3300;
+
 /// Interval at which the mount table is read for a local directory.
 const MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -85,7 +88,7 @@ pub(super) struct StorageConsumer {
     limitation: Mutex<Option<String>>,
     /// The pool in which an RBD storage keeps its data, if that is not `pool`.
     data_pool: Option<String>,
-    /// The NFS or SMB server, once it is mounted.
+    /// The NFS or SMB server, or the first monitor of Ceph, once the storage has been active.
     server: OnceLock<(String, u16)>,
     /// Whether the server accepted the last connection.
     is_server_up: Mutex<Option<bool>>,
@@ -148,11 +151,14 @@ impl StorageConsumer {
         let libvirt = self.libvirt;
         let mut server = None;
         let request = if Volume::TYPES.contains(&type_name.as_str()) {
-            let mut volume: Box<Volume> = read_decrypted(&context.membership, path).await?;
-            if let (Volume::Rbd { pool, .. }, Some(data_pool)) = (&mut *volume, &self.data_pool) {
-                pool.clone_from(data_pool);
+            let volume: Box<Volume> = read_decrypted(&context.membership, path).await?;
+            if let Volume::Rbd { monhost, .. } = &*volume {
+                server = monhost.first().map(|monitor| (monitor.clone(), MONITOR_PORT));
+                HostRequest::ActivateRbd { id, volume, data_pool: self.data_pool.clone() }
+            } else {
+                let is_active = self.usage().is_some();
+                HostRequest::ActivateVolume { id, volume, libvirt, is_active }
             }
-            HostRequest::ActivateVolume { id, volume, libvirt, is_active: self.usage().is_some() }
         } else {
             let storage: Box<Storage> = read_decrypted(&context.membership, path).await?;
             server = storage.server().map(|(host, port)| (host.to_owned(), port));

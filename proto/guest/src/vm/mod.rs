@@ -7,6 +7,7 @@
 pub mod addresses;
 mod backup;
 pub mod catalog;
+mod ceph;
 mod checksum;
 mod details;
 mod devices;
@@ -38,6 +39,7 @@ pub use backup::{
     BackupOrder, BackupOrigin, BackupRef, BackupReport, BackupRequest, Consistency, DiskRestore,
     JobOrder, RestoreOptions, VmBackup,
 };
+pub use ceph::{CEPH_CONFIG_DIR, CephLogin, is_ceph_fsid};
 pub use checksum::{CHECKSUM_FILE_BYTES_MAX, Checksum, ChecksumError};
 pub use details::{
     CdDetails, CloudInitDetails, DiskDetails, Image, ImageFormat, NicDetails, PendingChange,

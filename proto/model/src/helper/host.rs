@@ -103,6 +103,16 @@ pub enum HostRequest {
         /// Whether it was found before. Its volumes are then left as they are.
         is_active: bool,
     },
+    /// Report the status of an `rbd` storage, and let VMs reach it.
+    #[doc(hidden)]
+    ActivateRbd {
+        /// The storage's name.
+        id: String,
+        /// Its settings.
+        volume: Box<Volume>,
+        /// The pool with the data of its images, if that is another one.
+        data_pool: Option<String>,
+    },
 }
 
 /// A backup to write to a storage.

@@ -1,0 +1,18 @@
+//! Access to the Ceph clusters of `rbd` storages.
+//!
+//! The probe of a storage leaves a *connection*: a Ceph configuration with the monitors and the key,
+//! which only root can read. Workers and libvirt's hook use it without the agent. QEMU reads the
+//! monitors from a second file without the key, and gets the key as a secret of libvirt.
+
+mod client;
+mod connection;
+mod libvirt;
+mod probe;
+mod status;
+
+pub use self::client::{CephClient, CephError, CephErrorKind};
+pub use self::connection::CephConnection;
+pub(crate) use self::connection::forget_except;
+pub(crate) use self::libvirt::{has_unused_secrets, remove_unused_secrets};
+pub(crate) use self::probe::probe;
+pub use self::status::CephPool;
