@@ -17,7 +17,7 @@ use peerage_guest::vm::{MigrationPhase, VmErrorKind, VmId};
 use peerage_helper::vms::read_devices;
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::{Domain, Port};
-use peerage_vm::spec::VmSpec;
+use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 use tracing::warn;
@@ -32,6 +32,7 @@ use crate::open_files::check_open_files;
 use crate::ownership::reading::Records;
 use crate::passthrough::start::check_start;
 use crate::passthrough::usb_watcher;
+use crate::rbd_clients;
 use crate::seed;
 use crate::snapshot_records::is_rolling_back;
 use crate::start_marks;
@@ -68,6 +69,11 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     // peerage does not manage a domain that has no record.
     let Some(record) = state.read(&id)? else { return Ok(()) };
     let spec = check_startable(&state, &id, &record, &domain)?;
+    let used_disks: Vec<&Disk> = spec.disks.iter().filter(|disk| domain.uses(disk)).collect();
+    if !is_preparing {
+        // This precedes the check of the owner, so that a takeover in between finds the clients.
+        rbd_clients::record_open(&state, &id, &used_disks)?;
+    }
     // The check is repeated once QEMU has locked the disks, in case of a takeover in between.
     let is_incoming = migration_journal::find_lock(&state, &id)? == Some(MigrationPhase::Receiving);
     // An incoming VM stays paused until its handover.
@@ -80,6 +86,9 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
             hook_leases::prepare(&state, spec, &domain)?;
         }
         prepare(spec, &domain, record.qemu_user)?;
+        if !is_incoming {
+            rbd_clients::prepare_start(&state, &id, &used_disks)?;
+        }
         check_devices(&state, spec, &domain)?;
         seed::update_before_start(&state, spec, &domain)
     } else {

@@ -28,6 +28,7 @@ use crate::error::interrupted;
 use crate::hypervisor::read_live_domain;
 use crate::open_files::check_open_files;
 use crate::ownership;
+use crate::rbd_clients;
 use crate::state::{HOTPLUG_INTENT, Record};
 use crate::storage_driver::DiskAccess;
 use crate::worker::Worker;
@@ -189,11 +190,14 @@ impl Hotplug<'_> {
         driver.open(&disk.chain)?;
         driver.check_locks()?;
         driver.give_to_qemu(self.qemu_user, DiskAccess::ReadWrite)?;
+        rbd_clients::check_unwatched(disk)?;
         reset_use_count(self.worker.system.as_ref(), live, disk);
         self.run_disk_steps(steps)?;
 
         let live = self.require_live()?;
-        if let Err(cause) = check_open_files(self.worker.system.as_ref(), self.spec, &live) {
+        let checked = check_open_files(self.worker.system.as_ref(), self.spec, &live)
+            .and_then(|()| rbd_clients::record_open(&self.worker.state, &self.spec.id, &[disk]));
+        if let Err(cause) = checked {
             let detached = Disk { is_detached: true, ..disk.clone() };
             self.run_disk_steps(disk_steps(self.spec, &live, &detached)?)?;
             return Err(cause);

@@ -41,6 +41,7 @@ pub(crate) trait ImageTool: Send + Sync {
 pub(crate) struct Layer {
     pub(crate) source: DiskSource,
     /// The file or device that was checked. The source's path may lead elsewhere by now.
+    /// For an RBD image, it is the configuration with which qemu-img reaches the cluster.
     pub(crate) file: File,
     pub(crate) format: ImageFormat,
     /// The size that a guest sees.
@@ -50,7 +51,13 @@ pub(crate) struct Layer {
 impl Layer {
     /// Makes what any process has written to it durable.
     pub(crate) fn sync(&self) -> Result<()> {
-        durable::sync_file(&self.file, &self.source.name())
+        match self.source {
+            DiskSource::File(_) | DiskSource::Block(_) => {
+                durable::sync_file(&self.file, &self.source.name())
+            }
+            // A client flushes its cache when it closes the image, and the host has no other.
+            DiskSource::Rbd(_) => Ok(()),
+        }
     }
 }
 

@@ -45,6 +45,7 @@ mod operations;
 mod ownership;
 mod passthrough;
 mod process;
+mod rbd_clients;
 mod secure_boot;
 mod seed;
 mod selinux;

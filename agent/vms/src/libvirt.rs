@@ -18,6 +18,7 @@ use peerage_engines::{
 use peerage_guest::vm::{ByteSize, VmId};
 use peerage_model::guests::{Engine, Health, Source};
 use peerage_vm::adoption::with_volume_paths;
+use peerage_vm::backup::open_disks;
 use peerage_vm::render::mirror_xml;
 use peerage_vm::spec::Disk;
 use peerage_vm::storage::DiskSource;
@@ -185,7 +186,13 @@ impl Hypervisor for Libvirt {
     }
 
     fn resize_disk(&self, id: &VmId, source: &DiskSource, bytes: u64) -> Result<()> {
-        self.call(async |admin| admin.resize_disk(id, &source.name(), bytes).await)
+        // libvirt finds a disk on the network only by its target.
+        let Some(live_xml) = self.state(id)?.and_then(|state| state.live_xml) else {
+            fail!(Failed, "the VM has stopped");
+        };
+        let name = source.name();
+        let target = open_disks(&live_xml)?.remove(&name).map_or(name, |disk| disk.target);
+        self.call(async |admin| admin.resize_disk(id, &target, bytes).await)
     }
 
     fn set_balloon(&self, id: &VmId, size: ByteSize) -> Result<()> {

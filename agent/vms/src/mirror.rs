@@ -26,6 +26,7 @@ use peerage_guest::vm::VmId;
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::{Domain, Mirror};
 use peerage_vm::format::{FIRST_FORMAT, Stored};
+use peerage_vm::rbd::parse_qemu_file;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
@@ -36,9 +37,9 @@ use crate::device_labels::reset_use_count;
 use crate::hypervisor::read_live_domain;
 use crate::migration_journal::boot_id;
 use crate::open_files::check_open_files;
-use crate::ownership;
 use crate::state::{MIRROR, Record};
 use crate::worker::Worker;
+use crate::{ownership, rbd_clients};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -108,6 +109,7 @@ pub(crate) fn copy_and_pivot(
     reset_use_count(worker.system.as_ref(), live, destination);
     calls.begin_mirror(id, target, destination)?;
     check_opened_destination(worker, id)?;
+    rbd_clients::record_open(&worker.state, id, &[destination])?;
     wait_until_ready(worker, id, target, destination)?;
 
     journal.is_switching = true;
@@ -278,7 +280,7 @@ fn end_mirror(worker: &Worker, id: &VmId, target: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a drive of the guest is on this file or device. It asks QEMU, because a libvirt
+/// Returns whether a drive of the guest is on the source of this name. It asks QEMU, because a libvirt
 /// that has died during the pivot takes it for an abort (its `qemu_blockjob.c`).
 fn qemu_uses(worker: &Worker, id: &VmId, path: &str) -> Result<bool> {
     let reply = worker.hypervisor.run_qmp(id, "query-block", json!({}))?;
@@ -288,7 +290,11 @@ fn qemu_uses(worker: &Worker, id: &VmId, path: &str) -> Result<bool> {
     // QEMU names an image with options by their JSON.
     let quoted = json!(path).to_string();
     let mut files = drives.iter().filter_map(|drive| drive["inserted"]["file"].as_str());
-    Ok(files.any(|file| file == path || (file.starts_with("json:") && file.contains(&quoted))))
+    Ok(files.any(|file| {
+        file == path
+            || (file.starts_with("json:") && file.contains(&quoted))
+            || parse_qemu_file(file).is_some_and(|image| image == path)
+    }))
 }
 
 fn is_defined_with(worker: &Worker, id: &VmId, path: &str) -> Result<bool> {

@@ -102,8 +102,8 @@ fn paths_on_storages(spec: &VmSpec) -> BTreeSet<String> {
     for disk in &spec.disks {
         match disk.source() {
             DiskSource::File(file) => files.push(file),
-            // No other host can replace a device.
-            DiskSource::Block(_) => {}
+            // No other host can replace a device, and an image leads to no file of this host.
+            DiskSource::Block(_) | DiskSource::Rbd(_) => {}
         }
     }
     files.iter().filter(|file| file.dir.storage.is_some()).map(|file| file.path()).collect()

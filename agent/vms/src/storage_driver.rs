@@ -164,6 +164,9 @@ pub(crate) trait RecordStore {
     fn remove(&self, name: &PartName) -> Result<()>;
 }
 
+/// The part with a generation's owner record. Only this part is written with [`IfExists::Fail`].
+pub(crate) const OWNER_PART: &str = "owner";
+
 /// The name of an object in a [`RecordStore`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PartName {

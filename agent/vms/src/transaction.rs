@@ -63,7 +63,7 @@ use crate::seed;
 use crate::staged_snapshots::record_staged;
 use crate::state::{Record, SEED};
 use crate::state_files;
-use crate::storage::{dependents, volumes};
+use crate::storage::{dependents, rbd_settings, volumes};
 use crate::worker::Worker;
 use crate::{domain_name, durable, lease, mirror, moved_snapshots};
 
@@ -419,6 +419,7 @@ fn named_definition(worker: &Worker, spec: &VmSpec, domain_name: &str) -> Result
 
 /// Like [`define`], for a VM that already has the cloud-init disk that it runs with.
 pub(crate) fn define_keeping_seed(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    rbd_settings::register_with_libvirt(spec)?;
     let hypervisor = &worker.hypervisor;
     let state = hypervisor.state(&spec.id)?;
     let domain_name = domain_name::prepare(worker, spec, state.as_ref())?;

@@ -15,7 +15,7 @@ use crate::hypervisor::parse_live_domain;
 use crate::migration_journal::find_lock;
 use crate::ownership::local::LocalOwnership;
 use crate::passthrough::start::definition_warning;
-use crate::storage::{direct_io, locations, volumes};
+use crate::storage::{direct_io, locations, rbd_settings, volumes};
 use crate::worker::Worker;
 use crate::{seed, selinux};
 
@@ -219,6 +219,7 @@ impl Vm {
         }
 
         warnings.extend(self.storage_warnings(worker));
+        warnings.extend(rbd_settings::find_former_users(&self.spec));
         warnings.extend(self.network_warnings(worker));
         if let Some(domain) = &self.defined {
             warnings.extend(definition_warning(worker, &self.spec, &domain.devices));

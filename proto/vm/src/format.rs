@@ -77,7 +77,7 @@ impl Stored for Disk {
     fn lowest_format(&self) -> u32 {
         let has_new_hardware = self.bus == DiskBus::Ide || !is_default(&self.settings);
         match self.chain.volume {
-            Volume::Zvol(_) => VOLUMES_FORMAT,
+            Volume::Zvol(_) | Volume::Rbd(_) => VOLUMES_FORMAT,
             Volume::File(_) | Volume::Logical(_) if has_new_hardware => HARDWARE_FORMAT,
             Volume::File(_) | Volume::Logical(_) => FIRST_FORMAT,
         }

@@ -32,6 +32,7 @@ mod paths;
 pub mod plan;
 mod port;
 pub mod quirks;
+pub mod rbd;
 pub mod relocation;
 pub mod render;
 pub mod settings;

@@ -9,6 +9,7 @@ use roxmltree::Node;
 
 use crate::metadata::{ForeignMetadata, is_own_mark};
 use crate::models::DiskBus;
+use crate::rbd;
 use crate::render::{Q35_MEMORY_IN_40_BITS, SEED_ALIAS};
 use crate::spec::CDS_MAX;
 use crate::xml::{find, number, select, value};
@@ -144,8 +145,10 @@ pub(crate) fn find_obstacles(root: Node<'_, '_>) -> Vec<String> {
 /// Checks an element and its descendants against [`VALUES`] and [`CHILDREN`].
 fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
     let name = node.tag_name().name();
+    let is_own_image = name == "disk" && rbd::parse_source(node).is_some();
     for rule in VALUES {
         if rule.element == name
+            && !(is_own_image && rule.path == "@type")
             && let Some(value) = value(node, rule.path)
             && !list_contains(rule.allowed, value)
         {
@@ -161,6 +164,9 @@ fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
             continue;
         }
         let child_name = child.tag_name().name();
+        if is_own_image && child_name == "source" {
+            continue;
+        }
         if is_allowed_child(name, child_name) {
             collect_element_obstacles(child, obstacles);
         } else if matches!(name, "domain" | "devices") {

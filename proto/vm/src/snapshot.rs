@@ -7,7 +7,8 @@ use peerage_guest::vm::snapshot::Snapshot;
 
 use crate::domain::Domain;
 use crate::plan::repair_boot_order;
-use crate::spec::{Disk, VmSpec};
+use crate::spec::{Disk, VmSpec, Volume};
+use crate::storage::DiskSource;
 use crate::xml::{Element, element, escape, number, parse, select, text, value};
 use crate::{Result, fail};
 
@@ -98,7 +99,12 @@ pub fn running_hardware(xml: &str, spec: &VmSpec) -> Result<Option<VmSpec>> {
 
 /// Returns whether the record of a snapshot names the volume of this disk.
 pub fn includes_disk(xml: &str, disk: &Disk) -> bool {
-    xml.contains(&quoted_source(disk))
+    match disk.source() {
+        DiskSource::Rbd(image) => {
+            xml.contains(&format!("'{}/{}'", escape(image.pool), escape(image.name)))
+        }
+        DiskSource::File(_) | DiskSource::Block(_) => xml.contains(&quoted_source(disk)),
+    }
 }
 
 /// Returns a record in which the volume of `old` is replaced by that of `new`.
@@ -139,6 +145,10 @@ pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
             Some(saved_disk) => {
                 let mut restored = saved_disk.clone();
                 restored.settings.backup = disk.settings.backup;
+                if let Volume::Rbd(_) = &disk.chain.volume {
+                    // Its user and the storage of its lease may have changed.
+                    restored.chain.volume.clone_from(&disk.chain.volume);
+                }
                 disks.push(restored);
             }
             None => disks.push(Disk { is_detached: true, ..disk.clone() }),

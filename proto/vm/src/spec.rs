@@ -183,6 +183,25 @@ pub struct ZfsVolume {
     pub block_size: ByteSize,
 }
 
+/// An image in a Ceph pool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RbdImage {
+    /// The ID of its storage.
+    pub storage: String,
+    /// The ID of its cluster.
+    pub fsid: String,
+    /// The Ceph user as which QEMU opens it.
+    pub user: String,
+    /// Its pool.
+    pub pool: String,
+    /// The pool with its data, if that is another one.
+    pub data_pool: Option<String>,
+    /// Its name.
+    pub name: String,
+    /// Where failover keeps the lease of its VM, if its storage names an active storage for that.
+    pub lease_dir: Option<StorageDir>,
+}
+
 /// Where the data of a disk is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -193,6 +212,8 @@ pub enum Volume {
     Logical(LogicalVolume),
     /// In a volume of ZFS.
     Zvol(ZfsVolume),
+    /// In an RBD image.
+    Rbd(RbdImage),
 }
 
 /// A backing file.
@@ -431,6 +452,7 @@ impl Volume {
             Self::File(file) => file.path(),
             Self::Logical(volume) => volume.path(),
             Self::Zvol(volume) => volume.path(),
+            Self::Rbd(image) => image.path(),
         }
     }
 
@@ -440,6 +462,7 @@ impl Volume {
             Self::File(file) => file.dir.storage.as_deref(),
             Self::Logical(volume) => volume.storage.as_deref(),
             Self::Zvol(volume) => volume.storage.as_deref(),
+            Self::Rbd(image) => Some(&image.storage),
         }
     }
 
@@ -464,6 +487,10 @@ impl Volume {
             Self::Zvol(volume) => {
                 let name = format!("{}{letter}", volume.name);
                 Self::Zvol(ZfsVolume { name, ..volume.clone() })
+            }
+            Self::Rbd(image) => {
+                let name = format!("{}{letter}", image.name);
+                Self::Rbd(RbdImage { name, ..image.clone() })
             }
         }
     }

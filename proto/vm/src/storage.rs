@@ -8,7 +8,9 @@
 
 use peerage_guest::vm::ImageFormat;
 
-use crate::spec::{Base, Chain, Disk, FileRef, LogicalVolume, VmSpec, Volume};
+use crate::spec::{
+    Base, Chain, Disk, FileRef, LogicalVolume, RbdImage, StorageDir, VmSpec, Volume,
+};
 use crate::{Result, fail};
 
 /// What a storage can do with its volumes.
@@ -91,6 +93,13 @@ pub enum VolumeLocation {
     VolumeGroup(String),
     /// The ZFS dataset that directly contains a volume.
     Dataset(String),
+    /// A pool of a Ceph cluster.
+    CephPool {
+        /// The ID of the cluster.
+        fsid: String,
+        /// The name of the pool.
+        pool: String,
+    },
 }
 
 /// How libvirt and QEMU's tools reach the data of a volume.
@@ -100,6 +109,8 @@ pub enum DiskSource {
     File(FileRef),
     /// Through the block device with this path.
     Block(String),
+    /// Through QEMU's client for Ceph.
+    Rbd(RbdImage),
 }
 
 /// How a linked clone shares the data of its source.
@@ -111,11 +122,12 @@ pub(crate) enum CloneLink<'v> {
 }
 
 impl DiskSource {
-    /// Returns the name by which a domain's XML and libvirt's calls refer to it.
+    /// Returns the name by which a [`Domain`](crate::domain::Domain) refers to it.
     pub fn name(&self) -> String {
         match self {
             Self::File(file) => file.path(),
             Self::Block(path) => path.clone(),
+            Self::Rbd(image) => image.source_name(),
         }
     }
 }
@@ -141,6 +153,14 @@ impl Volume {
                 needs_zeroing: false,
                 live_growth: LiveGrowth::ByStorage,
             },
+            Self::Rbd(_) => StorageCapabilities {
+                format: ImageFormat::Raw,
+                snapshots: SnapshotMethod::Storage,
+                has_linked_clones: true,
+                allocation: Allocation::Sparse,
+                needs_zeroing: false,
+                live_growth: LiveGrowth::ByQemu,
+            },
         }
     }
 
@@ -161,6 +181,10 @@ impl Volume {
                 let location = VolumeLocation::Dataset(volume.dataset.clone());
                 VolumeId { location, name: volume.name.clone() }
             }
+            Self::Rbd(RbdImage { fsid, pool, name, .. }) => {
+                let location = VolumeLocation::CephPool { fsid: fsid.clone(), pool: pool.clone() };
+                VolumeId { location, name: name.clone() }
+            }
         }
     }
 
@@ -170,6 +194,7 @@ impl Volume {
             Self::File(file) => DiskSource::File(file.clone()),
             Self::Logical(volume) => DiskSource::Block(volume.path()),
             Self::Zvol(volume) => DiskSource::Block(volume.path()),
+            Self::Rbd(image) => DiskSource::Rbd(image.clone()),
         }
     }
 
@@ -184,6 +209,16 @@ impl Volume {
             Self::File(file) => &file.dir.root,
             Self::Logical(volume) => &volume.group,
             Self::Zvol(volume) => &volume.dataset,
+            Self::Rbd(image) => &image.pool,
+        }
+    }
+
+    /// Returns the directory in which failover would keep the lease of its VM.
+    pub fn lease_dir(&self) -> Option<&StorageDir> {
+        match self {
+            Self::File(file) => Some(&file.dir),
+            Self::Rbd(image) => image.lease_dir.as_ref(),
+            Self::Logical(_) | Self::Zvol(_) => None,
         }
     }
 
@@ -204,7 +239,10 @@ impl Volume {
             (Self::Zvol(clone), Self::Zvol(origin)) if clone.dataset == origin.dataset => {
                 Some(CloneLink::Native)
             }
-            (Self::File(_) | Self::Logical(_) | Self::Zvol(_), _) => None,
+            (Self::Rbd(_), Self::Rbd(_)) if self.id().location == source.id().location => {
+                Some(CloneLink::Native)
+            }
+            (Self::File(_) | Self::Logical(_) | Self::Zvol(_) | Self::Rbd(_), _) => None,
         }
     }
 
@@ -215,7 +253,12 @@ impl Volume {
     pub(crate) fn shared_chain(&self, offered: &Chain) -> Option<Chain> {
         let (local, remote) = match (self, &offered.volume) {
             (Self::File(local), Self::File(remote)) => (local, remote),
-            (Self::File(_) | Self::Logical(_) | Self::Zvol(_), _) => return None,
+            (Self::Rbd(_), Self::Rbd(_)) if self.id() == offered.volume.id() => {
+                let format = self.capabilities().format;
+                let bases = Vec::new();
+                return Some(Chain { volume: self.clone(), format, size: offered.size, bases });
+            }
+            (Self::File(_) | Self::Logical(_) | Self::Zvol(_) | Self::Rbd(_), _) => return None,
         };
         let has_same_relative_path = local.file == remote.file;
         if !has_same_relative_path || offered.outside_base().is_some() {

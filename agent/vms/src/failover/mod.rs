@@ -4,6 +4,7 @@
 mod guard;
 mod host_watch;
 mod start;
+mod stored_vms;
 mod supervisor;
 mod takeover;
 

@@ -16,6 +16,7 @@ use peerage_vm::ownership::Ownership;
 use peerage_vm::{Result, fail};
 use tracing::warn;
 
+use super::stored_vms::{StoredVms, find_one};
 use crate::lease::checks::check_storage;
 use crate::lease::lockspace::Lockspace;
 use crate::lease::marks::{Flag, Marks};
@@ -26,7 +27,7 @@ use crate::ownership::reading::Records;
 use crate::ownership::{self, has_all_volumes};
 use crate::state::{LOCK_TIMEOUT, TOMBSTONE};
 use crate::storage::locations;
-use crate::takeover::{self, Plan, scan};
+use crate::takeover::{self, Plan};
 use crate::vm::{Vm, spec_details};
 use crate::worker::Worker;
 use crate::{migration, migration_journal};
@@ -46,20 +47,20 @@ pub(super) fn find_obstacles(worker: &Worker, storage: &str) -> Result<Obstacles
     let Some(lockspace) = open_lockspace(worker, storage)? else { return Ok(obstacles) };
     let host = lockspace.find_host(&worker.state)?;
     let storage_check = check_storage(worker, &lockspace.dir);
-    let stored = scan::list(worker, storage)?;
+    let mut stored = StoredVms::new(worker, storage);
     for (id, files) in lockspace.list_vms()? {
         let Some(sequence) = files.sequences.last() else { continue };
         let Ok(Some(record)) = lockspace.read_version(&id, *sequence) else { continue };
-        let Some(vm) = stored.iter().find(|vm| vm.id == id) else { continue };
         if record.protection == Protection::Off || record.names(&host) {
             continue;
         }
+        let Some(vm) = stored.find(&id).transpose() else { continue };
         let result = storage_check.clone().and_then(|_| {
             check_memory(&record, ByteSize(0))?;
             if record.protection == Protection::Armed {
                 lockspace.check_lease(&id)?;
             }
-            plan(worker, vm.clone())
+            plan(worker, vm?)
         });
         obstacles.insert(id, result.err().map(|error| error.message));
     }
@@ -78,6 +79,9 @@ fn check_memory(record: &LeaseRecord, reserved: ByteSize) -> Result<()> {
 fn plan(worker: &Worker, vm: StoredVm) -> Result<Plan> {
     let order = Takeover { vm, may_be_foreign: false, options: TakeoverOptions::default() };
     let plan = takeover::make_plan(worker, &order)?;
+    if let Some(why) = plan.failover_problem {
+        return Err(why);
+    }
     if plan.spec.failover.is_none() {
         fail!(Refused, "the record beside the disks of {} has no failover", plan.spec.name);
     }
@@ -103,7 +107,7 @@ pub(super) fn take_over(worker: &Worker, order: &FailoverOrder) -> Result<VmDeta
     // A stale copy is in the way of a plan, and may be discarded only under the lease.
     let has_copy = worker.state.read(id)?.is_some();
     let early_plan =
-        if has_copy { None } else { Some(plan(worker, scan::find(worker, storage, id)?)?) };
+        if has_copy { None } else { Some(plan(worker, find_one(worker, storage, id)?)?) };
     if worker.context.is_dry_run {
         return match early_plan {
             Some(plan) => spec_details(&plan.spec, Vec::new(), None),
@@ -142,7 +146,7 @@ fn take_reserved(
     let plan = match early_plan {
         Some(plan) => plan,
         None if keep_or_discard_copy(worker, id)? => return take_record(),
-        None => plan(worker, scan::find(worker, &order.storage, id)?)?,
+        None => plan(worker, find_one(worker, &order.storage, id)?)?,
     };
 
     let may_start = plan.may_start();

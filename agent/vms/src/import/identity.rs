@@ -20,7 +20,7 @@ pub(super) fn check_unused(worker: &Worker, order: &ImportOrder) -> Result<Vec<D
     let id = &order.id;
     check_uuid_is_free(worker, id, &worker.hypervisor.list()?)?;
     for storage in worker.context.storages.iter().map(|storage| &storage.id) {
-        if locations::find(worker, storage, StorageUse::Disks).is_ok()
+        if locations::disk_volume(worker, storage, id, 0).is_ok()
             && has_volumes(worker, storage, id)?
         {
             fail_at!(
@@ -55,7 +55,7 @@ fn has_volumes(worker: &Worker, storage: &str, id: &VmId) -> Result<bool> {
     let volume = locations::disk_volume(worker, storage, id, 0)?;
     match &volume {
         Volume::File(file) => Ok(!files::list(&file.dir, file.split().0)?.is_empty()),
-        Volume::Logical(_) | Volume::Zvol(_) => {
+        Volume::Logical(_) | Volume::Zvol(_) | Volume::Rbd(_) => {
             let driver = worker.driver(&volume);
             Ok(driver.exists()? || driver.read_spec_copy(id)?.is_some())
         }

@@ -12,7 +12,7 @@ use peerage_vm::failover::{
     LockspaceState, Protection, Timeouts, check_file_system, lease_storage,
 };
 use peerage_vm::mounts::Mount;
-use peerage_vm::spec::{StorageDir, VmSpec, Volume};
+use peerage_vm::spec::{StorageDir, VmSpec};
 use peerage_vm::{Result, fail};
 
 use super::lockspace::{Lockspace, NAME_PREFIX, is_same_storage, storage_of};
@@ -182,9 +182,9 @@ pub(crate) fn check_storage(worker: &Worker, dir: &StorageDir) -> Result<Timeout
 /// Checks that no other host has the lease of a VM that root wants to adopt.
 pub(crate) fn check_not_leased(state: &StateDir, spec: &VmSpec) -> Result<()> {
     for disk in &spec.disks {
-        if let Volume::File(file) = &disk.chain.volume
-            && file.dir.storage.is_some()
-            && let Some(lockspace) = Lockspace::open(&file.dir)?
+        if let Some(dir) = disk.chain.volume.lease_dir()
+            && dir.storage.is_some()
+            && let Some(lockspace) = Lockspace::open(dir)?
             && let Some(record) = lockspace.read_record(&spec.id)?
             && record.protection != Protection::Off
             && !record.names(&lockspace.find_host(state)?)

@@ -24,7 +24,7 @@ use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::{VmError, VmErrorKind, VmId};
 use peerage_vm::failover::{HostId, LEASE_FORMAT, LeaseOwner, LeaseRecord, Timeouts};
 use peerage_vm::ownership::HostIdentity;
-use peerage_vm::spec::{FileRef, StorageDir, VmSpec, Volume};
+use peerage_vm::spec::{FileRef, StorageDir, VmSpec};
 use peerage_vm::{Result, fail};
 use rustix::fs::{OFlags, fcntl_setfl};
 use serde::{Deserialize, Serialize};
@@ -81,10 +81,7 @@ pub(crate) struct VmFiles {
 /// Returns the storage that has the lease of a protected VM.
 pub(crate) fn storage_of(spec: &VmSpec) -> Option<&StorageDir> {
     spec.failover.as_ref()?;
-    match &spec.disks.first()?.chain.volume {
-        Volume::File(file) => Some(&file.dir),
-        Volume::Logical(_) | Volume::Zvol(_) => None,
-    }
+    spec.disks.first()?.chain.volume.lease_dir()
 }
 
 /// Returns whether two directories are one storage, which may have had another `is_mountpoint`.

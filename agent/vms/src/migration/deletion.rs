@@ -13,10 +13,10 @@ use peerage_vm::spec::{Disk, VmSpec};
 use tracing::{info, warn};
 
 use super::side::Side;
-use crate::ownership;
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::state_files;
 use crate::storage::dependents;
+use crate::{ownership, rbd_clients};
 
 impl Side<'_> {
     /// Deletes this side's copy: its QEMU, its definition, its files, and last its stored spec.
@@ -35,6 +35,8 @@ impl Side<'_> {
         if worker.hypervisor.state(&spec.id)?.is_some() {
             worker.hypervisor.undefine(&spec.id)?;
         }
+
+        rbd_clients::release(&worker.state, &spec.id, &spec.disks);
 
         match self.delete_files(&spec) {
             Ok(()) => {}

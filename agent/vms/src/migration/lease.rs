@@ -9,7 +9,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_guest::vm::VmErrorKind;
-use peerage_vm::failover::{Goal, LeaseOwner, LockspaceState, Protection};
+use peerage_vm::failover::{
+    Goal, LeaseOwner, LockspaceState, Protection, check_same_lease_storage,
+};
 use peerage_vm::migration::Arrival;
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
@@ -33,16 +35,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const JOIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Checks that the target can protect an arriving VM. Returns the target as a lease record names it.
-pub(super) fn check_arrival(worker: &Worker, arrival: &Arrival) -> Result<Option<LeaseOwner>> {
+pub(super) fn check_arrival(
+    worker: &Worker,
+    offered: &VmSpec,
+    arrival: &Arrival,
+) -> Result<Option<LeaseOwner>> {
     let spec = &arrival.spec;
-    let Some(dir) = storage_of(spec) else { return Ok(None) };
-    if !arrival.copied.is_empty() {
+    if arrival.copied.is_empty() {
+        check_same_lease_storage(offered, spec)?;
+    }
+    if spec.failover.is_some() && !arrival.copied.is_empty() {
         fail!(
             Refused,
             "its disks would be copied, and its lease covers only their current storage"
         );
     }
     check_spec(&worker.state, None, spec, Some(true))?;
+    let Some(dir) = storage_of(spec) else { return Ok(None) };
     check_storage(worker, dir)?;
     let Some(lockspace) = Lockspace::open(dir)? else {
         fail!(Refused, "its storage has no lockspace yet");

@@ -55,7 +55,7 @@ pub(crate) fn receive(
     };
     let host = TargetHost::new(worker, &offer)?;
     let mut arrival = plan_and_check(worker, &host, &offer);
-    let lease_owner = check_failover(worker, &mut arrival);
+    let lease_owner = check_failover(worker, &offer, &mut arrival);
     let shared = shared_storages(&host, &offer.spec);
     let checks = arrival.checks.clone();
     link.send(&Message::Answer {
@@ -115,8 +115,8 @@ fn plan_and_check(worker: &Worker, host: &TargetHost<'_>, offer: &Offer) -> Arri
 }
 
 /// Adds the check that a VM with failover keeps it here, and returns this host's name for its lease.
-fn check_failover(worker: &Worker, arrival: &mut Arrival) -> Option<LeaseOwner> {
-    match check_arrival(worker, arrival) {
+fn check_failover(worker: &Worker, offer: &Offer, arrival: &mut Arrival) -> Option<LeaseOwner> {
+    match check_arrival(worker, &offer.spec, arrival) {
         Ok(owner) => owner,
         Err(why) => {
             let name = &arrival.spec.name;

@@ -36,7 +36,9 @@ pub(super) fn inspect_chain(
                 Volume::File(file) if !is_known => find_bases(worker, id, file, drive)?,
                 // A disk that was managed may only have lost its bases. Any other base could be the
                 // choice of whoever can write to its storage.
-                Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) => Vec::new(),
+                Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) | Volume::Rbd(_) => {
+                    Vec::new()
+                }
             };
             // The size is a placeholder, because reading the real size takes a chain.
             Chain { volume, format: drive.format, size: ByteSize(0), bases }
@@ -136,6 +138,12 @@ pub(super) fn adopt_cd(worker: &Worker, path: &str) -> Result<FileRef> {
 }
 
 fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<Volume> {
+    if !path.starts_with('/') {
+        fail!(
+            Refused,
+            "{path} is the RBD image of another VM, or is missing: detach it with virsh"
+        );
+    }
     if !path.starts_with("/dev/") || path.starts_with("/dev/shm/") {
         return locate_file(worker, path, StorageUse::Disks).map(Volume::File);
     }

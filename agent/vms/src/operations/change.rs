@@ -30,7 +30,7 @@ use crate::secure_boot;
 use crate::seed;
 use crate::selinux;
 use crate::snapshot_records::is_in_a_snapshot;
-use crate::storage::{dependents, direct_io, snapshots, space, volumes};
+use crate::storage::{dependents, direct_io, rbd_settings, snapshots, space, volumes};
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::worker::Worker;
@@ -50,6 +50,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
 
     let host = Host::new(worker)?.replacing(Some(old));
     let mut plan = plan_change(&host, old, live, changes)?;
+    rbd_settings::refresh(worker, old, &mut plan.spec);
     if plan.spec.name != old.name {
         check_name_is_free(worker, &plan.spec.name, Some(id), &worker.hypervisor.list()?)?;
     }
@@ -77,7 +78,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     let has_records = |disk: &Disk| worker.driver(&disk.chain.volume).owner_records(id).is_some();
     if changes.store_secrets == Some(true) && !plan.spec.disks.iter().any(has_records) {
         let warning =
-            "the secrets are stored only once the VM has a disk on a directory or a share";
+            "the secrets are stored only once the VM has a disk on a directory, a share or RBD";
         plan.warnings.push(warning.to_owned());
     }
 

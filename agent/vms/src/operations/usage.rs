@@ -9,6 +9,7 @@ use peerage_vm::domain::Domain;
 use peerage_vm::spec::{FileRef, VmSpec, Volume};
 
 use crate::bridges::HostBridge;
+use crate::lease::lockspace::storage_of;
 use crate::storage::locations;
 use crate::worker::Worker;
 
@@ -59,13 +60,17 @@ fn spec_volumes(worker: &Worker, spec: &VmSpec) -> Vec<VolumeUsage> {
     for disk in &spec.disks {
         let usage = match &disk.chain.volume {
             Volume::File(file) => file_usage(worker, file),
-            volume @ (Volume::Logical(_) | Volume::Zvol(_)) => VolumeUsage {
+            volume @ (Volume::Logical(_) | Volume::Zvol(_) | Volume::Rbd(_)) => VolumeUsage {
                 storage: volume.storage().map(str::to_owned),
                 path: Some(volume.path()),
                 ..VolumeUsage::default()
             },
         };
         volumes.push(VolumeUsage { size: Some(disk.chain.size), ..usage });
+    }
+    let is_on_rbd = spec.disks.iter().any(|disk| matches!(disk.chain.volume, Volume::Rbd(_)));
+    if let Some(dir) = storage_of(spec).filter(|_| is_on_rbd) {
+        volumes.push(file_usage(worker, &dir.file("failover")));
     }
     for cd in spec.cd_images() {
         volumes.push(VolumeUsage { is_cd: true, ..file_usage(worker, cd) });

@@ -11,10 +11,12 @@ use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::local::{self, LocalIdentity, OVERRIDE};
-use super::reading::Records;
+use super::reading::{Records, has_only_rbd_records};
+use super::stamps::Stamps;
 use super::writing::{Authority, acquire, has_all_volumes, refresh};
 use crate::error::AtPath as _;
 use crate::migration_journal::find_lock;
+use crate::rbd_clients;
 use crate::state::{LockMode, Record, SNAPSHOT_INTENT};
 use crate::state_files::{self, StateFiles};
 use crate::worker::Worker;
@@ -35,13 +37,14 @@ pub(crate) fn check(worker: &Worker, group: &str, confirmed: &[VmId]) -> Result<
     }
     report.former_nodes = LocalIdentity::refresh(worker)?.former_nodes;
 
+    let mut stamps = Stamps::default();
     for id in ids {
         // The recovery of interrupted work reports a record that cannot be read.
         let Ok(Some(record)) = worker.state.read(&id) else { continue };
         let Some(spec) = record.specs().next() else { continue };
         let Some(own_group) = group_of(worker, spec) else { continue };
         if own_group == group {
-            match check_vm(worker, &record, spec, confirmed) {
+            match check_unless_unchanged(worker, &mut stamps, &record, spec, confirmed) {
                 Ok(found) => report.findings.extend(found),
                 Err(error) if error.kind == VmErrorKind::Busy => {}
                 Err(error) => {
@@ -64,6 +67,35 @@ fn group_of(worker: &Worker, spec: &VmSpec) -> Option<String> {
     }
     let storages: Vec<&str> = storages.into_iter().collect();
     if storages.is_empty() { None } else { Some(storages.join(",")) }
+}
+
+fn check_unless_unchanged(
+    worker: &Worker,
+    stamps: &mut Stamps,
+    record: &Record,
+    spec: &VmSpec,
+    confirmed: &[VmId],
+) -> Result<Option<OwnerFinding>> {
+    let stamp = match stamps.read(worker, record, spec) {
+        Ok(Some(stamp)) if stamp.is_checked() => return Ok(None),
+        // A storage that is not active has notices of its own.
+        Err(error) if error.kind == VmErrorKind::Refused => return Ok(None),
+        result => result?,
+    };
+    if let Some(found) = check_vm(worker, record, spec, confirmed)? {
+        return Ok(Some(found));
+    }
+
+    match rbd_clients::maintain(&spec.id, &spec.disks) {
+        Ok(is_lasting) => {
+            if let Some(stamp) = stamp.filter(|_| is_lasting) {
+                stamp.store();
+            }
+        }
+        Err(error) if error.kind == VmErrorKind::Refused => {}
+        Err(error) => return Err(error),
+    }
+    Ok(None)
 }
 
 fn check_vm(
@@ -152,10 +184,14 @@ fn update_records(worker: &Worker, id: &VmId) -> Result<()> {
 /// Freezes the QEMU of a lost VM, or else deletes its definition.
 ///
 /// QEMU is not killed, because that drops its lock state on NFS, after which the server accepts its
-/// pending writes. Pausing it through libvirt would flush them.
+/// pending writes. Pausing it through libvirt would flush them. On RBD it is killed, because the new
+/// owner blocklists it before its own start.
 fn freeze_or_give_up(worker: &Worker, spec: &VmSpec, node: &str) -> Result<OwnerFinding> {
     let id = &spec.id;
     let name = &spec.name;
+    if has_only_rbd_records(worker, spec) && worker.system.qemu_pid_of(id).is_some() {
+        worker.hypervisor.destroy(id)?;
+    }
     if worker.system.freeze_qemu(id)? {
         // The mark only makes the helper refuse power actions. The alert must go out without it.
         if let Err(error) = mark_as_frozen(worker, id) {
@@ -170,6 +206,7 @@ fn freeze_or_give_up(worker: &Worker, spec: &VmSpec, node: &str) -> Result<Owner
     }
 
     delete_definition(worker, spec)?;
+    rbd_clients::release(&worker.state, id, &spec.disks);
     info!(vm = %id, node, "the VM was given up");
     let path = worker.state.path(id, FORMER);
     let message = format!(

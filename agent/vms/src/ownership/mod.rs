@@ -1,6 +1,6 @@
 //! Reads and writes the owner records beside a VM's disks. [`peerage_vm::ownership`] has the rules.
 //!
-//! A *location* is a directory or a volume group with a disk of the VM. Each has a spec copy. If
+//! A *location* is a directory, a volume group, a dataset or a Ceph pool with a disk of the VM. Each has a spec copy. If
 //! other hosts can reach it, it also has these *parts*, under the number of a generation:
 //!
 //! | part | contents |
@@ -22,9 +22,11 @@ mod cleanup;
 pub(crate) mod local;
 pub(crate) mod parts;
 pub(crate) mod reading;
+mod stamps;
 mod writing;
 
 pub(crate) use self::cleanup::{release, remove_stale};
+use self::reading::has_only_rbd_records;
 pub(crate) use self::reading::{check_may_delete, check_may_use, check_not_lost};
 pub(crate) use self::writing::{
     Authority, acquire, claim_generation, has_all_volumes, publish, publish_or_warn,

@@ -11,9 +11,10 @@ use crate::error::AtPath as _;
 use crate::snapshot_records::SavedVm;
 use crate::state::WithFormat;
 use crate::state_files::StateFiles;
+use crate::storage_driver::OWNER_PART;
 use crate::worker::Worker;
 
-pub(super) const RECORD: &str = "owner";
+pub(super) const RECORD: &str = OWNER_PART;
 pub(super) const RELEASED: &str = "released";
 pub(crate) const SECRETS_PREFIX: &str = "secrets-";
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::{VmError, VmErrorKind, VmId};
 use peerage_vm::ownership::{HostIdentity, LatestRecord, OwnerRecord, Ownership};
-use peerage_vm::spec::{Disk, Volume};
+use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::storage::VolumeLocation;
 use peerage_vm::{Result, fail};
 use tracing::warn;
@@ -183,6 +183,13 @@ pub(crate) fn check_may_delete(worker: &Worker, id: &VmId, disk: &Disk) -> Resul
         );
     }
     Ok(())
+}
+
+/// Returns whether all disks that have owner records are RBD images, and the VM has any.
+pub(super) fn has_only_rbd_records(worker: &Worker, spec: &VmSpec) -> bool {
+    let mut volumes: Vec<&Volume> = spec.disks.iter().map(|disk| &disk.chain.volume).collect();
+    volumes.retain(|volume| worker.driver(volume).owner_records(&spec.id).is_some());
+    !volumes.is_empty() && volumes.iter().all(|volume| matches!(volume, Volume::Rbd(_)))
 }
 
 /// Returns one volume for each location of these disks.

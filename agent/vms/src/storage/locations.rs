@@ -6,11 +6,12 @@
 
 use std::path::Path;
 
-use peerage_guest::vm::{ImageRef, StorageBackend, StorageUse, VmId, VmStorage};
+use peerage_guest::vm::{ImageRef, RbdBackend, StorageBackend, StorageUse, VmId, VmStorage};
 use peerage_helper::nofollow::resolve_configured_path;
 use peerage_vm::spec::{FileRef, LogicalVolume, StorageDir, Volume, ZfsVolume};
 use peerage_vm::{Result, fail};
 
+use super::rbd_settings;
 use crate::error::AtPath as _;
 use crate::worker::{Worker, is_listed, is_plain_name};
 
@@ -109,6 +110,10 @@ fn allowed_location<'s>(worker: &Worker, storage: &'s VmStorage) -> Option<&'s s
             let is_plain = dataset.split(['/', ':']).all(is_plain_name);
             if is_plain && allows_type("zfspool") { Some(dataset.as_str()) } else { None }
         }
+        StorageBackend::Rbd(RbdBackend { pool, data_pool, .. }) => {
+            let is_plain = is_plain_name(pool) && data_pool.as_deref().is_none_or(is_plain_name);
+            if is_plain && allows_type("rbd") { Some(pool.as_str()) } else { None }
+        }
         StorageBackend::Unsupported => None,
     }
 }
@@ -180,6 +185,9 @@ pub(crate) fn disk_volume(worker: &Worker, id: &str, vm: &VmId, index: u8) -> Re
     let storage = find(worker, id, StorageUse::Disks)?;
     let name = format!("vm-{vm}-disk{index}");
     match storage.backend.clone() {
+        StorageBackend::Rbd(backend) => {
+            rbd_settings::new_image(storage, &backend, name, lease_dir(worker, id)).map(Volume::Rbd)
+        }
         StorageBackend::Zfs { dataset, is_sparse, block_size } => {
             let Some(block_size) = block_size else {
                 fail!(Refused, "the storage {id} has an invalid blocksize: set one such as 16k");
@@ -196,6 +204,12 @@ pub(crate) fn disk_volume(worker: &Worker, id: &str, vm: &VmId, index: u8) -> Re
             Ok(Volume::File(dir.file(format!("{file}/{vm}/disk{index}.qcow2"))))
         }
     }
+}
+
+/// Returns the directory that an `rbd` storage names for its leases, if this node has it.
+pub(crate) fn lease_dir(worker: &Worker, id: &str) -> Option<StorageDir> {
+    let lease_storage = find_any(worker, id).ok()?.lease_storage()?;
+    root_dir(worker, find_any(worker, lease_storage).ok()?).ok()
 }
 
 /// Resolves the symbolic links in all but the last component of a path. A link is followed only if

@@ -16,6 +16,8 @@ pub(crate) mod locations;
 pub(crate) mod lvm;
 pub(crate) mod probes;
 pub(crate) mod qemu_img;
+pub(crate) mod rbd;
+pub(crate) mod rbd_settings;
 pub(crate) mod snapshots;
 pub(crate) mod space;
 pub(crate) mod volumes;

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use peerage_guest::vm::{ByteSize, DataChannel, ImageFormat, VmError, VmErrorKind, VmEvent};
 use peerage_helper::program::require_installed;
+use peerage_vm::spec::RbdImage;
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use serde_json::{Value, json};
@@ -90,6 +91,8 @@ pub(crate) struct QemuImg {
     program: Program,
     /// An NBD connection, which is kept open for the program to inherit.
     connection: Option<OwnedFd>,
+    /// Whether the program may have to look up Ceph's monitors by their names.
+    resolves_names: bool,
 }
 
 impl QemuImg {
@@ -103,6 +106,7 @@ impl QemuImg {
             stall_timeout: TIMEOUT,
             program: Program::QemuImg,
             connection: None,
+            resolves_names: false,
         })
     }
 
@@ -344,19 +348,30 @@ impl QemuImg {
         // The description of a layer contains that of its backing file, so start at the bottom.
         let mut below = Value::Null;
         for (depth, layer) in layers.iter().enumerate().rev() {
-            let driver = match layer.source {
-                DiskSource::File(_) => "file",
-                DiskSource::Block(_) => "host_device",
-            };
             let access = if depth == 0 { top_access } else { FileAccess::ReadOnly };
-            let filename = self.pass_file(&layer.file, access)?;
-            let file = json!({"driver": driver, "filename": filename});
+            let file = self.pass_source(layer, access)?;
             below = match layer.format {
                 ImageFormat::Qcow2 => json!({"driver": "qcow2", "file": file, "backing": below}),
                 ImageFormat::Raw | ImageFormat::Iso => json!({"driver": "raw", "file": file}),
             };
         }
         Ok(format!("json:{below}"))
+    }
+
+    /// Passes the source of a layer to the program, and returns the options of its node.
+    fn pass_source(&mut self, layer: &Layer, access: FileAccess) -> Result<Value> {
+        let driver = match &layer.source {
+            DiskSource::File(_) => "file",
+            DiskSource::Block(_) => "host_device",
+            DiskSource::Rbd(RbdImage { pool, name, user, .. }) => {
+                self.resolves_names = true;
+                let conf = self.pass_file(&layer.file, FileAccess::ReadOnly)?;
+                return Ok(
+                    json!({"driver": "rbd", "pool": pool, "image": name, "user": user, "conf": conf}),
+                );
+            }
+        };
+        Ok(json!({"driver": driver, "filename": self.pass_file(&layer.file, access)?}))
     }
 
     /// Runs the program, and returns its output if it succeeds.

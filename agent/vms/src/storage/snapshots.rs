@@ -6,7 +6,7 @@
 use std::panic::resume_unwind;
 use std::thread;
 
-use peerage_vm::spec::Disk;
+use peerage_vm::spec::{Disk, Volume};
 use peerage_vm::storage::SnapshotMethod;
 use peerage_vm::{Result, fail};
 
@@ -52,7 +52,11 @@ pub(crate) fn list(worker: &Worker, disk: &Disk) -> Result<Vec<StorageSnapshot>>
 /// Takes a snapshot of each of these disks whose storage takes them.
 pub(crate) fn take(worker: &Worker, disks: &[&Disk], name: &str) -> Result<()> {
     let stores: Vec<_> = disks.iter().filter_map(|disk| store(worker, disk)).collect();
-    // The guest may be paused or frozen meanwhile, and a storage can need a second for each.
+    if !disks.iter().any(|disk| matches!(disk.chain.volume, Volume::Rbd(_))) {
+        return stores.iter().try_for_each(|store| store.take(name));
+    }
+
+    // The guest may be paused or frozen meanwhile, and Ceph can need a second for each.
     thread::scope(|scope| {
         let threads: Vec<_> = stores.iter().map(|store| scope.spawn(|| store.take(name))).collect();
         let mut outcome = Ok(());

@@ -1,10 +1,10 @@
-//! Looks for signs that a VM still runs: QEMU's image locks, and writes to its disks.
+//! Looks for signs that a VM still runs: QEMU's image locks, RBD's watchers, and writes to its disks.
 
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use peerage_vm::mounts::LockRecovery;
-use peerage_vm::spec::Disk;
+use peerage_vm::spec::{Disk, Volume};
 use peerage_vm::{Result, fail};
 
 use crate::error::AtPath as _;
@@ -92,10 +92,14 @@ fn find_locked<'d>(worker: &Worker, disks: &'d [Disk]) -> Result<Option<&'d Disk
     Ok(None)
 }
 
-/// Opens the disk again, which makes a share fetch its attributes from the server.
-fn modification_time(worker: &Worker, disk: &Disk) -> Result<SystemTime> {
+/// Opens the disk again, which makes a share fetch its attributes from the server. An RBD image has no
+/// such time, and its watchers are proof enough.
+fn modification_time(worker: &Worker, disk: &Disk) -> Result<Option<SystemTime>> {
+    if let Volume::Rbd(_) = disk.chain.volume {
+        return Ok(None);
+    }
     let layers = volumes::open(worker, &disk.chain)?;
-    layers[0].file.metadata().at(disk.path())?.modified().at(disk.path())
+    layers[0].file.metadata().at(disk.path())?.modified().at(disk.path()).map(Some)
 }
 
 fn refuse_locked<T>(worker: &Worker, disk: &Disk) -> Result<T> {

@@ -124,10 +124,12 @@ fn on_storage_of(usual: &Volume, recorded: &Volume) -> Option<Volume> {
             if leaves_storage { None } else { Some(Volume::File(local.dir.file(&remote.file))) }
         }
         // Any other volume could be one of the host's own.
-        (Volume::Logical(_), Volume::Logical(_)) | (Volume::Zvol(_), Volume::Zvol(_)) => {
+        (Volume::Logical(_), Volume::Logical(_))
+        | (Volume::Zvol(_), Volume::Zvol(_))
+        | (Volume::Rbd(_), Volume::Rbd(_)) => {
             usual.alternatives().find(|volume| volume.id().name == recorded.id().name)
         }
-        (Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_), _) => None,
+        (Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) | Volume::Rbd(_), _) => None,
     }
 }
 
@@ -179,7 +181,7 @@ fn new_name(spec: &VmSpec, disk: &Disk, usual: &Volume, recorded: &Volume) -> Vo
             let extension = if disk.chain.format == ImageFormat::Qcow2 { "qcow2" } else { "raw" };
             Volume::File(file.sibling(&format!("{}-{stem}.{extension}", spec.id)))
         }
-        Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) => next,
+        Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) | Volume::Rbd(_) => next,
     }
 }
 

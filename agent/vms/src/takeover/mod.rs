@@ -4,7 +4,7 @@
 //!
 //! 1. Check the record, and wait until no disk is in use.
 //! 2. Create the next generation's record. Of two hosts that try this, one wins.
-//! 3. Rename the volumes, so that not even a host on 0.3 can start its old definition.
+//! 3. Blocklist the former RBD clients. Rename the volumes, so that not even a host on 0.3 can start its old definition.
 //! 4. Write the local files, and last the VM's record in the state directory. This is the commit.
 //! 5. Define the domain, and update the records.
 //!
@@ -16,8 +16,9 @@ mod disks;
 pub(crate) mod scan;
 mod snapshots;
 
-use peerage_guest::vm::{Takeover, VmDetails, VmId};
+use peerage_guest::vm::{Takeover, VmDetails, VmError, VmId};
 use peerage_vm::capabilities::QemuUser;
+use peerage_vm::failover::check_same_lease_storage;
 use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::migration::{Offer, plan_takeover};
 use peerage_vm::ownership::OwnerRecord;
@@ -39,6 +40,7 @@ use crate::ownership::claim_generation;
 use crate::ownership::local::{LocalIdentity, LocalOwnership};
 use crate::ownership::parts::{SECRETS_PREFIX, Secrets};
 use crate::ownership::reading::Records;
+use crate::rbd_clients;
 use crate::state::{LOCK_TIMEOUT, LockMode, Record, TOMBSTONE};
 use crate::state_files::StateFiles;
 use crate::transaction::settle;
@@ -56,6 +58,8 @@ pub(crate) struct Plan {
     snapshots: PlannedSnapshots,
     qemu_user: QemuUser,
     pub(crate) warnings: Vec<String>,
+    /// Why the VM cannot keep its failover on this host.
+    pub(crate) failover_problem: Option<VmError>,
 }
 
 impl Plan {
@@ -131,6 +135,12 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
     let host = TargetHost::without_source(worker, &offer)?;
     let (mut spec, changes) = plan_takeover(&host, &recorded, &disks.renamed(), &order.options)?;
     warnings.extend(changes);
+    // The images need no lease to be safe, and the storage of the leases may be lost for good.
+    let failover_problem = check_same_lease_storage(&recorded, &spec).err();
+    if let Some(why) = &failover_problem {
+        spec.failover = None;
+        warnings.push(format!("the VM is recovered without failover: {why}"));
+    }
     check_no_conflict(worker, &spec)?;
     disks.verify(worker, &mut spec)?;
     if spec.platform.loader != recorded.platform.loader {
@@ -140,7 +150,17 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
 
     let snapshots = PlannedSnapshots::read(&host, &records, &record, &spec, &mut warnings)?;
     let qemu_user = host.qemu_user();
-    Ok(Plan { record, records, disks, spec, firmware, snapshots, qemu_user, warnings })
+    Ok(Plan {
+        record,
+        records,
+        disks,
+        spec,
+        firmware,
+        snapshots,
+        qemu_user,
+        warnings,
+        failover_problem,
+    })
 }
 
 fn parse_spec(record: &OwnerRecord, id: &VmId) -> Result<VmSpec> {
@@ -234,8 +254,12 @@ pub(crate) fn commit(
     let generation = records.highest_generation() + 1;
     let local = LocalOwnership { generation, stores_secrets: record.secrets.is_some() };
     let owner = LocalIdentity::refresh(worker)?.current;
+    let former_owner = record.owner.clone();
     let claim = OwnerRecord { owner, generation, is_takeover: true, ..record };
     claim_generation(id, &records, &claim)?;
+    if !spec.template {
+        rbd_clients::fence(state, id, &disks.before_renaming(&spec), &former_owner)?;
+    }
     disks.rename(worker)?;
     if !spec.template {
         activity::check_unlocked(worker, &spec.disks)?;

@@ -6,10 +6,10 @@ use peerage_vm::backup::open_disks;
 use peerage_vm::domain::Domain;
 use peerage_vm::render::domain_xml;
 use peerage_vm::snapshot::rolled_back_spec;
-use peerage_vm::spec::Volume;
+use peerage_vm::spec::{RbdImage, Volume};
 use peerage_vm::storage::DiskSource;
 
-use super::fixtures::{file, logical, record, spec_on};
+use super::fixtures::{FSID, file, logical, rbd_image, record, spec_on, zvol};
 use crate::state::{Record, StateDir};
 use crate::storage::dependents::check_other_records;
 use crate::transaction::garbage_disks;
@@ -73,6 +73,26 @@ fn adopted_disk_is_recognized_on_a_later_storage() {
 }
 
 #[test]
+fn images_differ_by_cluster_and_by_pool() {
+    let other_cluster = FSID.replace('0', "1");
+    assert_other_volume(&rbd_image(FSID, "vms"), &rbd_image(&other_cluster, "vms"));
+    assert_other_volume(&rbd_image(FSID, "vms"), &rbd_image(FSID, "other"));
+}
+
+#[test]
+fn image_keeps_its_identity_with_another_storage_and_user() {
+    let old = rbd_image(FSID, "vms");
+    let Volume::Rbd(image) = old.clone() else { unreachable!() };
+    let new = Volume::Rbd(RbdImage { storage: "renamed".into(), user: "new".into(), ..image });
+    assert_same_volume(&old, &new);
+}
+
+#[test]
+fn zvols_differ_by_dataset() {
+    assert_other_volume(&zvol("tank"), &zvol("tank/vms"));
+}
+
+#[test]
 fn adopted_disks_differ_by_directory_and_by_name() {
     assert_other_volume(&file(None, "/a", "disk.img"), &file(None, "/b", "disk.img"));
     assert_other_volume(&file(None, "/", "a.img"), &file(None, "/", "b.img"));
@@ -87,11 +107,12 @@ fn storage_with_a_new_path_has_other_volumes() {
 /// A disk that is not recognized in a domain's XML could be deleted while its VM runs.
 #[test]
 fn every_kind_of_source_is_recognized_in_a_definition() {
-    for volume in [on_nas(), logical(None, "vg", None)] {
+    for volume in [on_nas(), logical(None, "vg", None), zvol("tank"), rbd_image(FSID, "vms")] {
         // A new kind of source also needs a volume in the list above.
         let attribute = match volume.source() {
             DiskSource::File(_) => "file",
             DiskSource::Block(_) => "dev",
+            DiskSource::Rbd(_) => "protocol",
         };
         let spec = spec_on(&volume);
         let xml = domain_xml(&spec, "/seed");

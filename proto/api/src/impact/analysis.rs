@@ -283,6 +283,7 @@ fn location(storage: &VmStorage) -> Option<String> {
         StorageBackend::Directory { path, .. } => Some(path.clone()),
         StorageBackend::Lvm { group, .. } => Some(format!("/dev/{group}")),
         StorageBackend::Zfs { dataset, .. } => Some(format!("/dev/zvol/{dataset}")),
+        StorageBackend::Rbd(backend) => Some(format!("rbd:{}", backend.pool)),
         StorageBackend::Unsupported => None,
     }
 }

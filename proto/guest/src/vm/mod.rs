@@ -67,5 +67,5 @@ pub use ownership::{
 pub use protocol::{ExpectedImage, FRAME_BYTES_MAX, VmContext, VmEvent, VmOutcome, VmRequest};
 pub use size::{ByteSize, ParseSizeError};
 pub use startup::{ParseStartupError, Startup};
-pub use storage::{StorageBackend, StorageUse, VmStorage};
+pub use storage::{RbdBackend, StorageBackend, StorageUse, VmStorage};
 pub use usage::{BridgeUsage, RelocationStep, VmUsage, VolumeUsage};

@@ -63,8 +63,23 @@ pub enum StorageBackend {
         /// The block size of a new volume, or `None` if the setting is invalid.
         block_size: Option<ByteSize>,
     },
+    /// In RBD images.
+    Rbd(RbdBackend),
     /// Somewhere that VMs cannot use.
     Unsupported,
+}
+
+/// The settings of an `rbd` storage, apart from how its cluster is reached.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RbdBackend {
+    /// The pool.
+    pub pool: String,
+    /// The pool with the data of the images, if that is another one.
+    pub data_pool: Option<String>,
+    /// Whether the storage is limited to a namespace of the pool.
+    pub has_namespace: bool,
+    /// The ID of the storage on which failover keeps its leases.
+    pub lease_storage: Option<String>,
 }
 
 /// What is kept on a storage.
@@ -114,6 +129,13 @@ impl VmStorage {
                 is_sparse: fields["sparse"] == true,
                 block_size: parse_block_size(block_size).map(ByteSize),
             }
+        } else if type_name == "rbd" {
+            StorageBackend::Rbd(RbdBackend {
+                pool: text_field(fields, "pool").unwrap_or_else(|| "rbd".to_owned()),
+                data_pool: text_field(fields, "data-pool"),
+                has_namespace: fields["namespace"].is_string(),
+                lease_storage: text_field(fields, "lease-storage"),
+            })
         } else if is_share || matches!(type_name.as_str(), "dir" | "btrfs") {
             directory_backend(id, fields, is_share)
         } else {
@@ -124,9 +146,17 @@ impl VmStorage {
             id: id.to_owned(),
             type_name,
             content: Vec::deserialize(&fields["content"]).unwrap_or_default(),
-            is_shared: is_share || fields["shared"] == true,
+            is_shared: is_share
+                || matches!(backend, StorageBackend::Rbd(_))
+                || fields["shared"] == true,
             backend,
         }
+    }
+
+    /// Returns the ID of the storage with the leases of its VMs, if that is another one.
+    pub fn lease_storage(&self) -> Option<&str> {
+        let StorageBackend::Rbd(backend) = &self.backend else { return None };
+        backend.lease_storage.as_deref()
     }
 
     /// Returns whether peerage mounts it from a server.
@@ -157,7 +187,7 @@ impl VmStorage {
             }
             StorageBackend::Unsupported => format!(
                 "the storage {id} has the type {type_name}, which VMs cannot use yet: choose one \
-                 of the type dir, btrfs, nfs, cifs, cephfs, lvm, lvmthin or zfspool"
+                 of the type dir, btrfs, nfs, cifs, cephfs, lvm, lvmthin, zfspool or rbd"
             ),
             _ if purpose != StorageUse::Disks => {
                 format!("the storage {id} cannot hold files: choose a directory or a share")
@@ -166,7 +196,13 @@ impl VmStorage {
                 "the storage {id} is shared LVM, where nothing would stop two nodes from writing \
                  to one volume: choose another storage"
             ),
-            StorageBackend::Lvm { .. } | StorageBackend::Zfs { .. } => return Ok(()),
+            StorageBackend::Rbd(RbdBackend { has_namespace: true, .. }) => format!(
+                "the storage {id} has a namespace, which libvirt cannot pass on to QEMU: give VMs a \
+                 storage with a pool of its own"
+            ),
+            StorageBackend::Lvm { .. } | StorageBackend::Zfs { .. } | StorageBackend::Rbd(_) => {
+                return Ok(());
+            }
         };
         Err(VmErrorKind::Refused.error(message))
     }

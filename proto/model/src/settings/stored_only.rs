@@ -12,7 +12,7 @@ const FIELDS: [(&str, &str, &str); 10] = [
     ("options", "", "console keyboard location next-id replication"),
     ("storage", "", "bwlimit format max-protected-backups prune-backups"),
     ("storage", "btrfs dir", "nocow"),
-    ("storage", "iscsi pbs rbd", "content"),
+    ("storage", "iscsi pbs", "content"),
     ("storage", "cephfs", "fuse"),
     ("storage", "lvm", "base saferemove saferemove_throughput tagged_only"),
     ("storage", "pbs rbd", "encryption-key krbd master-pubkey namespace"),

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Result;
+use crate::hardware::disk::source;
 use crate::spec::Disk;
 use crate::xml::{element, find, parse, select, value};
 
@@ -88,7 +89,7 @@ pub fn checkpoint_xml(name: &str, disks: &[(&Disk, &OpenDisk)]) -> String {
         .to_string()
 }
 
-/// Returns the disks of a running domain, by path.
+/// Returns the disks of a running domain, by the names of their sources.
 ///
 /// # Errors
 /// The XML is not well-formed.
@@ -96,13 +97,13 @@ pub fn open_disks(live_xml: &str) -> Result<BTreeMap<String, OpenDisk>> {
     let document = parse(live_xml)?;
     let mut disks = BTreeMap::new();
     for disk in select(document.root_element(), "devices/disk") {
-        // A drive without a file or a device, such as an empty CD drive, has nothing to back up.
-        let Some(path) = value(disk, "source@file").or(value(disk, "source@dev")) else { continue };
+        // A drive without a source, such as an empty CD drive, has nothing to back up.
+        let Some(path) = source(disk) else { continue };
         let Some(target) = value(disk, "target@dev") else { continue };
         let index = value(disk, "source@index").unwrap_or_default();
         let node = format!("libvirt-{index}-format");
         let storage_node = format!("libvirt-{index}-storage");
-        disks.insert(path.to_owned(), OpenDisk { target: target.to_owned(), node, storage_node });
+        disks.insert(path, OpenDisk { target: target.to_owned(), node, storage_node });
     }
     Ok(disks)
 }

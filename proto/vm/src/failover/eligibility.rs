@@ -4,13 +4,13 @@ use peerage_guest::vm::hardware::CacheMode;
 
 use crate::domain::{Domain, Drive};
 use crate::mounts::{LockRecovery, Mount};
-use crate::spec::{StorageDir, VmSpec, Volume};
+use crate::spec::{Disk, RbdImage, StorageDir, VmSpec, Volume};
 use crate::{Result, fail};
 
 /// The file system on which fencing has been tested.
 const TESTED_FILE_SYSTEM: &str = "nfs4";
 
-/// Returns the storage that has all disks of a VM, and therefore its lease.
+/// Returns the storage with a VM's lease: the one that has its files, or that its RBD storage names.
 ///
 /// # Errors
 /// Another host could not start the VM as it is, or the VM could not be fenced.
@@ -32,15 +32,21 @@ pub fn lease_storage(spec: &VmSpec) -> Result<&StorageDir> {
         let disk_name = disk.name();
         let dir = match &disk.chain.volume {
             Volume::File(file) if file.dir.storage.is_some() => &file.dir,
+            Volume::Rbd(RbdImage { lease_dir: Some(dir), .. }) => dir,
+            Volume::Rbd(RbdImage { storage, .. }) => fail!(
+                Refused,
+                "{name} cannot have failover until the storage {storage} names an active NFS 4 \
+                 storage for the leases: run `peerage storage set {storage} lease-storage=ID`"
+            ),
             Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) => fail!(
                 Refused,
                 "{name} cannot have failover while {disk_name} is on {}, which other nodes cannot \
-                 reach: keep its disks on one NFS 4 share",
+                 reach: keep its disks on one NFS 4 share, or on RBD",
                 disk.chain.volume.storage_label()
             ),
         };
         // A takeover trusts no record that names another file.
-        if !disk.is_in_directory_of(&spec.id) {
+        if matches!(disk.chain.volume, Volume::File(_)) && !disk.is_in_directory_of(&spec.id) {
             fail!(
                 Refused,
                 "{name} cannot have failover while {disk_name} has the path from before its \
@@ -81,6 +87,31 @@ pub fn lease_storage(spec: &VmSpec) -> Result<&StorageDir> {
         Some(dir) => Ok(dir),
         None => fail!(Refused, "{name} cannot have failover without a disk on a shared storage"),
     }
+}
+
+/// Checks that a VM with failover would have its lease on this host where it has it on another.
+///
+/// # Errors
+/// Its RBD storage names another storage by now, or one that this host lacks.
+pub fn check_same_lease_storage(there: &VmSpec, here: &VmSpec) -> Result<()> {
+    if there.failover.is_none() {
+        return Ok(());
+    }
+    let lease_storage_id = |disk: &Disk| disk.chain.volume.lease_dir()?.storage.clone();
+    for disk in there.disks.iter().filter(|disk| matches!(disk.chain.volume, Volume::Rbd(_))) {
+        let expected = lease_storage_id(disk);
+        if here.successor_of(disk).is_some_and(|local| lease_storage_id(local) != expected) {
+            fail!(
+                Refused,
+                "the lease of {name} is on {expected:.64}, which this node lacks, or which is no \
+                 longer the lease-storage of {storage:.64}",
+                name = there.name,
+                expected = expected.unwrap_or_default(),
+                storage = disk.chain.volume.storage_label()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Checks that a definition or a running VM has only what [`lease_storage`] has seen in its spec.

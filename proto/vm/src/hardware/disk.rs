@@ -7,6 +7,7 @@ use roxmltree::Node;
 
 use super::pci_xml::parse_pci_address;
 use crate::models::{DiskBus, DriveAddress, EMULATED_SCSI};
+use crate::rbd;
 use crate::render::{CD_ALIAS_PREFIX, medium_xml};
 use crate::settings::DiskSettings;
 use crate::spec::{Chain, Disk, DrivePort, FileRef, PciAddress, VmSpec};
@@ -273,7 +274,9 @@ fn port_of_target(target: &str) -> Option<u8> {
     }
 }
 
-/// Returns the file or the device of a `<disk>` or a `<backingStore>`.
+/// Returns the file, the device or peerage's RBD image of a `<disk>` or a `<backingStore>`.
 pub(crate) fn source(node: Node<'_, '_>) -> Option<String> {
-    text(node, "source@file").or_else(|| text(node, "source@dev"))
+    text(node, "source@file")
+        .or_else(|| text(node, "source@dev"))
+        .or_else(|| rbd::parse_source(node))
 }

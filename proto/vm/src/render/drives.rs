@@ -157,6 +157,7 @@ pub(super) fn disk_source(disk: &Disk) -> (&'static str, Element) {
     match disk.source() {
         DiskSource::File(file) => ("file", file_source(&file)),
         DiskSource::Block(path) => ("block", element("source").set("dev", path)),
+        DiskSource::Rbd(image) => ("network", image.source_element()),
     }
 }
 
@@ -188,8 +189,9 @@ fn disk_driver(disk: &Disk, threads: Option<&IoThreads>) -> Element {
 
     // Linux's native AIO is asynchronous only with direct I/O.
     let is_direct = matches!(disk.cache(), CacheMode::None | CacheMode::Directsync);
+    let is_local = !matches!(disk.source(), DiskSource::Rbd(_));
     driver
-        .set_some("io", is_direct.then_some("native"))
+        .set_some("io", (is_direct && is_local).then_some("native"))
         .set_some("iothread", threads.id_of(&ThreadUser::Disk(disk.index)))
         .children(table_cache(disk))
 }

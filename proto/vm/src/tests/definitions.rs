@@ -157,7 +157,7 @@ fn storages_that_cannot_stop_a_second_writer_are_recognized() {
         VmStorage::from_fields("s", &json!({"type": kind, "shared": true, "content": ["images"]}))
     };
     assert_refused(storage("lvm").check_use(StorageUse::Disks), "shared LVM");
-    assert_refused(storage("rbd").check_use(StorageUse::Disks), "cannot use yet");
+    assert_refused(storage("iscsi").check_use(StorageUse::Disks), "cannot use yet");
     assert_refused(storage("nfs").check_use(StorageUse::Isos), "content=images,iso");
     assert_eq!(storage("cephfs").check_use(StorageUse::Disks), Ok(()));
     assert!(matches!(

@@ -143,7 +143,8 @@ impl<'a> Coordinator<'a> {
         let mut contexts = BTreeMap::new();
         for storage in &context.storages {
             let has_files = matches!(storage.backend, StorageBackend::Directory { .. });
-            let has_disks = storage.content.iter().any(|content| content == "images");
+            let has_disks = storage.content.iter().any(|content| content == "images")
+                || context.storages.iter().any(|rbd| rbd.lease_storage() == Some(&storage.id));
             if storage.is_shared && has_files && has_disks && storage.type_name != "cifs" {
                 let storages = vec![storage.clone()];
                 // The supervisor learns of a disarmament from its view, without a restart.

@@ -3,6 +3,8 @@
 mod directory;
 mod lvm;
 mod lvm_snapshots;
+mod rbd;
+mod rbd_records;
 mod record_files;
 mod spec_volume;
 mod zfs;
@@ -12,6 +14,8 @@ use peerage_vm::spec::Volume;
 use self::directory::DirectoryDriver;
 use self::lvm::LvmDriver;
 use self::lvm_snapshots::ThinSnapshots;
+use self::rbd::RbdDriver;
+pub(crate) use self::rbd_records::{CLAIMS, vm_object};
 use self::zfs::ZfsDriver;
 use crate::storage_driver::{SnapshotStore, StorageDriver, StorageDrivers};
 
@@ -24,6 +28,7 @@ impl StorageDrivers for HostDrivers {
             Volume::File(file) => Box::new(DirectoryDriver { file }),
             Volume::Logical(volume) => Box::new(LvmDriver { volume }),
             Volume::Zvol(volume) => Box::new(ZfsDriver { volume }),
+            Volume::Rbd(image) => Box::new(RbdDriver { image }),
         }
     }
 
@@ -33,6 +38,7 @@ impl StorageDrivers for HostDrivers {
                 Some(Box::new(ThinSnapshots(volume)))
             }
             Volume::Zvol(volume) => Some(Box::new(ZfsDriver { volume })),
+            Volume::Rbd(image) => Some(Box::new(RbdDriver { image })),
             Volume::File(_) | Volume::Logical(_) => None,
         }
     }

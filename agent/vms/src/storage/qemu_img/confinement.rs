@@ -14,6 +14,10 @@ use super::{Exit, FileAccess, Program, QemuImg};
 const SYSTEM_PATHS: [&str; 6] =
     ["/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache", "/dev/urandom"];
 
+/// What the C library needs to resolve a host name.
+const RESOLVER_PATHS: [&str; 5] =
+    ["/etc/gai.conf", "/etc/host.conf", "/etc/hosts", "/etc/nsswitch.conf", "/etc/resolv.conf"];
+
 impl QemuImg {
     /// Runs the program under Landlock. Landlock binds a thread and the processes that it starts,
     /// so the program is started from a thread of its own.
@@ -40,6 +44,9 @@ impl QemuImg {
             ["/dev/null"],
             AccessFs::ReadFile | AccessFs::WriteFile,
         ))?;
+        if self.resolves_names {
+            rules = rules.add_rules(path_beneath_rules(RESOLVER_PATHS, AccessFs::ReadFile))?;
+        }
         if let Program::QemuNbd { socket_dir } = &self.program {
             let rights = AccessFs::MakeSock | AccessFs::RemoveFile;
             rules = rules.add_rules(path_beneath_rules([socket_dir], rights))?;

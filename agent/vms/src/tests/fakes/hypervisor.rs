@@ -149,7 +149,7 @@ impl Hypervisor for FakeHypervisor {
     fn resize_disk(&self, _: &VmId, source: &DiskSource, bytes: u64) -> Result<()> {
         self.0.call("resize_disk", &source.name(), || match source {
             DiskSource::File(file) => FakeImage::update(&file.path(), |image| image.size = bytes),
-            DiskSource::Block(_) => Ok(()),
+            DiskSource::Block(_) | DiskSource::Rbd(_) => Ok(()),
         })
     }
 

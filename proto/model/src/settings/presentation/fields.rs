@@ -317,6 +317,7 @@ pub(super) const LABELS: &Labels = &[
             ("is_mountpoint", "Required mount", "必要的掛載"),
             ("keyring", "Secret key", "金鑰"),
             ("krbd", "Use KRBD", "使用 KRBD"),
+            ("lease-storage", "Storage for failover's leases", "容錯移轉租約的儲存空間"),
             ("libvirt", "Offer to libvirt", "提供給 libvirt"),
             ("master-pubkey", "Master public key", "主公鑰"),
             ("max-protected-backups", "Protected backups per guest", "每個客體受保護的備份數"),

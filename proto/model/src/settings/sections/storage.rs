@@ -263,6 +263,12 @@ const RBD: &[Rule] = &[
         "存放資料的集區（若不同）",
     ),
     Rule::new("namespace", Kind::Text(LINE), "The namespace in the pool", "集區中的命名空間"),
+    Rule::new(
+        "lease-storage",
+        Kind::Text(ID),
+        "The NFS storage on which failover keeps the leases of its VMs",
+        "容錯移轉用來存放其虛擬機器租約的 NFS 儲存空間",
+    ),
     Rule::new("krbd", Kind::Switch, "Map the devices by the kernel", "由核心對映裝置")
         .with_default("false"),
 ];

@@ -145,7 +145,8 @@ impl DiskPlanner<'_> {
         let name = disk.name();
         let source_user = self.offer.qemu_user;
         let target_user = self.host.plan_host().capabilities().qemu_user.uid;
-        if source_user != target_user {
+        let is_file = matches!(disk.chain.volume, Volume::File(_));
+        if is_file && source_user != target_user {
             fail!(
                 Refused,
                 "QEMU runs as the user {there} on the source and as {here} on the target, so only \

@@ -174,7 +174,7 @@ fn localize_disks(
                     base.file.dir = file.dir.clone();
                 }
             }
-            Volume::Logical(_) | Volume::Zvol(_) => {
+            Volume::Logical(_) | Volume::Zvol(_) | Volume::Rbd(_) => {
                 disk.chain.format = volume.capabilities().format;
                 disk.chain.bases.clear();
             }

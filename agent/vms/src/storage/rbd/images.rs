@@ -1,0 +1,159 @@
+//! The commands on an image and its snapshots.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use peerage_guest::vm::{ByteSize, VmErrorKind};
+use peerage_vm::Result;
+use serde::Deserialize;
+
+use super::Rbd;
+use crate::error::optional;
+
+/// How long the watch of a killed client may last. Ceph's default is 30 s.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(45);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The features that QEMU's client has by default. They are explicit because a cluster can have other
+/// defaults, and fencing relies on the exclusive lock.
+const FEATURES: &str = "--image-feature=layering,exclusive-lock,object-map,fast-diff,deep-flatten";
+
+/// A snapshot of an image.
+#[derive(Deserialize)]
+pub(crate) struct RbdSnapshot {
+    pub(crate) name: String,
+    /// `true` or `false`, as text.
+    pub(crate) protected: String,
+}
+
+/// A client that has the exclusive lock, or had it when it died.
+#[derive(Deserialize)]
+pub(crate) struct LockHolder {
+    id: String,
+    locker: String,
+    pub(crate) address: String,
+}
+
+impl Rbd {
+    fn name(&self) -> String {
+        self.name_of(&self.image.name)
+    }
+
+    fn name_of(&self, image: &str) -> String {
+        format!("{}/{image}", self.image.pool)
+    }
+
+    fn snapshot_name(&self, snapshot: &str) -> String {
+        format!("{}@{snapshot}", self.name())
+    }
+
+    fn rbd(&self, arguments: &[&str]) -> Result<()> {
+        self.run(&[&["rbd"], arguments].concat(), &[]).map(drop)
+    }
+
+    /// Runs a command that creates the image.
+    fn rbd_creating(&self, arguments: &[&str]) -> Result<()> {
+        let data_pool = self.image.data_pool.as_ref().map(|pool| format!("--data-pool={pool}"));
+        let mut arguments = [arguments, &[FEATURES]].concat();
+        arguments.extend(data_pool.as_deref());
+        self.rbd(&arguments)
+    }
+
+    pub(crate) fn size(&self) -> Result<ByteSize> {
+        #[derive(Deserialize)]
+        struct Info {
+            size: u64,
+        }
+        let info: Info = self.query(&["rbd", "info", &self.name()])?;
+        Ok(ByteSize(info.size))
+    }
+
+    /// Returns the size of the objects that the image or its parent has.
+    pub(crate) fn allocated_bytes(&self) -> Result<u64> {
+        #[derive(Deserialize)]
+        struct Extent {
+            length: u64,
+            exists: String,
+        }
+        let extents: Vec<Extent> = self.query(&["rbd", "diff", "--whole-object", &self.name()])?;
+        Ok(extents
+            .iter()
+            .filter(|extent| extent.exists == "true")
+            .map(|extent| extent.length)
+            .sum())
+    }
+
+    pub(crate) fn create(&self, size: ByteSize) -> Result<()> {
+        self.rbd_creating(&["create", &format!("--size={}B", size.0), &self.name()])
+    }
+
+    /// Creates the image as a clone of a snapshot of another one in its pool. With version 2 of
+    /// cloning, that snapshot and its image can be removed: Ceph keeps them until their last clone goes.
+    pub(crate) fn clone_from(&self, origin: &Self, snapshot: &str) -> Result<()> {
+        let parent = origin.snapshot_name(snapshot);
+        self.rbd_creating(&["clone", "--rbd-default-clone-format=2", &parent, &self.name()])
+    }
+
+    /// Grows the image. `rbd` refuses to shrink it.
+    pub(crate) fn resize(&self, size: ByteSize) -> Result<()> {
+        if size > self.size()? {
+            self.rbd(&["resize", "--no-progress", &format!("--size={}B", size.0), &self.name()])?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn rename(&self, new_name: &str) -> Result<()> {
+        self.rbd(&["rename", &self.name(), &self.name_of(new_name)])
+    }
+
+    /// Removes the image with its snapshots. It does not look for the image first, because `rbd` hides
+    /// one whose creation or removal was interrupted.
+    pub(crate) fn remove(&self) -> Result<()> {
+        let name = self.name();
+        optional(self.rbd(&["snap", "purge", "--no-progress", &name]))?;
+
+        // A cancelled copy leaves the watch of its qemu-img.
+        let deadline = Instant::now() + WATCH_TIMEOUT;
+        let keep_parent = "--rbd-move-parent-to-trash-on-remove=true";
+        loop {
+            match optional(self.rbd(&["rm", "--no-progress", keep_parent, &name])) {
+                Err(error) if error.kind == VmErrorKind::Busy && Instant::now() < deadline => {
+                    thread::sleep(WATCH_INTERVAL);
+                }
+                result => return result.map(drop),
+            }
+        }
+    }
+
+    pub(crate) fn snapshots(&self) -> Result<Vec<RbdSnapshot>> {
+        Ok(optional(self.query(&["rbd", "snap", "ls", &self.name()]))?.unwrap_or_default())
+    }
+
+    /// Runs `rbd snap` with `create`, `rollback` or `rm`.
+    pub(crate) fn change_snapshot(&self, command: &str, snapshot: &str) -> Result<()> {
+        self.rbd(&["snap", command, "--no-progress", &self.snapshot_name(snapshot)])
+    }
+
+    /// Returns the addresses of the clients that have the image open, and have been heard from lately.
+    pub(crate) fn watchers(&self) -> Result<Vec<String>> {
+        #[derive(Deserialize)]
+        struct Status {
+            watchers: Vec<Watcher>,
+        }
+        #[derive(Deserialize)]
+        struct Watcher {
+            address: String,
+        }
+        let status: Status = self.query(&["rbd", "status", &self.name()])?;
+        Ok(status.watchers.into_iter().map(|watcher| watcher.address).collect())
+    }
+
+    pub(crate) fn lock_holders(&self) -> Result<Vec<LockHolder>> {
+        self.query(&["rbd", "lock", "ls", &self.name()])
+    }
+
+    /// Takes the lock from a holder that the caller has blocklisted.
+    pub(crate) fn break_lock(&self, holder: &LockHolder) -> Result<()> {
+        optional(self.rbd(&["lock", "rm", &self.name(), &holder.id, &holder.locker])).map(drop)
+    }
+}
