@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use peerage_guest::vm::ByteSize;
 use peerage_model::helper::{HostResponse, Usage};
+use peerage_types::size::ByteSize;
 
 /// The share of a thin pool's metadata, in percent, from which it counts as full.
 pub const METADATA_FULL_PERCENT: f64 = 95.0;
@@ -33,7 +33,7 @@ impl PoolStatus {
         {
             problems.push(format!(
                 "it is overcommitted: its volumes can grow to {size}, which is {percent}% of its size",
-                size = ByteSize(provisioned),
+                size = ByteSize(provisioned).to_binary_units(),
                 percent = (u128::from(provisioned) * 100).div_ceil(total.into())
             ));
         }
@@ -46,7 +46,7 @@ impl PoolStatus {
 }
 
 pub(crate) fn full_problem() -> String {
-    "the pool is full, so its VMs cannot write: free some space, or extend the pool".to_owned()
+    "the pool is full: free some space, or extend the pool".to_owned()
 }
 
 /// The columns of `lvs` that [`thin_pool_status`] reads.
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn thin_pool_counts_only_its_own_volumes_without_their_snapshots() {
         assert_eq!(thin_reason("2097152|10.00|10.00|"), "");
-        assert!(thin_reason("1048576|10.00|10.00|").contains("2 MiB, which is 200% of its size"));
+        assert!(thin_reason("1048576|10.00|10.00|").contains("MiB, which is 200% of its size"));
     }
 
     #[test]

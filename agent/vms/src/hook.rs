@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::{MigrationPhase, VmErrorKind, VmId};
+use peerage_helper::ceph::Urgency;
 use peerage_helper::vms::read_devices;
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::{Domain, Port};
@@ -48,6 +49,7 @@ use crate::storage_driver::{DiskAccess, StorageDrivers as _};
 /// Why the VM must not start.
 pub fn hook_main(arguments: &[String]) -> Result<()> {
     log::begin(io::stderr);
+    Urgency::Check.apply();
     let [state_path, id, operation] = arguments else {
         fail!(Invalid, "only libvirt runs this command")
     };
@@ -86,7 +88,9 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
             hook_leases::prepare(&state, spec, &domain)?;
         }
         prepare(spec, &domain, record.qemu_user)?;
-        if !is_incoming {
+        if is_incoming {
+            rbd_clients::check_watchers_recorded(&id, &used_disks)?;
+        } else {
             rbd_clients::prepare_start(&state, &id, &used_disks)?;
         }
         check_devices(&state, spec, &domain)?;

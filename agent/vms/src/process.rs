@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use peerage_guest::vm::failover::FailoverRequest;
 use peerage_guest::vm::{OwnershipRequest, VmDetails, VmErrorKind, VmEvent, VmOutcome, VmRequest};
+use peerage_helper::ceph::Urgency;
 use peerage_helper::vms::{WorkerInput, create_state_dir, read_policy, state_dir};
 use peerage_vm::Result;
 
@@ -80,6 +81,12 @@ fn serve(
     let WorkerInput { allowlist_path, request, context } = input;
     let policy =
         read_policy(&allowlist_path, &request).map_err(|why| VmErrorKind::NotAllowed.error(why))?;
+    if request.is_read_only() {
+        Urgency::Query.apply();
+    } else if context.is_dry_run {
+        Urgency::Check.apply();
+    }
+
     let state = StateDir(state_dir(&allowlist_path));
     let is_housekeeping = matches!(
         request,

@@ -27,6 +27,7 @@ use peerage_vm::ownership::HostIdentity;
 use peerage_vm::spec::{Disk, Volume};
 use peerage_vm::storage::VolumeLocation;
 use peerage_vm::{Result, fail};
+use serde_json::json;
 use tracing::{info, warn};
 
 use crate::ownership::local::LocalIdentity;
@@ -34,10 +35,12 @@ use crate::state::StateDir;
 use crate::storage::drivers::vm_object;
 use crate::storage::rbd::Rbd;
 use crate::storage::rbd::blocklist::{Expiry, is_client_address};
-use crate::worker::now_ms;
+use crate::worker::{Worker, now_ms};
 
 /// How long a client stays on the blocklist after its QEMU is gone, in seconds.
 const GONE_DELAY_S: u64 = 3600;
+
+const HOST_ID_CHARS: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -50,7 +53,7 @@ enum State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Client {
     state: State,
-    /// The installation ID of its host.
+    /// The digest of its host's identity.
     host: String,
     address: String,
 }
@@ -124,6 +127,17 @@ impl Pool {
         Ok(watchers)
     }
 
+    /// Like [`Self::watchers`], and refuses a watcher of another program.
+    fn recorded_watchers(&self) -> Result<BTreeMap<String, String>> {
+        let watchers = self.watchers()?;
+        for (address, path) in &watchers {
+            if !self.is_recorded(address) {
+                refuse_watched(path, address)?;
+            }
+        }
+        Ok(watchers)
+    }
+
     fn is_recorded(&self, address: &str) -> bool {
         self.clients.iter().any(|client| client.address == address)
     }
@@ -186,9 +200,11 @@ impl Pool {
     }
 }
 
+/// Hosts that were cloned from one disk share parts of their identity. If a part changes, a host only
+/// takes its own former clients for those of another, and blocklists them.
 fn host_id(identity: &HostIdentity) -> String {
-    let id = identity.installation.as_deref().filter(|id| id.chars().all(char::is_alphanumeric));
-    id.unwrap_or("unknown").to_owned()
+    let parts = json!([identity.host, identity.node_id, identity.installation]);
+    blake3::hash(parts.to_string().as_bytes()).to_hex()[..HOST_ID_CHARS].to_owned()
 }
 
 fn own_host(state: &StateDir) -> Result<String> {
@@ -199,19 +215,50 @@ fn own_host(state: &StateDir) -> Result<String> {
 pub(crate) fn prepare_start(state: &StateDir, id: &VmId, disks: &[&Disk]) -> Result<()> {
     for pool in Pool::read_all(id, disks.iter().copied())? {
         let own_host = own_host(state)?;
-        let watchers = pool.watchers()?;
-        if let Some((address, path)) =
-            watchers.iter().find(|(address, _)| !pool.is_recorded(address))
-        {
-            return refuse_watched(path, address);
-        }
+        let watchers = pool.recorded_watchers()?;
         pool.block_others(&own_host, &[])?;
         pool.release_own(&own_host, &watchers)?;
     }
     Ok(())
 }
 
-/// Checks that no client has a disk open, before it is plugged into a running VM.
+/// Checks that only the VM's QEMU has these disks open, before a second one for a migration is launched.
+/// [`record_open`] would take another program's client for that of the new QEMU.
+pub(crate) fn check_watchers_recorded(id: &VmId, disks: &[&Disk]) -> Result<()> {
+    for pool in Pool::read_all(id, disks.iter().copied())? {
+        pool.recorded_watchers()?;
+    }
+    Ok(())
+}
+
+/// Blocklists the QEMU of the other side of a migration, before an operator makes this side the owner.
+pub(crate) fn block_other_hosts(state: &StateDir, id: &VmId, disks: &[Disk]) -> Result<()> {
+    for pool in Pool::read_all(id, disks)? {
+        pool.block_others(&own_host(state)?, &[])?;
+    }
+    Ok(())
+}
+
+/// Blocklists the clients of this host's own QEMU if that has been killed. Their watches would keep the
+/// images from being rolled back or removed for 30 s.
+pub(crate) fn release_killed(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Result<()> {
+    for pool in Pool::read_all(id, disks.iter().copied())? {
+        let watchers = pool.watchers()?;
+        // A QEMU that starts after this check has a client that `watchers` lacks.
+        if watchers.is_empty() || worker.system.qemu_pid_of(id).is_some() {
+            continue;
+        }
+        let own_host = own_host(&worker.state)?;
+        for client in pool.clients.iter().filter(|client| client.host == own_host) {
+            if client.state == State::Open && watchers.contains_key(&client.address) {
+                pool.rbd().add_to_blocklist(&client.address, Expiry::Soon)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that no client has a disk open, before it is plugged in or rolled back.
 pub(crate) fn check_unwatched(disk: &Disk) -> Result<()> {
     let Volume::Rbd(image) = &disk.chain.volume else { return Ok(()) };
     match Rbd::new(image)?.watchers()?.first() {
@@ -325,6 +372,13 @@ fn unblock(pool: &Pool, client: &Client) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hosts_that_were_cloned_from_one_disk_differ() {
+        let first = HostIdentity { installation: Some("same".into()), ..HostIdentity::default() };
+        let second = HostIdentity { node_id: Some("other".into()), ..first.clone() };
+        assert_ne!(host_id(&first), host_id(&second));
+    }
 
     #[test]
     fn key_of_each_state_is_read_back() {

@@ -1,8 +1,8 @@
 //! The capabilities and the identity of each kind of volume, and how QEMU reaches it.
 //!
-//! A *volume* holds the data of one disk, and is a file, a volume of LVM or ZFS, or an RBD image. A *chain* is a
-//! volume with its backing files (`bases`). An *adopted* disk was created outside peerage. Whatever
-//! needs I/O is in the worker's storage drivers.
+//! A *volume* holds the data of one disk, and is a file, a volume of LVM or ZFS, or an RBD image.
+//! A *chain* is a volume with its backing files (`bases`). An *adopted* disk was created outside
+//! peerage. Whatever needs I/O is in the worker's storage drivers.
 //!
 //! Every match on a volume is exhaustive, so that a new kind has to answer each question.
 

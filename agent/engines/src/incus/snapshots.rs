@@ -51,7 +51,7 @@ pub(super) async fn change(
         SnapshotChange::Add { name, memory, .. } => {
             (Method::POST, "/snapshots".to_owned(), json!({"name": name, "stateful": memory}))
         }
-        SnapshotChange::Rollback { name, .. } => {
+        SnapshotChange::Rollback(name) | SnapshotChange::DestructiveRollback(name, _) => {
             let has_memory =
                 list(site, id).await?.find(name).is_some_and(|snapshot| snapshot.memory);
             (Method::PUT, String::new(), json!({"restore": name, "stateful": has_memory}))

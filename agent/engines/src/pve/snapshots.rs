@@ -68,7 +68,7 @@ pub(super) async fn change(site: &EngineSite, request: &EngineSnapshot) -> Resul
                 (*memory, "--vmstate=1".to_owned()),
             ],
         ),
-        SnapshotChange::Rollback { .. } => {
+        SnapshotChange::Rollback(_) | SnapshotChange::DestructiveRollback(..) => {
             ("rollback", vec![(request.is_running, "--start=1".to_owned())])
         }
         SnapshotChange::Remove(_) => ("delsnapshot", Vec::new()),

@@ -6,16 +6,11 @@ use peerage_base::process::{Output, RunError, Runner};
 use rustix::io::Errno;
 use tokio::process::Command;
 
+use super::urgency;
 use crate::program::{clean_command, require_installed};
 
-/// The timeouts of each request, in seconds. The log would mix with the program's error.
-const OPTIONS: [&str; 5] = [
-    "--client-mount-timeout=10",
-    "--rados-mon-op-timeout=15",
-    "--rados-osd-op-timeout=20",
-    "--log-to-stderr=false",
-    "--err-to-stderr=false",
-];
+/// Ceph's log would mix with the program's error.
+const OPTIONS: [&str; 2] = ["--log-to-stderr=false", "--err-to-stderr=false"];
 
 /// A backstop for a program. Removing or rolling back an image takes a request for each object.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -102,7 +97,7 @@ impl CephClient {
         let program = argv.first().copied().unwrap_or_default();
         require_installed(program).map_err(CephError::other)?;
         let mut command = clean_command(program);
-        command.args(&argv[1..]).args(OPTIONS).args(&self.options);
+        command.args(&argv[1..]).args(OPTIONS).args(urgency::timeout_options()).args(&self.options);
         Ok(command)
     }
 
@@ -111,6 +106,10 @@ impl CephClient {
     /// # Errors
     /// It has failed.
     pub fn run(&self, argv: &[&str], input: &[u8]) -> Result<Vec<u8>, CephError> {
+        urgency::run_unless_known(&self.options, argv, || self.run_program(argv, input))
+    }
+
+    fn run_program(&self, argv: &[&str], input: &[u8]) -> Result<Vec<u8>, CephError> {
         let command = self.command(argv)?;
         let program = argv[0];
         let runner = Runner::new(command, PROGRAM_TIMEOUT).input(input);
@@ -120,7 +119,9 @@ impl CephClient {
         if status.success() {
             return Ok(stdout);
         }
-        Err(CephError::from_output(program, status.code(), &String::from_utf8_lossy(&stderr)))
+        // `rados` reports a missing key on its standard output.
+        let printed = if stderr.is_empty() { stdout } else { stderr };
+        Err(CephError::from_output(program, status.code(), &String::from_utf8_lossy(&printed)))
     }
 
     /// Runs a program with `--format json`, and returns the first value that it prints.

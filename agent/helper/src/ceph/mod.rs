@@ -9,6 +9,7 @@ mod connection;
 mod libvirt;
 mod probe;
 mod status;
+mod urgency;
 
 pub use self::client::{CephClient, CephError, CephErrorKind};
 pub use self::connection::CephConnection;
@@ -16,3 +17,4 @@ pub(crate) use self::connection::forget_except;
 pub(crate) use self::libvirt::{has_unused_secrets, remove_unused_secrets};
 pub(crate) use self::probe::probe;
 pub use self::status::CephPool;
+pub use self::urgency::Urgency;

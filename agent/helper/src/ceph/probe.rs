@@ -9,7 +9,7 @@ use serde_json::Value;
 use tempfile::NamedTempFile;
 
 use super::client::{CephClient, CephError, CephErrorKind};
-use super::{CephConnection, CephPool};
+use super::{CephConnection, CephPool, Urgency};
 use crate::pool_status::PoolStatus;
 
 /// Returns the status of a storage. With its `id`, also stores its connection.
@@ -19,6 +19,7 @@ pub(crate) fn probe(
     data_pool: Option<&str>,
 ) -> Result<PoolStatus, String> {
     volume.check()?;
+    Urgency::Check.apply();
     let Volume::Rbd { pool, monhost, username, keyring } = volume else {
         return Err("the helper does not support this storage type".to_owned());
     };
@@ -32,7 +33,17 @@ pub(crate) fn probe(
     options.extend(key_file.as_ref().map(|file| format!("--keyfile={}", file.path().display())));
     let client = CephClient { options };
 
-    let monitor_map: Value = client.query(&["ceph", "mon", "dump"]).map_err(describe)?;
+    let monitor_map: Value =
+        client.query(&["ceph", "mon", "dump"]).map_err(|error| {
+            match username.strip_prefix("client.") {
+                Some(name) => format!("`username` must be without `client.`: set it to {name}"),
+                None if key.is_none() && error.kind == CephErrorKind::NoMonitors => {
+                    "Ceph is unreachable, or needs a key: check `monhost`, and set `keyring=@FILE`"
+                        .into()
+                }
+                None => describe(error),
+            }
+        })?;
     if let Some(id) = id {
         match key {
             Some(key) => store_connection(id, monhost, username, key, &monitor_map)?,
@@ -47,6 +58,13 @@ pub(crate) fn probe(
         match client.query::<Value>(&["rbd", "pool", "stats", &format!("--pool={pool}")]) {
             Ok(stats) => stats["images"]["provisioned_bytes"].as_u64(),
             Err(error) if error.kind == CephErrorKind::TimedOut => return Err(describe(error)),
+            Err(error) if error.kind == CephErrorKind::Denied => {
+                problems.push(format!(
+                "it cannot hold disks, because the Ceph user lacks the capability `osd 'profile \
+                     rbd pool={pool}'`"
+            ));
+                None
+            }
             Err(error) => {
                 problems.push(format!("its images cannot be read: {error}"));
                 None
@@ -57,10 +75,10 @@ pub(crate) fn probe(
 
 fn describe(error: CephError) -> String {
     match error.kind {
-        CephErrorKind::NoMonitors => format!(
-            "Ceph is unreachable, or rejects the key ({error}): check `monhost`, `username` and \
-             `keyring`"
-        ),
+        CephErrorKind::NoMonitors => {
+            "Ceph is unreachable, or rejects the key: check `monhost`, `username` and `keyring`"
+                .to_owned()
+        }
         CephErrorKind::TimedOut => {
             "the pool is unreachable, although its monitors answer: see `ceph health detail`"
                 .to_owned()
@@ -73,7 +91,8 @@ fn write_key(key: &str) -> Result<NamedTempFile, String> {
     // The key also goes into a configuration, where any other text could set options.
     if key.is_empty() || BASE64.decode(key.as_bytes()).is_err() {
         return Err(
-            "`keyring` has no Ceph key: set it to the output of `ceph auth get USER`".into()
+            "`keyring` has no Ceph key: set `keyring=@FILE` to a file from `ceph auth get USER`"
+                .into(),
         );
     }
     let failed = |error| format!("the storage's key cannot be written to /run: {error}");

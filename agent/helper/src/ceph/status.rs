@@ -62,7 +62,7 @@ impl CephPool {
         let is_full = names_pool("POOL_FULL");
         let mut problems = Vec::new();
         if is_full {
-            problems.push(full_problem());
+            problems.push(format!("{} or its quota", full_problem()));
         } else if names_pool("POOL_NEARFULL") || names_pool("POOL_NEAR_FULL") {
             problems
                 .push("the pool is nearly full: free some space, or extend the pool".to_owned());

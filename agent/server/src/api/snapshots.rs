@@ -45,7 +45,11 @@ impl Serve<RollBackSnapshot> for Agent {
             return self.ask_upgraded(caller, other, &request).await;
         }
         let RollBackSnapshot { engine, key, snapshot: name, discard, .. } = request;
-        let change = SnapshotChange::Rollback { name, discard };
+        let change = if discard.is_empty() {
+            SnapshotChange::Rollback(name)
+        } else {
+            SnapshotChange::DestructiveRollback(name, discard)
+        };
         self.change_snapshots(caller, GuestKey { engine, key }, change).await
     }
 }
@@ -73,8 +77,9 @@ impl Agent {
             Resource::Guest { node: &self.id(), engine: guest.engine.as_str(), key: &guest.key };
         self.visibility_filter(caller).authorize(Privilege::GuestAudit.on(resource))?;
         let guest = self.guests.local_guest(&guest).await?;
-        if let (Engine::Libvirt, SnapshotChange::Rollback { .. }, Ok(uuid)) =
-            (guest.engine, &change, guest.id.parse())
+        if guest.engine == Engine::Libvirt
+            && change.is_rollback()
+            && let Ok(uuid) = guest.id.parse()
         {
             self.check_rollback(caller, uuid, change.clone()).await?;
         }

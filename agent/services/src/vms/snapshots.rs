@@ -87,7 +87,7 @@ impl Vms {
             SnapshotChange::Add { .. } => {
                 ("snapshot.add", format!("the snapshot {snapshot} of {name} was taken"))
             }
-            SnapshotChange::Rollback { .. } => {
+            SnapshotChange::Rollback(_) | SnapshotChange::DestructiveRollback(..) => {
                 ("snapshot.rollback", format!("{name} was rolled back to the snapshot {snapshot}"))
             }
             SnapshotChange::Remove(_) => {
@@ -139,7 +139,7 @@ impl Vms {
         job: &JobContext,
     ) -> Result<(), ApiError> {
         let was_running = !guest.state.is_off();
-        let is_rollback = matches!(change, SnapshotChange::Rollback { .. });
+        let is_rollback = change.is_rollback();
         let runs_afterwards = if let Some(id) = vm_id(guest) {
             let context = self.settings().await?.context();
             let outcome = self.run(VmRequest::ChangeSnapshots(id, change), context, job).await?;

@@ -1,9 +1,9 @@
 //! Finds the owner record of a VM whose lease is on a storage. It is on that storage too, or on an `rbd`
 //! storage that names it. Ceph is asked last, so that its loss does not delay the other VMs.
 
-use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
-use peerage_guest::vm::{StorageUse, StoredVm, VmError, VmId};
+use peerage_guest::vm::{StorageBackend, StorageUse, StoredVm, VmError, VmId, VmStorage};
 use peerage_vm::{Result, fail};
 
 use crate::error::optional;
@@ -11,14 +11,19 @@ use crate::storage::locations;
 use crate::takeover::scan;
 use crate::worker::Worker;
 
-/// Returns the IDs of the storages whose VMs have their leases on `lease_storage`.
+/// How long the VMs on RBD are checked. Each takes several programs, and the caller must get an answer
+/// for the others.
+const RBD_TIME_MAX: Duration = Duration::from_secs(12);
+
+/// Returns the IDs of the storages that may have a VM whose lease is on `lease_storage`, the likeliest
+/// first. An `rbd` storage may have named it earlier, which the VM's plan then explains.
 fn disk_storages<'w>(worker: &'w Worker, lease_storage: &'w str) -> Vec<&'w str> {
-    let mut ids = Vec::new();
-    for storage in &worker.context.storages {
-        if storage.lease_storage() == Some(lease_storage) {
-            ids.push(storage.id.as_str());
-        }
-    }
+    let mut pools: Vec<&VmStorage> = worker.context.storages.iter().collect();
+    pools.retain(|storage| matches!(storage.backend, StorageBackend::Rbd(_)));
+    pools.retain(|storage| locations::find(worker, &storage.id, StorageUse::Disks).is_ok());
+    pools.sort_by_key(|storage| storage.lease_storage() != Some(lease_storage));
+
+    let mut ids: Vec<&str> = pools.iter().map(|storage| storage.id.as_str()).collect();
     // A storage that is only for leases need not allow disks.
     if ids.is_empty() || locations::find(worker, lease_storage, StorageUse::Disks).is_ok() {
         ids.insert(0, lease_storage);
@@ -55,23 +60,31 @@ pub(super) fn find_one(worker: &Worker, lease_storage: &str, id: &VmId) -> Resul
     }
 }
 
-/// For many VMs, with each storage listed at most once.
+/// For many VMs, within a deadline. The storage of the leases is listed at most once.
 pub(super) struct StoredVms<'w> {
     worker: &'w Worker,
-    storages: Vec<&'w str>,
-    lists: BTreeMap<String, Result<Vec<StoredVm>>>,
+    lease_storage: &'w str,
+    listed: Option<Result<Vec<StoredVm>>>,
+    rbd_deadline: Instant,
 }
 
 impl<'w> StoredVms<'w> {
     pub(super) fn new(worker: &'w Worker, lease_storage: &'w str) -> Self {
-        Self { worker, storages: disk_storages(worker, lease_storage), lists: BTreeMap::new() }
+        Self { worker, lease_storage, listed: None, rbd_deadline: Instant::now() + RBD_TIME_MAX }
     }
 
     pub(super) fn find(&mut self, id: &VmId) -> Result<Option<StoredVm>> {
-        search(&self.storages, |storage| {
-            let read = || scan::list(self.worker, storage);
-            let list = self.lists.entry(storage.to_owned()).or_insert_with(read);
-            Ok(list.as_ref().map_err(Clone::clone)?.iter().find(|vm| vm.id == *id).cloned())
+        let worker = self.worker;
+        search(&disk_storages(worker, self.lease_storage), |storage| {
+            if storage == self.lease_storage {
+                let list = self.listed.get_or_insert_with(|| scan::list(worker, storage));
+                let vms = list.as_ref().map_err(Clone::clone)?;
+                return Ok(vms.iter().find(|vm| vm.id == *id).cloned());
+            }
+            if Instant::now() > self.rbd_deadline {
+                fail!(Failed, "that is unknown, because there was no time to check it");
+            }
+            optional(scan::find(worker, storage, id))
         })
     }
 }

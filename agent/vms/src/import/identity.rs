@@ -21,7 +21,7 @@ pub(super) fn check_unused(worker: &Worker, order: &ImportOrder) -> Result<Vec<D
     check_uuid_is_free(worker, id, &worker.hypervisor.list()?)?;
     for storage in worker.context.storages.iter().map(|storage| &storage.id) {
         if locations::disk_volume(worker, storage, id, 0).is_ok()
-            && has_volumes(worker, storage, id)?
+            && has_volumes_or_warn(worker, storage, id)
         {
             fail_at!(
                 "new_uuid",
@@ -49,6 +49,14 @@ pub(super) fn check_unused(worker: &Worker, order: &ImportOrder) -> Result<Vec<D
         }
     }
     Ok(differences)
+}
+
+/// A storage that fails must not hold up an import to another one. No driver replaces a volume.
+fn has_volumes_or_warn(worker: &Worker, storage: &str, id: &VmId) -> bool {
+    has_volumes(worker, storage, id).unwrap_or_else(|why| {
+        worker.channel.warn(format_args!("{storage} may have a VM with the same UUID: {why}"));
+        false
+    })
 }
 
 fn has_volumes(worker: &Worker, storage: &str, id: &VmId) -> Result<bool> {

@@ -93,7 +93,10 @@ impl VolumeWriter {
     pub(super) fn finish(self, worker: &Worker, disk: &Disk) -> Result<()> {
         match self.sink {
             Sink::File(writer) => writer.finish(worker, disk),
-            Sink::Rbd(writer) => writer.finish(),
+            Sink::Rbd(writer) => {
+                writer.finish()?;
+                worker.driver(&disk.chain.volume).activate()
+            }
         }
     }
 }
@@ -153,8 +156,7 @@ impl FileWriter {
 /// same moment get the same path, and the one that fails deletes it.
 pub(super) fn check_still_linked(worker: &Worker, disk: &Disk, file: &File) -> Result<()> {
     if let DiskSource::Rbd(_) = disk.source() {
-        // Ceph removes no image that a client has open.
-        return Ok(());
+        return worker.driver(&disk.chain.volume).activate();
     }
     let path = disk.path();
     let current = volumes::open(worker, &disk.chain)?;

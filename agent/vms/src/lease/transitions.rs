@@ -80,7 +80,13 @@ pub(crate) fn enroll(worker: &Worker, spec: &VmSpec) -> Result<Lease> {
 
 /// Enrolls and arms a VM whose spec has just got failover. The caller holds the VM's lock.
 pub(crate) fn turn_on(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let lease = enroll(worker, spec)?;
+    let mut lease = enroll(worker, spec)?;
+    // This host owns the VM, so the record is from before a recovery that could not reach it.
+    if let Some(stale) = lease.record()?.filter(|record| !record.names(&lease.host)) {
+        lease.write(&stale.withdrawn())?;
+        drop(lease);
+        lease = enroll(worker, spec)?;
+    }
     if worker.context.is_failover_disarmed {
         worker.channel.warn("failover is disarmed in the cluster until `peerage failover arm`");
         return Ok(());

@@ -23,6 +23,7 @@ use tracing::{info, warn};
 use super::side::Side;
 use crate::error::optional;
 use crate::migration_journal::{self as journal, Journal};
+use crate::rbd_clients;
 use crate::sockets::Sockets;
 use crate::transaction::define;
 use crate::worker::Worker;
@@ -109,12 +110,19 @@ impl Side<'_> {
                     self.check_may_keep(phase)?;
                     if matches!(phase, MigrationPhase::Ready | MigrationPhase::Released) {
                         self.take_lease()?;
+                        self.block_other_side()?;
                     }
                     self.repair_kept_copy(phase)?;
                 }
             }
         }
         advance(self, HandoverInput::Operator(resolution))
+    }
+
+    /// Keeps the other side's QEMU from writing to RBD images, on which no lock would stop it.
+    fn block_other_side(&self) -> Result<()> {
+        let Some(spec) = self.read_spec()? else { return Ok(()) };
+        rbd_clients::block_other_hosts(&self.worker.state, &spec.id, &spec.disks)
     }
 
     /// Refuses to discard a copy that this node owns, or that is running.

@@ -174,6 +174,9 @@ pub(super) fn check_disks_can_be_deleted(
             disk.check_snapshots_fit(&disk.chain.volume)?;
         }
         snapshots::check_volume_deletable(worker, disk)?;
+        if let Some(warning) = snapshots::foreign_loss_warning(worker, disk)? {
+            worker.channel.warn(warning);
+        }
     }
 
     let volumes: Vec<&Volume> = disks.map(|disk| &disk.chain.volume).collect();

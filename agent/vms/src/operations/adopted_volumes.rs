@@ -154,7 +154,10 @@ fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<
 }
 
 fn locate_zvol(worker: &Worker, dataset: &str, name: &str) -> Result<Volume> {
-    let has_dataset = |storage: &&VmStorage| matches!(&storage.backend, StorageBackend::Zfs { dataset: own, .. } if own == dataset);
+    let has_dataset = |storage: &&VmStorage| match &storage.backend {
+        StorageBackend::Zfs { dataset: own, .. } => own == dataset,
+        _ => false,
+    };
     let storage = worker.context.storages.iter().find(has_dataset);
     let mut volume = ZfsVolume {
         storage: storage.map(|storage| storage.id.clone()),

@@ -197,7 +197,7 @@ fn apply(
             warn_if_not_applied(worker, &old.id, result);
         }
     }
-    announce_growth(worker, vm, &new);
+    announce_growth(worker, vm, &new, changes);
 
     if let Some(stores_secrets) = changes.store_secrets {
         set_stores_secrets(&worker.state, &new.id, stores_secrets)?;
@@ -316,11 +316,13 @@ fn grow_disks(worker: &Worker, vm: &Vm, new: &mut VmSpec) -> Result<()> {
 
 /// Sends a running QEMU the new size of each volume that its storage has grown. This must follow
 /// the commit, because a rollback would zero what the guest has written to the new space.
-fn announce_growth(worker: &Worker, vm: &Vm, new: &VmSpec) {
+fn announce_growth(worker: &Worker, vm: &Vm, new: &VmSpec, changes: &VmChanges) {
     let id = &vm.spec.id;
     for disk in &new.disks {
         let is_grown_by_storage = disk.capabilities().live_growth == LiveGrowth::ByStorage;
-        if is_grown_by_storage && grows(&vm.spec, disk) && is_open(vm.live.as_ref(), disk) {
+        // An interrupted attempt may have grown the volume already, without telling QEMU.
+        let is_requested = changes.grow_disks.iter().any(|growth| growth.disk == disk.name());
+        if is_grown_by_storage && is_requested && is_open(vm.live.as_ref(), disk) {
             let result = resize_live(worker, id, disk);
             warn_if_not_applied(worker, id, result);
         }

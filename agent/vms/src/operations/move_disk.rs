@@ -74,12 +74,7 @@ pub(super) fn check(
         check_deletable(worker, &old.id, &[disk])?;
     }
 
-    if snapshots::has_any(worker, disk)? {
-        plan.warnings.push(format!(
-            "the old volume of {name} is deleted with the snapshots that other programs have taken",
-            name = disk.name()
-        ));
-    }
+    plan.warnings.extend(snapshots::foreign_loss_warning(worker, disk)?);
 
     if method != Method::Convert {
         plan.fills = vec![(disk.index, Fill::Deferred(needed_bytes(worker, disk, volume)?))];

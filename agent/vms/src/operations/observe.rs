@@ -14,6 +14,8 @@ use peerage_vm::{Result, fail};
 
 use crate::bridges::HostBridge;
 use crate::storage::direct_io;
+use crate::storage::rbd::Rbd;
+use crate::storage::zfs;
 use crate::worker::Worker;
 use crate::{host_startup, migration_journal, start_marks};
 
@@ -82,9 +84,14 @@ fn check_disk(worker: &Worker, disk: &Disk) -> Result<()> {
     let bases = disk.chain.bases.iter().map(|base| Volume::File(base.file.clone()));
     for volume in [disk.chain.volume.clone()].into_iter().chain(bases) {
         let path = volume.path();
-        // This saves one run of `lvs` for each active volume.
-        let has_device = matches!(volume, Volume::Logical(_)) && Path::new(&path).exists();
-        if !has_device && !worker.driver(&volume).exists()? {
+        // This saves one program for each volume.
+        let is_present = match &volume {
+            Volume::File(_) => false,
+            Volume::Logical(_) => Path::new(&path).exists(),
+            Volume::Zvol(zvol) => Path::new(&path).exists() && zfs::check_pool(zvol).is_ok(),
+            Volume::Rbd(image) => Rbd::new(image)?.is_listed()?,
+        };
+        if !is_present && !worker.driver(&volume).exists()? {
             fail!(NotFound, "{path} does not exist");
         }
     }

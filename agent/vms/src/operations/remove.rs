@@ -14,6 +14,7 @@ use tracing::info;
 use crate::error::interrupted;
 use crate::lease;
 use crate::ownership;
+use crate::rbd_clients;
 use crate::state::{LockMode, Record, SEED, TOMBSTONE};
 use crate::storage::{dependents, snapshots};
 use crate::transaction::settle;
@@ -105,7 +106,8 @@ fn report_kept_volumes(worker: &Worker, vm: &Vm) {
     let mut paths: BTreeSet<String> = vm.spec.disks.iter().map(Disk::path).collect();
     // After an external snapshot, the newest data is in a file that only the domain names.
     if let Some(domain) = &vm.defined {
-        paths.extend(domain.disks.iter().map(|drive| drive.path.clone()));
+        let others = domain.disks.iter().map(|drive| drive.path.clone());
+        paths.extend(others.filter(|path| vm.spec.disk_with_source(path).is_none()));
     }
     for path in paths {
         worker.channel.report(format_args!("the volume {path} is kept"));
@@ -124,6 +126,7 @@ pub(crate) fn check_deletable(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Re
         }
         dependents::check_unused(worker, &[volume], Some(id))?;
         snapshots::check_volume_deletable(worker, disk)?;
+        rbd_clients::release_killed(worker, id, &[disk])?;
         if driver.is_in_use()? {
             fail!(
                 Refused,

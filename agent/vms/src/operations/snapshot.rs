@@ -22,6 +22,7 @@ use crate::freeze::while_frozen;
 use crate::host::Host;
 use crate::lease::checks::check_spec;
 use crate::ownership::publish_or_warn;
+use crate::rbd_clients;
 use crate::snapshot_records::{Action, Intent, SavedVm, libvirt_snapshots, read_snapshot};
 use crate::snapshots::list::list;
 use crate::snapshots::{intent, later};
@@ -64,7 +65,8 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
             };
             add(worker, &vm, &snapshot)?;
         }
-        SnapshotChange::Rollback { discard, .. } => {
+        SnapshotChange::Rollback(_) => return roll_back(worker, &vm, name, &[], lock),
+        SnapshotChange::DestructiveRollback(_, discard) => {
             return roll_back(worker, &vm, name, &discard, lock);
         }
         SnapshotChange::Remove(_) => remove(worker, &vm.spec, name)?,
@@ -270,6 +272,10 @@ fn roll_back(
         );
     }
     check_disks(&editor, &snapshot_spec, name)?;
+    for disk in snapshot_spec.disks.iter().filter(|disk| !editor.is_open(disk)) {
+        rbd_clients::release_killed(worker, id, &[disk])?;
+        rbd_clients::check_unwatched(disk)?;
+    }
     let destroyed = later::check_confirmed(worker, &snapshot_spec.disks, name, confirmed)?;
     let volumes: Vec<_> = snapshot_spec.disks.iter().map(|disk| &disk.chain.volume).collect();
     dependents::check_unused(worker, &volumes, Some(id))?;

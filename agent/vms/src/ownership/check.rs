@@ -85,6 +85,11 @@ fn check_unless_unchanged(
     if let Some(found) = check_vm(worker, record, spec, confirmed)? {
         return Ok(Some(found));
     }
+    // During a handover, the check has not shown that this host is the owner.
+    let state = &worker.state;
+    if find_lock(state, &spec.id)?.is_some() || state.read(&spec.id)?.as_ref() != Some(record) {
+        return Ok(None);
+    }
 
     match rbd_clients::maintain(&spec.id, &spec.disks) {
         Ok(is_lasting) => {

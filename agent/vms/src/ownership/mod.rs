@@ -1,7 +1,8 @@
 //! Reads and writes the owner records beside a VM's disks. [`peerage_vm::ownership`] has the rules.
 //!
-//! A *location* is a directory, a volume group, a dataset or a Ceph pool with a disk of the VM. Each has a spec copy. If
-//! other hosts can reach it, it also has these *parts*, under the number of a generation:
+//! A *location* is a directory, a volume group, a dataset or a Ceph pool with a disk of the VM. Each
+//! has a spec copy. If other hosts can reach it, it also has these *parts*, under the number of a
+//! generation:
 //!
 //! | part | contents |
 //! | --- | --- |

@@ -19,6 +19,7 @@ use tracing::{info, warn};
 use crate::disk_metadata::DiskEditor;
 use crate::error::interrupted;
 use crate::ownership::check_may_use;
+use crate::rbd_clients;
 use crate::snapshot_records::{Action, Intent, LibvirtSnapshot, SavedVm, libvirt_snapshots};
 use crate::state::{Record, SAVED_PREFIX, SNAPSHOT_INTENT};
 use crate::transaction::settle;
@@ -131,6 +132,7 @@ fn roll_back(worker: &Worker, vm: &Vm, intent: &Intent) -> Result<()> {
     if vm.live.is_some() {
         power_off(worker, id)?;
     }
+    rbd_clients::release_killed(worker, id, &Vec::from_iter(&saved.spec.disks))?;
     for later in &intent.discard {
         delete(worker, &Vm::load(worker, id)?, later)?;
     }

@@ -26,7 +26,8 @@ pub(crate) fn find<'w>(worker: &'w Worker, id: &str, purpose: StorageUse) -> Res
 /// Returns the storage `id` as the agent has described it, without any check.
 pub(crate) fn find_any<'w>(worker: &'w Worker, id: &str) -> Result<&'w VmStorage> {
     let Some(storage) = worker.context.storages.iter().find(|storage| storage.id == id) else {
-        fail!(NotFound, "the storage {id} is not active on this node: see `peerage storage list`");
+        let node = &worker.context.node;
+        fail!(NotFound, "the storage {id} is not active on {node}: see `peerage storage list`");
     };
     Ok(storage)
 }
@@ -86,8 +87,8 @@ fn check_purpose_allowed(
     Ok(())
 }
 
-/// Returns the directory, the volume group, the dataset or the pool of a storage, if the helper's policy allows a storage
-/// of that type there.
+/// Returns the directory, the volume group, the dataset or the pool of a storage, if the helper's
+/// policy allows a storage of that type there.
 fn allowed_location<'s>(worker: &Worker, storage: &'s VmStorage) -> Option<&'s str> {
     let policy = &worker.policy;
     let allows_type = |name: &str| policy.types.iter().any(|allowed| allowed == name);

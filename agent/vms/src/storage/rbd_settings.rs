@@ -1,12 +1,21 @@
 //! The settings of an `rbd` storage that its volumes carry, because the hook works without the agent.
 
+use std::sync::LazyLock;
+
 use peerage_guest::vm::{RbdBackend, VmStorage};
 use peerage_helper::ceph::CephConnection;
 use peerage_vm::spec::{RbdImage, StorageDir, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
 use super::rbd::Rbd;
+use crate::error::run;
 use crate::worker::Worker;
+
+/// QEMU lists the drivers of its modules even if they are not installed, so this tries to load one.
+static QEMU_LACKS_DRIVER: LazyLock<bool> = LazyLock::new(|| {
+    let attempt = run(&["qemu-img", "info", r#"json:{"driver": "rbd"}"#]);
+    attempt.is_err_and(|error| error.message.contains("Unknown driver"))
+});
 
 /// Returns the image of this name on a storage. `lease_dir` is the storage's, if this node has it.
 pub(super) fn new_image(
@@ -24,6 +33,14 @@ pub(super) fn new_image(
              storage list`, and set `keyring` if the storage has none"
         );
     };
+    if *QEMU_LACKS_DRIVER {
+        fail!(
+            Refused,
+            "QEMU on this node cannot open the images of {id}: install the package \
+             qemu-block-extra (qemu-kvm-block-rbd)"
+        );
+    }
+
     let RbdBackend { pool, data_pool, .. } = backend.clone();
     Ok(RbdImage { storage: id.clone(), fsid, user, pool, data_pool, name, lease_dir })
 }

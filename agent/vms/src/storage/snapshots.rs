@@ -32,9 +32,19 @@ pub(crate) fn delete_links(worker: &Worker, disk: &Disk) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a disk has snapshots other than links.
-pub(crate) fn has_any(worker: &Worker, disk: &Disk) -> Result<bool> {
-    Ok(list(worker, disk)?.iter().any(|snapshot| !snapshot.name.starts_with(LINK_PREFIX)))
+/// Returns a warning if the volume of a disk that moves has snapshots, which are then foreign.
+pub(crate) fn foreign_loss_warning(worker: &Worker, disk: &Disk) -> Result<Option<String>> {
+    let snapshots = list(worker, disk)?;
+    let Some(first) = snapshots.iter().find(|snapshot| !snapshot.name.starts_with(LINK_PREFIX))
+    else {
+        return Ok(None);
+    };
+    Ok(Some(format!(
+        "the old volume of {disk} is deleted with the snapshots that other programs have taken, \
+         such as {name}",
+        disk = disk.name(),
+        name = first.name
+    )))
 }
 
 fn store<'a>(worker: &'a Worker, disk: &'a Disk) -> Option<Box<dyn SnapshotStore + 'a>> {

@@ -71,7 +71,7 @@ pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>)
             let free = ByteSize(free);
             plan.warnings.push(format!(
                 "{disk} can grow to {size}, but {storage} has only {free} \
-                free: the VM pauses if the storage fills up"
+                free: the VM pauses or hangs if the storage fills up"
             ));
         }
     }

@@ -121,7 +121,7 @@ fn rollback_is_atomic() {
     host.write_as_guest("web", "later");
     host.worker.hypervisor.start(&id).unwrap();
 
-    sweep(&host, &json!({"change_snapshots": [id, {"rollback": {"name": "first"}}]}));
+    sweep(&host, &json!({"change_snapshots": [id, {"rollback": "first"}]}));
     assert_eq!(host.read_as_guest("web"), ["web 0", "web 1", "later 2", "web", "web"]);
     let mut restored = host.spec("web").platform;
     assert_ne!(restored.settings.generation_id, platform.settings.generation_id);

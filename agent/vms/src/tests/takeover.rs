@@ -116,7 +116,7 @@ fn vm_keeps_its_disks_firmware_and_snapshots_and_the_former_owner_gives_it_up() 
     assert_eq!(fs::read_to_string(kept_tpm).unwrap(), "later");
 
     assert_eq!(target.read_as_guest("web"), ["later 0", "later 1", "later", "later"]);
-    target.request(&json!({"change_snapshots": [id, {"rollback": {"name": "first"}}]})).unwrap();
+    target.request(&json!({"change_snapshots": [id, {"rollback": "first"}]})).unwrap();
     assert_eq!(target.read_as_guest("web"), ["web 0", "web 1", "web", "web"]);
 }
 

@@ -18,7 +18,7 @@ const STORAGES: &str = "storage/";
 /// The fields of a storage whose change has an effect on the VMs that stay on it.
 const STORAGE_FIELDS: [(Effect, &[&str]); 4] = [
     (Effect::StorageReplaced, &["type", "server", "export", "share", "subdir", "fs-name"]),
-    (Effect::MigrationChanged, &["shared", "content-dirs", "thinpool"]),
+    (Effect::MigrationChanged, &["shared", "content-dirs", "thinpool", "lease-storage"]),
     (Effect::MountChanged, &["options", "username", "domain", "smbversion", "monhost"]),
     (Effect::MountPointChanged, &["is_mountpoint"]),
 ];
@@ -190,7 +190,8 @@ impl Analysis {
             None => old.as_ref().is_some_and(|old| location(old) != location(&new)),
         };
         if is_elsewhere {
-            return vec![Effect::StorageElsewhere];
+            let has_files = matches!(new.backend, StorageBackend::Directory { .. });
+            return vec![if has_files { Effect::StorageElsewhere } else { Effect::PoolElsewhere }];
         }
 
         let mut effects = Vec::new();
@@ -201,9 +202,13 @@ impl Analysis {
         }
         if old.is_some() {
             for (effect, fields) in STORAGE_FIELDS {
-                if fields.iter().any(|name| changed.contains(name)) {
-                    effects.push(effect);
+                if !fields.iter().any(|name| changed.contains(name)) {
+                    continue;
                 }
+                effects.push(match (effect, &new.backend) {
+                    (Effect::MountChanged, StorageBackend::Rbd(_)) => Effect::CephAccessChanged,
+                    _ => effect,
+                });
             }
         } else if new.is_share() {
             effects.push(Effect::StorageReplaced);

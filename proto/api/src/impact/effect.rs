@@ -21,6 +21,10 @@ pub enum Effect {
     StorageUnavailable,
     /// The VM's volumes are not where the storage is.
     StorageElsewhere,
+    /// The VM's volumes are in another volume group, dataset or pool than the storage names.
+    PoolElsewhere,
+    /// The storage has other monitors or another user of Ceph.
+    CephAccessChanged,
     /// Other data may be mounted at the storage's path.
     StorageReplaced,
     /// The storage no longer allows the VM's disks or CD.
@@ -87,9 +91,10 @@ impl Effect {
             Self::StorageUnavailable => {
                 format!("these VMs have a disk or CD on {path}, but their nodes lack it: {names}")
             }
-            Self::StorageElsewhere => {
+            Self::StorageElsewhere | Self::PoolElsewhere => {
                 format!("these VMs still use the former location of {path}: {names}")
             }
+            Self::CephAccessChanged => format!("these VMs reach Ceph through {path}: {names}"),
             Self::StorageReplaced => {
                 format!("these VMs start from whatever {path} mounts next: {names}")
             }
@@ -128,12 +133,20 @@ impl Effect {
     fn hint(self) -> &'static str {
         match self {
             Self::StorageUnavailable => {
-                "their data stays, but they cannot start once it is unmounted: add or enable the \
+                "their data stays, but they cannot start once it is inactive: add or enable the \
                  storage on their nodes again"
             }
             Self::StorageElsewhere => {
                 "keep the old data: stop them, copy their files, and run `peerage storage set NAME \
                  path=PATH`; or give the storage its former location"
+            }
+            Self::PoolElsewhere => {
+                "give the storage its former location; to change that, add a second storage, and \
+                 run `peerage guest set VM --move-disk`"
+            }
+            Self::CephAccessChanged => {
+                "they keep running, and take the change at their next start, if it leads to the \
+                 same cluster; after a new username, each also needs any `peerage guest set`"
             }
             Self::StorageReplaced => {
                 "check that it has their current disks before you start them again"

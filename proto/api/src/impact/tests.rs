@@ -55,7 +55,7 @@ fn each_change_has_its_effect_and_no_other() {
         ("storage/nas", json!({"options": "ro"}), Some(Effect::MountChanged)),
         ("storage/nas", json!({"content": ["iso"]}), Some(Effect::ContentRemoved)),
         ("storage/nas", json!({"content": ["iso", "images"]}), None),
-        ("storage/foreign", json!({"vgname": "new"}), Some(Effect::StorageElsewhere)),
+        ("storage/foreign", json!({"vgname": "new"}), Some(Effect::PoolElsewhere)),
         ("storage/vault", json!(null), Some(Effect::JobStopped)),
         ("storage/vault", json!({"content": ["iso"]}), Some(Effect::JobStopped)),
         ("storage/vault", json!({"shared": true}), Some(Effect::JobUnconfirmed)),

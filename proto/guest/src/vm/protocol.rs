@@ -27,7 +27,7 @@ use super::ownership::{OwnerReport, OwnershipRequest, StoredVm};
 use super::passthrough::HostDevices;
 use super::size::ByteSize;
 use super::snapshot::{SnapshotChange, SnapshotList};
-use super::storage::VmStorage;
+use super::storage::{StorageBackend, VmStorage};
 use super::usage::{RelocationStep, VmUsage};
 
 /// Maximum length of a frame's data, in bytes.
@@ -64,6 +64,19 @@ pub struct VmContext {
     /// Whether failover is disarmed in the cluster.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_failover_disarmed: bool,
+}
+
+impl VmContext {
+    /// Returns it as version 0.3 reads it, unless it has no ZFS or RBD storage.
+    pub fn without_volume_storages(&self) -> Option<Self> {
+        let mut reduced = self.clone();
+        for storage in &mut reduced.storages {
+            if matches!(storage.backend, StorageBackend::Zfs { .. } | StorageBackend::Rbd(_)) {
+                storage.backend = StorageBackend::Unsupported;
+            }
+        }
+        (reduced != *self).then_some(reduced)
+    }
 }
 
 /// An image that is not on this node yet. Its sizes are zero if they are unknown.

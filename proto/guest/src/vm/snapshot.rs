@@ -64,23 +64,24 @@ pub enum SnapshotChange {
     },
     /// Discards the current state for that of this snapshot. The guest then runs if the snapshot
     /// includes the memory, or if it ran before.
-    Rollback {
-        /// Its name.
-        name: String,
-        /// The later snapshots that may be destroyed, if the storage cannot keep them.
-        #[serde(default)]
-        discard: Vec<String>,
-    },
+    Rollback(String),
+    /// Like `Rollback`, and allows the storage to destroy these later snapshots.
+    DestructiveRollback(String, Vec<String>),
     /// Deletes this snapshot.
     Remove(String),
 }
 
 impl SnapshotChange {
+    /// Returns whether it discards the current state.
+    pub fn is_rollback(&self) -> bool {
+        matches!(self, Self::Rollback(_) | Self::DestructiveRollback(..))
+    }
+
     /// Returns the name of the snapshot.
     pub fn name(&self) -> &str {
         match self {
             Self::Add { name, .. } => name.as_str(),
-            Self::Rollback { name, .. } | Self::Remove(name) => name,
+            Self::Rollback(name) | Self::DestructiveRollback(name, _) | Self::Remove(name) => name,
         }
     }
 }
@@ -106,7 +107,7 @@ impl SnapshotList {
                     refuse_if_some(self.memory_unavailable.as_deref())?;
                 }
             }
-            SnapshotChange::Rollback { name, .. } => {
+            SnapshotChange::Rollback(name) | SnapshotChange::DestructiveRollback(name, _) => {
                 let snapshot = self.require(name)?;
                 refuse_if_some(snapshot.problem.as_deref())?;
             }

@@ -35,8 +35,9 @@ pub fn lease_storage(spec: &VmSpec) -> Result<&StorageDir> {
             Volume::Rbd(RbdImage { lease_dir: Some(dir), .. }) => dir,
             Volume::Rbd(RbdImage { storage, .. }) => fail!(
                 Refused,
-                "{name} cannot have failover until the storage {storage} names an active NFS 4 \
-                 storage for the leases: run `peerage storage set {storage} lease-storage=ID`"
+                "{name} cannot have failover until the storage {storage} names an NFS 4 storage \
+                 for the leases: choose one that `peerage storage list` shows as active on this \
+                 node, and run `peerage storage set {storage} lease-storage=ID`"
             ),
             Volume::File(_) | Volume::Logical(_) | Volume::Zvol(_) => fail!(
                 Refused,

@@ -264,8 +264,8 @@ impl Draft<'_> {
             Some(CloneLink::Native) => Ok((Fill::Snapshot(source.volume.id()), Vec::new())),
             None => fail!(
                 Refused,
-                "a linked disk must be on the storage of its source, which cannot have the type \
-                 lvm: make a full copy instead"
+                "a linked disk must be on the storage of its source, and that must support linked \
+                 clones: make a full copy instead"
             ),
         }
     }

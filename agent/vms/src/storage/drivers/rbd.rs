@@ -183,8 +183,8 @@ impl SnapshotStore for RbdDriver<'_> {
         let mut snapshots = Vec::new();
         for snapshot in self.rbd()?.snapshots()? {
             let RbdImage { pool, name: image, .. } = self.image;
-            let name = snapshot.name;
-            let obstacle = (snapshot.protected == "true").then(|| {
+            let name = snapshot.name.clone();
+            let obstacle = snapshot.is_protected().then(|| {
                 format!("{pool}/{image}@{name} is protected, which `rbd snap unprotect` ends")
             });
             snapshots.push(StorageSnapshot { name, obstacle });

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_guest::vm::{ByteSize, VmErrorKind};
-use peerage_vm::Result;
+use peerage_vm::{Result, fail};
 use serde::Deserialize;
 
 use super::Rbd;
@@ -13,6 +13,8 @@ use crate::error::optional;
 /// How long the watch of a killed client may last. Ceph's default is 30 s.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(45);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+const TRASH_OBJECT: &str = "rbd_trash";
 
 /// The features that QEMU's client has by default. They are explicit because a cluster can have other
 /// defaults, and fencing relies on the exclusive lock.
@@ -23,7 +25,13 @@ const FEATURES: &str = "--image-feature=layering,exclusive-lock,object-map,fast-
 pub(crate) struct RbdSnapshot {
     pub(crate) name: String,
     /// `true` or `false`, as text.
-    pub(crate) protected: String,
+    protected: String,
+}
+
+impl RbdSnapshot {
+    pub(crate) fn is_protected(&self) -> bool {
+        self.protected == "true"
+    }
 }
 
 /// A client that has the exclusive lock, or had it when it died.
@@ -53,10 +61,19 @@ impl Rbd {
 
     /// Runs a command that creates the image.
     fn rbd_creating(&self, arguments: &[&str]) -> Result<()> {
+        // A removal needs this object, which a full pool cannot create (Ceph's pull request 56310).
+        self.create_object(TRASH_OBJECT)?;
+
         let data_pool = self.image.data_pool.as_ref().map(|pool| format!("--data-pool={pool}"));
         let mut arguments = [arguments, &[FEATURES]].concat();
         arguments.extend(data_pool.as_deref());
         self.rbd(&arguments)
+    }
+
+    /// Returns whether the pool lists the image. A query asks only once for all images.
+    pub(crate) fn is_listed(&self) -> Result<bool> {
+        let names: Vec<String> = self.query(&["rbd", "ls", &self.image.pool])?;
+        Ok(names.contains(&self.image.name))
     }
 
     pub(crate) fn size(&self) -> Result<ByteSize> {
@@ -119,6 +136,11 @@ impl Rbd {
             match optional(self.rbd(&["rm", "--no-progress", keep_parent, &name])) {
                 Err(error) if error.kind == VmErrorKind::Busy && Instant::now() < deadline => {
                     thread::sleep(WATCH_INTERVAL);
+                }
+                // `rbd` also calls an image missing that it could not move to the trash.
+                Ok(None) if optional(self.size())?.is_some() => {
+                    let path = self.image.path();
+                    fail!(Failed, "Ceph has not removed {path}: see `ceph health detail`");
                 }
                 result => return result.map(drop),
             }

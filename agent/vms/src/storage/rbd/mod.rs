@@ -54,7 +54,10 @@ impl Rbd {
         let pool = self.read_pool().map_err(|error| self.convert(error))?;
         if pool.is_full {
             let storage = &self.image.storage;
-            fail!(Refused, "the storage {storage} is full: free some space, or extend its pool");
+            fail!(
+                Refused,
+                "the storage {storage} is full: free some space, or extend its pool or its quota"
+            );
         }
         Ok(pool.usage.total.unwrap_or(0).saturating_sub(pool.usage.used.unwrap_or(0)))
     }
@@ -106,7 +109,9 @@ impl Rbd {
     fn explain_timeout(&self) -> String {
         let storage = &self.image.storage;
         if self.read_pool().is_ok_and(|pool| pool.is_full) {
-            format!("the storage {storage} is full: free some space, or extend its pool")
+            format!(
+                "the storage {storage} is full: free some space, or extend its pool or its quota"
+            )
         } else {
             format!("the storage {storage} is unreachable: see `ceph health detail`")
         }

@@ -3,6 +3,7 @@
 //! Each write is one atomic and durable request. Listing the objects of a pool would read all of its
 //! placement groups, so peerage finds its data by keys.
 
+use peerage_guest::vm::VmErrorKind;
 use peerage_vm::Result;
 
 use super::Rbd;
@@ -37,6 +38,17 @@ impl Rbd {
 
     pub(crate) fn read_object(&self, object: &str) -> Result<Option<Vec<u8>>> {
         optional(self.rados(&["get", "-b", REQUEST_BYTES, object, "-"], &[]))
+    }
+
+    /// Creates an empty object, unless it exists.
+    pub(super) fn create_object(&self, object: &str) -> Result<()> {
+        if optional(self.rados(&["stat", object], &[]))?.is_some() {
+            return Ok(());
+        }
+        match self.rados(&["create", object], &[]) {
+            Err(error) if error.kind != VmErrorKind::Exists => Err(error),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn replace_object(&self, object: &str, bytes: &[u8]) -> Result<()> {

@@ -62,12 +62,12 @@ fn restore_in_place_and_rollback_keep_a_device_but_do_not_bring_it_back() {
     let restore = json!({"backup": {"restore": [backup, {"in_place": true}]}});
     site.host.request(&restore).unwrap();
     snapshots(json!({"add": {"name": "first", "description": "", "memory": false}})).unwrap();
-    snapshots(json!({"rollback": {"name": "first"}})).unwrap();
+    snapshots(json!({"rollback": "first"})).unwrap();
     assert!(site.has_gpu("web"));
 
     site.change(&id, json!({"remove_devices": ["gpu"]})).unwrap();
     site.host.take_output();
-    snapshots(json!({"rollback": {"name": "first"}})).unwrap();
+    snapshots(json!({"rollback": "first"})).unwrap();
     assert_contains(&site.host.take_output(), "rolled back without the device gpu");
     assert!(!site.has_gpu("web"));
     snapshots(json!({"remove": "first"})).unwrap();

@@ -90,7 +90,7 @@ impl DiskPlanner<'_> {
             fail!(
                 Refused,
                 "the storage {storage} should be shared, but the target does not see a file that \
-                 the source has just written to it: check its mounts, or copy the disks with \
+                 the source has just written to it: check its mounts and its free space, or copy the disks with \
                  --storage"
             );
         }
