@@ -19,8 +19,8 @@ use super::output::Output;
 
 const BUFFERS: usize = 3;
 
-/// How many clusters a buffer holds.
-const BUFFER_CLUSTERS: usize = 64;
+/// How many clusters a buffer holds. They span two objects of RBD, which Ceph reads in parallel.
+const BUFFER_CLUSTERS: usize = 128;
 /// How many clusters one NBD request reads at most.
 const READ_CLUSTERS: usize = 8;
 /// How many clusters one NBD status request asks about.
