@@ -36,6 +36,7 @@ topics![
     "adoption",
     "import",
     "vm-hardware",
+    "vm-disks",
     "running-vms",
     "vm-health",
     "passthrough",
