@@ -22,6 +22,10 @@ const ENGINES_IMAGE: &str = "PEERAGE_ENGINES_IMAGE";
 /// `.ci/fixtures`).
 const MANAGERS_IMAGE: &str = "PEERAGE_MANAGERS_IMAGE";
 
+/// Environment variable with the path of the host image that has the engines and Ceph (see
+/// `.ci/fixtures`).
+const CEPH_IMAGE: &str = "PEERAGE_CEPH_IMAGE";
+
 /// The programs required to run a host.
 const TOOLS: &[&str] =
     &["systemd-nspawn", "nsenter", "ip", "nft", "mount", "mkfs.ext4", "dpkg-deb"];
@@ -48,6 +52,11 @@ impl HostKit {
     /// These hosts have all capabilities.
     pub fn with_engines() -> Option<Self> {
         Some(Self { has_engines: true, ..Self::detect_image(ENGINES_IMAGE)? })
+    }
+
+    /// Like [`with_engines`](Self::with_engines), for hosts that also have Ceph's daemons and clients.
+    pub fn with_ceph() -> Option<Self> {
+        Some(Self { has_engines: true, ..Self::detect_image(CEPH_IMAGE)? })
     }
 
     /// Like [`detect`](Self::detect), for hosts that have no engines yet, but the capabilities to run
