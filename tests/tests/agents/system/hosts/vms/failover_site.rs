@@ -22,11 +22,16 @@ pub(super) fn watchdog_site(hosts: usize) -> Option<(Site, Vec<Watchdog>)> {
 
 /// Returns hosts with watchdogs that share /mnt/san, with nothing installed.
 pub(super) fn boot_with_watchdogs(hosts: usize) -> Option<(Site, Vec<Watchdog>)> {
-    let mut site = Site::powered_off(&HostKit::with_engines()?, hosts);
+    Some(boot_kit_with_watchdogs(&HostKit::with_engines()?, hosts))
+}
+
+/// Like [`boot_with_watchdogs`], with the image of `kit`.
+pub(super) fn boot_kit_with_watchdogs(kit: &HostKit, hosts: usize) -> (Site, Vec<Watchdog>) {
+    let mut site = Site::powered_off(kit, hosts);
     site.share_dir("/mnt/san");
     let watchdogs = site.iter_mut().map(Watchdog::attach).collect();
     site.power_on();
-    Some((site, watchdogs))
+    (site, watchdogs)
 }
 
 /// Like [`watchdog_site`], with failover allowed on each host.

@@ -3,6 +3,7 @@
 mod addresses;
 mod adoption;
 mod backups;
+mod ceph;
 mod cloud_init;
 mod cloud_init_changes;
 mod everyday;
