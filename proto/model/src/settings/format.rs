@@ -76,6 +76,7 @@ pub(super) const LINE: &Form =
 
 /// Lines that programs take as names. Only new writes are checked for that.
 pub(super) const OBJECT_NAME: &Form = &Form { example: "data", ..*LINE };
+pub(super) const BLOCK_SIZE: &Form = &Form { example: "16k", ..*LINE };
 pub(super) const USER_NAME: &Form = &Form { example: "admin", ..*LINE };
 pub(super) const PORTAL: &Form = &Form { example: "10.0.0.9:3260", ..*LINE };
 pub(super) const ISCSI_NAME: &Form = &Form { example: "iqn.2026-01.org.example:disks", ..*LINE };

@@ -1,8 +1,8 @@
 //! Schema of storages for guests, images and backups.
 
 use super::super::format::{
-    DIRECTORY, FINGERPRINT, HOST, ID, ISCSI_NAME, LINE, MOUNT_POINT_FLAG, OBJECT_NAME, OPTION_LIST,
-    PASSWORD, PORTAL, SECRET, STORAGE_DIRECTORY, SUBDIRECTORY, USER_NAME,
+    BLOCK_SIZE, DIRECTORY, FINGERPRINT, HOST, ID, ISCSI_NAME, LINE, MOUNT_POINT_FLAG, OBJECT_NAME,
+    OPTION_LIST, PASSWORD, PORTAL, SECRET, STORAGE_DIRECTORY, SUBDIRECTORY, USER_NAME,
 };
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, document_type, help};
 
@@ -323,7 +323,7 @@ const ZFS: &[Rule] = &[
         .immutable(),
     Rule::new(
         "blocksize",
-        Kind::Text(LINE),
+        Kind::Text(BLOCK_SIZE),
         "The block size of new volumes; 16k if unset",
         "新磁碟區的區塊大小；未設定時為 16k",
     ),
