@@ -29,6 +29,8 @@ mgr_tick_period = 1
 osd_data = $dir/osd
 osd_objectstore = ${2:-memstore}
 osd_pool_default_size = 1
+# These plugins crash on the emulated processor of the test VM.
+osd_erasure_code_plugins =
 osd_crush_chooseleaf_type = 0
 memstore_device_bytes = 2147483648
 bluestore_block_size = 10737418240

@@ -45,7 +45,6 @@ mod operations;
 mod ownership;
 mod passthrough;
 mod process;
-mod rbd_clients;
 mod secure_boot;
 mod seed;
 mod selinux;

@@ -37,9 +37,9 @@ use crate::device_labels::reset_use_count;
 use crate::hypervisor::read_live_domain;
 use crate::migration_journal::boot_id;
 use crate::open_files::check_open_files;
+use crate::ownership::{self, rbd_clients};
 use crate::state::{MIRROR, Record};
 use crate::worker::Worker;
-use crate::{ownership, rbd_clients};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -47,7 +47,15 @@ const CONSUMERS: &[(&str, &[&str])] = &[
             "proto/model/src/resources/alerts/rules.rs",
         ],
     ),
-    ("storage", &["proto/model/src/helper/storage.rs", "proto/model/src/helper/volume.rs", APPLY]),
+    (
+        "storage",
+        &[
+            "proto/model/src/helper/storage.rs",
+            "proto/model/src/helper/volume.rs",
+            "proto/guest/src/vm/storage.rs",
+            APPLY,
+        ],
+    ),
     ("templates", &[APPLY]),
     ("time", HOST_FILES),
     ("trust", HOST_FILES),

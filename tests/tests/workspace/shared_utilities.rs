@@ -44,6 +44,8 @@ fn processes_are_run_only_by_the_runner() {
         "agent/helper/src/unconfined.rs",
         // A job's process outlives the helper.
         "agent/helper/src/job.rs",
+        // Its input is a stream that lasts as long as an import.
+        "agent/vms/src/storage/rbd/writer.rs",
         // These run for as long as the demo does.
         "agent/src/demo/node.rs",
         "agent/src/demo/temp_dir.rs",
@@ -89,6 +91,8 @@ fn decisions_read_neither_messages_nor_versions() {
         "agent/services/src/apply/storage.rs",
         "agent/services/src/dns_providers/porkbun.rs",
         "agent/vms/src/failover/guard.rs",
+        "agent/vms/src/storage/rbd/location.rs",
+        "agent/vms/src/storage/zfs.rs",
         // These compare two messages, so as not to repeat one.
         "agent/cli/src/rollout.rs",
         "agent/server/src/api/access/realms/checks.rs",

@@ -6,14 +6,16 @@
 
 mod client;
 mod connection;
+mod error;
 mod libvirt;
 mod probe;
 mod status;
 mod urgency;
 
-pub use self::client::{CephClient, CephError, CephErrorKind};
+pub use self::client::CephClient;
 pub use self::connection::CephConnection;
 pub(crate) use self::connection::forget_except;
+pub use self::error::{CephError, CephErrorKind};
 pub(crate) use self::libvirt::{has_unused_secrets, remove_unused_secrets};
 pub(crate) use self::probe::probe;
 pub use self::status::CephPool;

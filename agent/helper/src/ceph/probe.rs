@@ -8,7 +8,8 @@ use peerage_model::helper::{Volume, ceph_key};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use super::client::{CephClient, CephError, CephErrorKind};
+use super::client::CephClient;
+use super::error::{CephError, CephErrorKind};
 use super::{CephConnection, CephPool, Urgency};
 use crate::pool_status::PoolStatus;
 

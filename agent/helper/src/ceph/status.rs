@@ -3,7 +3,8 @@
 use peerage_model::helper::Usage;
 use serde_json::Value;
 
-use super::client::{CephClient, CephError};
+use super::client::CephClient;
+use super::error::CephError;
 use crate::pool_status::full_problem;
 
 /// Ceph names at most this many placement groups in one check.

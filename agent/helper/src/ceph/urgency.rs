@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use super::client::{CephError, CephErrorKind};
+use super::error::{CephError, CephErrorKind};
 
 /// How long a request to a pool may take without an [`Urgency`], in seconds. It outlasts the 20 s that
 /// Ceph needs to notice a dead OSD.

@@ -7,6 +7,7 @@ use peerage_guest::vm::import::ImportOrder;
 use peerage_guest::vm::{Difference, StorageUse, VmId};
 use peerage_vm::spec::{FileRef, VmSpec, Volume};
 use peerage_vm::{Result, fail_at};
+use tracing::warn;
 
 use crate::backup::repository::ROOT_NAME;
 use crate::operations::create::check_uuid_is_free;
@@ -54,6 +55,7 @@ pub(super) fn check_unused(worker: &Worker, order: &ImportOrder) -> Result<Vec<D
 /// A storage that fails must not hold up an import to another one. No driver replaces a volume.
 fn has_volumes_or_warn(worker: &Worker, storage: &str, id: &VmId) -> bool {
     has_volumes(worker, storage, id).unwrap_or_else(|why| {
+        warn!(vm = %id, storage, error = %why, "cannot look for the VM's UUID");
         worker.channel.warn(format_args!("{storage} may have a VM with the same UUID: {why}"));
         false
     })

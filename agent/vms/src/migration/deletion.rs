@@ -13,10 +13,10 @@ use peerage_vm::spec::{Disk, VmSpec};
 use tracing::{info, warn};
 
 use super::side::Side;
+use crate::ownership::{self, rbd_clients};
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::state_files;
 use crate::storage::dependents;
-use crate::{ownership, rbd_clients};
 
 impl Side<'_> {
     /// Deletes this side's copy: its QEMU, its definition, its files, and last its stored spec.

@@ -23,7 +23,7 @@ use tracing::{info, warn};
 use super::side::Side;
 use crate::error::optional;
 use crate::migration_journal::{self as journal, Journal};
-use crate::rbd_clients;
+use crate::ownership::rbd_clients;
 use crate::sockets::Sockets;
 use crate::transaction::define;
 use crate::worker::Worker;

@@ -13,8 +13,7 @@ use tracing::info;
 
 use crate::error::interrupted;
 use crate::lease;
-use crate::ownership;
-use crate::rbd_clients;
+use crate::ownership::{self, rbd_clients};
 use crate::state::{LockMode, Record, SEED, TOMBSTONE};
 use crate::storage::{dependents, snapshots};
 use crate::transaction::settle;

@@ -22,7 +22,7 @@ use crate::freeze::while_frozen;
 use crate::host::Host;
 use crate::lease::checks::check_spec;
 use crate::ownership::publish_or_warn;
-use crate::rbd_clients;
+use crate::ownership::rbd_clients;
 use crate::snapshot_records::{Action, Intent, SavedVm, libvirt_snapshots, read_snapshot};
 use crate::snapshots::list::list;
 use crate::snapshots::{intent, later};

@@ -11,12 +11,12 @@ use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::local::{self, LocalIdentity, OVERRIDE};
+use super::rbd_clients;
 use super::reading::{Records, has_only_rbd_records};
 use super::stamps::Stamps;
 use super::writing::{Authority, acquire, has_all_volumes, refresh};
 use crate::error::AtPath as _;
 use crate::migration_journal::find_lock;
-use crate::rbd_clients;
 use crate::state::{LockMode, Record, SNAPSHOT_INTENT};
 use crate::state_files::{self, StateFiles};
 use crate::worker::Worker;

@@ -22,6 +22,7 @@ pub(crate) mod check;
 mod cleanup;
 pub(crate) mod local;
 pub(crate) mod parts;
+pub(crate) mod rbd_clients;
 pub(crate) mod reading;
 mod stamps;
 mod writing;

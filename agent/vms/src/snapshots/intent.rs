@@ -19,7 +19,7 @@ use tracing::{info, warn};
 use crate::disk_metadata::DiskEditor;
 use crate::error::interrupted;
 use crate::ownership::check_may_use;
-use crate::rbd_clients;
+use crate::ownership::rbd_clients;
 use crate::snapshot_records::{Action, Intent, LibvirtSnapshot, SavedVm, libvirt_snapshots};
 use crate::state::{Record, SAVED_PREFIX, SNAPSHOT_INTENT};
 use crate::transaction::settle;

@@ -11,7 +11,7 @@ use peerage_helper::nofollow::resolve_configured_path;
 use peerage_vm::spec::{FileRef, LogicalVolume, StorageDir, Volume, ZfsVolume};
 use peerage_vm::{Result, fail};
 
-use super::rbd_settings;
+use super::rbd;
 use crate::error::AtPath as _;
 use crate::worker::{Worker, is_listed, is_plain_name};
 
@@ -187,7 +187,7 @@ pub(crate) fn disk_volume(worker: &Worker, id: &str, vm: &VmId, index: u8) -> Re
     let name = format!("vm-{vm}-disk{index}");
     match storage.backend.clone() {
         StorageBackend::Rbd(backend) => {
-            rbd_settings::new_image(storage, &backend, name, lease_dir(worker, id)).map(Volume::Rbd)
+            rbd::new_image(storage, &backend, name, lease_dir(worker, id)).map(Volume::Rbd)
         }
         StorageBackend::Zfs { dataset, is_sparse, block_size } => {
             let Some(block_size) = block_size else {

@@ -114,7 +114,7 @@ pub(crate) fn extend(volume: &ZfsVolume, size: ByteSize) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn rename(volume: &ZfsVolume, new_name: &str) -> Result<()> {
+pub(crate) fn set_name(volume: &ZfsVolume, new_name: &str) -> Result<()> {
     let renamed = format!("{}/{new_name}", volume.dataset);
     zfs_when_idle(volume, &["rename", &volume.full_name(), &renamed])
 }

@@ -70,6 +70,14 @@ pub(super) fn text_in_seed(image: &[u8], start: &str) -> Option<String> {
     Some(String::from_utf8_lossy(text).into_owned())
 }
 
+/// The name of a snapshot's saved file ends with the time at which it was taken.
+fn without_snapshot_time(path: &str) -> String {
+    match path.rsplit_once('-') {
+        Some((start, _time)) if start.contains(".snapshot-") => start.to_owned(),
+        _ => path.to_owned(),
+    }
+}
+
 fn generation_ids(state: &MachineState) -> impl Iterator<Item = &str> {
     state
         .domains
@@ -224,7 +232,7 @@ impl Sweep<'_> {
             }
             let description = self.describe_file(path, new, state);
             if description != self.describe_file(path, old, &self.old) {
-                changes.insert(path.clone(), description);
+                changes.insert(without_snapshot_time(path), description);
             }
         }
         changes

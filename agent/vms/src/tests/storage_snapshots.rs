@@ -91,7 +91,7 @@ fn rollback_on_a_thin_pool_keeps_the_later_snapshots() {
 #[test]
 fn rollback_on_zfs_destroys_only_the_later_snapshots_that_were_confirmed() {
     let host = TestHost::new();
-    let id = create_with_snapshots(&host, &["zfs", "dir"], &["s1", "s2", "s3"]);
+    let id = create_with_snapshots(&host, &["zfs", "thin"], &["s1", "s2", "s3"]);
     let Ok(VmOutcome::Snapshots(list)) = host.request(&json!({"list_snapshots": id})) else {
         panic!("the snapshots are not listed")
     };
@@ -122,7 +122,7 @@ fn snapshot_that_the_storage_would_keep_refuses_all_that_would_delete_it() {
 fn disk_does_not_leave_its_snapshots_behind() {
     let host = TestHost::new();
     let id = create_with_snapshots(&host, &["zfs"], &["s1"]);
-    let request = json!({"change": [id, {"move_disk": {"disk": "disk0", "storage": "dir"}}]});
+    let request = json!({"change": [id, {"move_disks": [{"disk": "disk0", "storage": "dir"}]}]});
 
     assert_refused_without_effect(&host, &request, "cannot leave the storage zfs");
     sweep(&host, &json!({"change_snapshots": [id, {"remove": "s1"}]}));

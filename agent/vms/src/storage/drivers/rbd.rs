@@ -1,7 +1,7 @@
 //! The driver for RBD images, and for their snapshots. QEMU reaches them with its own client.
 //!
 //! RBD's exclusive lock passes from client to client, and so stops no second writer. The owner records
-//! and [`crate::rbd_clients`] do that.
+//! and [`crate::ownership::rbd_clients`] do that.
 
 use peerage_guest::vm::{ByteSize, ImageFormat, VmId};
 use peerage_vm::Result;

@@ -96,7 +96,7 @@ impl StorageDriver for ZfsDriver<'_> {
     }
 
     fn rename(&self, name: &str) -> Result<()> {
-        if name == self.volume.name { Ok(()) } else { zfs::rename(self.volume, name) }
+        if name == self.volume.name { Ok(()) } else { zfs::set_name(self.volume, name) }
     }
 
     fn remove_empty_parent(&self) {

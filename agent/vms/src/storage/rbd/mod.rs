@@ -2,6 +2,7 @@
 
 pub(crate) mod blocklist;
 mod images;
+mod location;
 mod objects;
 mod writer;
 
@@ -12,6 +13,7 @@ use peerage_helper::ceph::{CephClient, CephConnection, CephError, CephErrorKind,
 use peerage_vm::spec::RbdImage;
 use peerage_vm::{Result, fail};
 
+pub(crate) use self::location::new_image;
 pub(crate) use self::writer::ImageWriter;
 use crate::error::AtPath as _;
 

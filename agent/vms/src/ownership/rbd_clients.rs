@@ -30,7 +30,7 @@ use peerage_vm::{Result, fail};
 use serde_json::json;
 use tracing::{info, warn};
 
-use crate::ownership::local::LocalIdentity;
+use super::local::LocalIdentity;
 use crate::state::StateDir;
 use crate::storage::drivers::vm_object;
 use crate::storage::rbd::Rbd;
