@@ -9,10 +9,12 @@ if [ ! -e /run/step ] || [[ ! " ${0##*/} ${*:1:3} " =~ $changes ]] || ! grep -qa
     exec "$program" "$@"
 fi
 
+# The worker takes the snapshots of several RBD images at once, so the count needs a lock.
 end_step() {
-    echo "$*" >>/run/steps
+    flock 9
+    echo "$*" >&9
     [ "$(wc -l </run/steps)" != "$(cat /run/step 2>/dev/null)" ] || { rm /run/step; kill -KILL $PPID; exit 1; }
-}
+} 9>>/run/steps
 state=$(stat -c %y /var/lib/peerage-vms)
 [ "$state" = "$(cat /run/step-state 2>/dev/null)" ] || end_step before "${0##*/}" "${@:1:4}"
 echo "$state" >/run/step-state
