@@ -3,7 +3,9 @@
 use peerage_tests::hosts::{ENGINES, HostKit, Site};
 use serde_json::{Value, json};
 
-use crate::system::hosts::vms::backup_site::{TWO_DISKS, backup_site, disk_file, wait_until_clean};
+use crate::system::hosts::vms::backup_site::{
+    TWO_DISKS, backup_site, disk_file, disk_io, wait_until_clean,
+};
 use crate::system::hosts::vms::migration_site::{start_counter, wait_for_counter};
 use crate::system::hosts::vms::site::{console, hardware, prints, refuses, remains, run, wait_for};
 
@@ -132,8 +134,10 @@ fn impossible_changes_are_refused_beforehand() {
         ),
     );
     refuses(host, &format!("{SNAPSHOT} add pve-1/b one"), "disk2 is not a qcow2 file");
-    // The remedy that the error names.
-    prints(host, "peerage guest backup pve-1/b", "disk2 is not a qcow2 image");
+    // The remedy that the error names. The write is to the disk's last cluster, which is partial.
+    prints(host, "peerage guest backup pve-1/b", "the full backup");
+    disk_io(host, "b", 2, "write -q -P 7 999936 512");
+    prints(host, "peerage guest backup pve-1/b", "the incremental backup");
     run(
         host,
         &format!(
