@@ -42,6 +42,8 @@ fn upload(browser: &Browser, site: &ImageSite) {
     browser.fill_input("#upload-sha256", &sha256(&disk));
     browser.click("#upload-start");
     browser.wait_for_text("#image-task", "on pve-2 only");
+    browser.wait_for_text("#images", "SHA-256");
+    browser.click("[data-key='disk.raw'] summary");
     browser.wait_for_text("#images", &sha256(&disk));
     site.assert_stored("disk.raw", disk.as_bytes());
 }
