@@ -320,7 +320,7 @@ fn announce_growth(worker: &Worker, vm: &Vm, new: &VmSpec, changes: &VmChanges) 
     let id = &vm.spec.id;
     for disk in &new.disks {
         let is_grown_by_storage = disk.capabilities().live_growth == LiveGrowth::ByStorage;
-        // An interrupted attempt may have grown the volume already, without telling QEMU.
+        // An interrupted attempt may have grown the volume already, without notifying QEMU.
         let is_requested = changes.grow_disks.iter().any(|growth| growth.disk == disk.name());
         if is_grown_by_storage && is_requested && is_open(vm.live.as_ref(), disk) {
             let result = resize_live(worker, id, disk);
