@@ -86,8 +86,10 @@ fn vm_that_keeps_crashing_is_reported_and_one_that_is_stopped_stays_off() {
     wait_for(owner, "peerage status", "a VM keeps failing");
     prints(owner, "virsh domstate a", "shut off");
 
-    // To libvirt, a guest that powers itself off is a QEMU that shuts down.
-    for stop in ["virsh destroy a", "virsh qemu-monitor-command a --hmp 'o /w 0x604 0x2000'"] {
+    // To libvirt, a guest that powers itself off is a QEMU that shuts down. QEMU may exit before
+    // its monitor has replied.
+    let power_off = "virsh qemu-monitor-command a --hmp 'o /w 0x604 0x2000' || true";
+    for stop in ["virsh destroy a", power_off] {
         run(owner, "peerage guest start a");
         assert_counter(owner, "a", 1);
         assert_eq!(wait_until_ready(owner, "a")["wanted"], "running");
