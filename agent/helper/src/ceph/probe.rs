@@ -61,9 +61,9 @@ pub(crate) fn probe(
             Err(error) if error.kind == CephErrorKind::TimedOut => return Err(describe(error)),
             Err(error) if error.kind == CephErrorKind::Denied => {
                 problems.push(format!(
-                "it cannot hold disks, because the Ceph user lacks the capability `osd 'profile \
-                     rbd pool={pool}'`"
-            ));
+                    "it cannot hold disks, because the Ceph user lacks the capability `osd \
+                     'profile rbd pool={pool}'`"
+                ));
                 None
             }
             Err(error) => {
