@@ -1,6 +1,6 @@
 //! Handlers that show, disarm and arm failover, and the API's part in turning it on for a VM.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -72,6 +72,10 @@ impl Serve<GetFailover> for Agent {
                 vm.candidates.retain(|node| *node == member.name);
             }
             status.merge(report);
+        }
+
+        if !matches!(caller, Caller::Forwarded(_)) {
+            explain_absent_nodes(&mut status, &records.nodes);
         }
 
         let visibility = self.visibility_filter(caller);
@@ -240,6 +244,27 @@ impl Agent {
         let visibility = self.visibility_filter(caller);
         commit_with_details(&self.node, &visibility, Wait::Local, None, Box::new(decide)).await?;
         Ok(FailoverStatus { disarmed: order, ..FailoverStatus::default() })
+    }
+}
+
+/// Gives each VM without a candidate an obstacle for the nodes that do not supervise its storage.
+/// Those nodes do not see the VM, so their reports cannot say why they would not take it.
+fn explain_absent_nodes(
+    status: &mut FailoverStatus,
+    supervised: &BTreeMap<NodeId, BTreeSet<String>>,
+) {
+    for vm in status.vms.iter_mut().filter(|vm| vm.candidates.is_empty()) {
+        let storage = &vm.storage;
+        for node in status.nodes.iter().filter(|node| node.id != vm.node_id) {
+            let storages = node.id.parse().ok().and_then(|id| supervised.get(&id));
+            if storages.is_some_and(|storages| !storages.contains(storage)) {
+                let reason = format!(
+                    "it cannot use {storage} for VMs: the storage must be enabled on that node, \
+                     be shared, and have the content type images"
+                );
+                vm.obstacles.push(TakeoverObstacle { node: node.name.clone(), reason });
+            }
+        }
     }
 }
 

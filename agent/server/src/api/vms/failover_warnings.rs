@@ -20,9 +20,13 @@ impl Agent {
         caller: &Caller,
         plan: &VmDetails,
     ) -> ApiResult<Vec<String>> {
-        let Some(storage) = plan.disks.first().and_then(|disk| disk.storage.as_deref()) else {
+        let Some(disk_storage) = plan.disks.first().and_then(|disk| disk.storage.as_deref()) else {
             return Ok(Vec::new());
         };
+        // Nodes take part on the storage that has the lease, and fencing unmounts only that one.
+        let context = self.vms.failover_context().await?;
+        let described = context.storages.iter().find(|storage| storage.id == disk_storage);
+        let storage = described.and_then(|rbd| rbd.lease_storage()).unwrap_or(disk_storage);
         let mut warnings = self.bystander_warnings(caller, plan, storage).await?;
 
         let Some(membership) = self.node.membership() else { return Ok(warnings) };

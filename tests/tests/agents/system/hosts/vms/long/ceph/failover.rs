@@ -51,6 +51,20 @@ fn dead_hosts_client_is_blocklisted_and_its_vm_writes_elsewhere() {
 }
 
 #[test]
+fn warnings_are_about_the_storage_of_the_lease() {
+    let Some((site, _watchdogs)) = protected_site() else { return };
+    let owner = &site[0];
+    for (name, storage) in [("b", "rbd"), ("onceph", "rbd"), ("onshare", "san")] {
+        let options = format!("--disk {storage}:8M --memory 64M --net none --start");
+        run(owner, &format!("peerage guest create pve-1/{name} {options}"));
+    }
+
+    let warnings = run(owner, "peerage guest set b --failover true 2>&1");
+    assert!(warnings.contains("fail the pending I/O of onshare:"), "{warnings}");
+    assert!(!warnings.contains("no other node takes part"), "{warnings}");
+}
+
+#[test]
 fn loss_of_ceph_is_reported_and_moves_nothing() {
     let Some((site, watchdogs)) = protected_site() else { return };
     let owner = &site[0];

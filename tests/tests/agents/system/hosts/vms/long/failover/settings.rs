@@ -35,6 +35,7 @@ fn vm_stays_supervised_when_its_storage_or_its_cluster_is_gone() {
 
     run(owner, "peerage storage set san content=iso --wait all; systemctl restart peerage");
     wait_for(owner, "peerage failover status", "no other node could take it");
+    wait_for(owner, "peerage failover status", "cannot move to pve-2: it cannot use san for VMs");
     assert_restarts_after_a_crash(&site[..1]);
     run(owner, "peerage failover disarm; peerage storage set san content=iso,images");
     run(owner, "peerage failover arm");
