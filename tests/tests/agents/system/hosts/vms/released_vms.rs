@@ -255,4 +255,28 @@ mod long {
         wait_for(&site[0], "peerage settings status storage/san", "applied on 2 of 2");
         migrate(&site[0], &site[1]);
     }
+
+    #[test]
+    fn linked_clone_keeps_its_base_when_the_release_sends_it_to_a_renamed_storage() {
+        let Some(kit) = HostKit::with_engines() else { return };
+        let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");
+        install_release(&site[0], LATEST_RELEASE);
+        site[1].install();
+        site.create_and_join();
+        let site = prepare_migrations(site);
+        let old = &site[0];
+        run(
+            old,
+            "peerage guest create pve-1/base --image san/counter.raw --disk san:8M --memory 64M
+            peerage guest set pve-1/base --template true
+            peerage guest clone pve-1/base linked --linked
+            peerage storage remove san --yes
+            peerage storage add new type=dir path=/mnt/san content=images,iso shared=true",
+        );
+        wait_for(old, "peerage settings status storage/new", "applied on 2 of 2");
+
+        run(old, "peerage guest migrate pve-1/linked pve-2 --storage new");
+        refuses(old, "peerage guest remove pve-1/base --yes", "linked clone");
+        run(old, "peerage guest start pve-2/linked");
+    }
 }
