@@ -76,11 +76,18 @@ impl DiskPlanner<'_> {
     /// `None` if the disk must be copied. Fails if the storage is wrongly configured as shared.
     fn find_shared_chain(&self, disk: &Disk, storage: &str) -> Result<Option<Chain>> {
         let usual_volume = self.host.disk_volume(storage, &self.offer.spec.id, disk.index)?;
-        // A storage can have been removed, and added again under another ID. A lease does not follow.
-        let is_renamed =
-            disk.chain.volume.root() == usual_volume.root() && self.offer.spec.failover.is_none();
-        let keeps_storage = disk.chain.volume.storage() == Some(storage) || is_renamed;
-        if keeps_storage && self.host.sees_probe(storage) {
+        let has_same_id = disk.chain.volume.storage() == Some(storage);
+        // A storage can have been removed, and added again under another ID.
+        let has_same_root = disk.chain.volume.root() == usual_volume.root();
+        if (has_same_id || has_same_root) && self.host.sees_probe(storage) {
+            if !has_same_id && self.offer.spec.failover.is_some() {
+                let name = &self.offer.spec.name;
+                fail!(
+                    Refused,
+                    "{name} has failover, and its lease cannot follow its disks: run `peerage guest \
+                     set {name} --failover false` first, and turn it on again afterwards"
+                );
+            }
             // The volume must have one of the names that peerage would give this disk. A volume
             // with any other name, such as that of an adopted VM, is copied.
             let chain =

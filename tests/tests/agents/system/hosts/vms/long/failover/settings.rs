@@ -7,7 +7,7 @@ use crate::system::hosts::vms::failover_site::{
     assert_no_failover, failover_site, qemu_pid, start_protected, vm_status, wait_until_ready,
     wait_until_running,
 };
-use crate::system::hosts::vms::site::{prints, run, wait_for};
+use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
 fn wait_until_disarmed(watchdog: &Watchdog) {
     until("it leaves the lockspace", LATER, || watchdog.is_armed(), |is_armed| !is_armed);
@@ -47,6 +47,25 @@ fn vm_stays_supervised_when_its_storage_or_its_cluster_is_gone() {
     wait_for(owner, "peerage failover status", "disarmed");
     prints(owner, "virsh domstate a", "running");
     wait_for(&site[1], "peerage failover status", "no VM has failover");
+}
+
+#[test]
+fn vm_takes_the_new_id_of_its_storage_only_without_failover() {
+    let Some((site, _watchdogs)) = failover_site(2) else { return };
+    let owner = &site[0];
+    start_protected(&site, "a", "san", "");
+    run(
+        owner,
+        "peerage storage remove san --yes
+        peerage storage add new type=dir path=/mnt/san content=images,iso shared=true",
+    );
+    wait_for(owner, "peerage settings status storage/new", "applied on 2 of 2");
+
+    let migrate = "peerage guest migrate pve-1/a pve-2 --storage new";
+    refuses(owner, migrate, "`peerage guest set a --failover false`");
+    run(owner, &format!("peerage guest set a --failover false; {migrate}"));
+    run(owner, "peerage guest set pve-2/a --failover true");
+    assert_eq!(wait_until_ready(owner, "a")["storage"], "new");
 }
 
 #[test]
