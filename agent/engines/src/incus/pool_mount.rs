@@ -29,10 +29,12 @@ pub fn find_stale_pool_mount(pool: &str, source: &str) -> Option<String> {
     }
 
     let is_stale = |(_, dir): &&(&str, &str)| is_stale(&Path::new(dir).join(pool), source_dir);
-    let (unit, _) = POOL_DIRS.iter().find(is_stale)?;
+    let (unit, dir) = POOL_DIRS.iter().find(is_stale)?;
     Some(format!(
-        "{source} is not on the disk that Incus or LXD has open: mount that disk there again, or \
-         stop its containers and run `systemctl restart {unit}` as root, to use the new one"
+        "{source} is not on the disk that Incus or LXD has open, so the current files of its \
+         containers are in {dir}/{pool}: mount that disk there again, or stop the containers, \
+         replace the first directory with a copy of the second, and run `systemctl restart {unit}` \
+         as root"
     ))
 }
 

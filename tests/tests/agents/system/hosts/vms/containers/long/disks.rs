@@ -9,7 +9,9 @@ use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
 with_each_engine!(
     container_does_not_use_a_disk_that_was_swapped_out,
+    writes_since_a_swap_of_the_disk_are_kept,
     containers_are_restored_after_their_disk_has_died,
+    container_with_a_snapshot_is_restored_to_a_new_disk_without_a_reboot,
     leftovers_of_another_pool_are_set_aside,
     files_of_a_container_whose_disk_is_mounted_elsewhere_are_not_set_aside
 );
@@ -32,6 +34,13 @@ fn create_on_disk(host: &Host, name: &str) {
     run(host, &inside(name, "echo monday >/srv/data"));
 }
 
+fn unit_of(engine: Engine) -> &'static str {
+    match engine {
+        Engine::Lxd => "lxd",
+        Engine::Incus => "incus",
+    }
+}
+
 fn container_does_not_use_a_disk_that_was_swapped_out(engine: Engine) {
     let Some(site) = container_site(engine, 1) else { return };
     let host = &site[0];
@@ -48,10 +57,7 @@ fn container_does_not_use_a_disk_that_was_swapped_out(engine: Engine) {
     run(host, "mount --bind /mnt/local/copy /mnt/hdd");
     wait_for(host, "peerage doctor", STALE);
     refuses(host, "peerage guest backup db --storage san", STALE);
-    let unit = match engine {
-        Engine::Lxd => "lxd",
-        Engine::Incus => "incus",
-    };
+    let unit = unit_of(engine);
     refuses(host, "peerage guest start db", &format!("`systemctl restart {unit}`"));
 
     run(host, &inside("other", "touch /dev/.has-run"));
@@ -65,6 +71,55 @@ fn container_does_not_use_a_disk_that_was_swapped_out(engine: Engine) {
 }
 
 /// LXD 18543, 6009: a pool whose directory was gone stayed unavailable.
+fn writes_since_a_swap_of_the_disk_are_kept(engine: Engine) {
+    let Some(site) = container_site(engine, 1) else { return };
+    let host = &site[0];
+    add_disk(&site);
+    create_on_disk(host, "db");
+    run(
+        host,
+        "mkdir /mnt/local/copy; cp -a /mnt/hdd/. /mnt/local/copy
+        umount /mnt/hdd; mount --bind /mnt/local/copy /mnt/hdd",
+    );
+    run(host, &inside("db", "echo tuesday >>/srv/data"));
+
+    let unit = unit_of(engine);
+    let current = run(host, &format!("dirname /var/lib/{unit}/storage-pools/*/containers/?*/"));
+    let current = current.strip_suffix("/containers").unwrap();
+    wait_for(host, "peerage doctor", &format!("files of its containers are in {current}:"));
+    run(
+        host,
+        &format!(
+            "peerage guest kill db; rm -r /mnt/hdd/peerage-containers
+            cp -a {current} /mnt/hdd/peerage-containers; systemctl restart {unit}"
+        ),
+    );
+
+    wait_for(host, "peerage doctor", "no guest has a known problem");
+    run(host, "peerage guest start db");
+    assert_eq!(run(host, &inside("db", "cat /srv/data")), "monday\ntuesday");
+}
+
+fn container_with_a_snapshot_is_restored_to_a_new_disk_without_a_reboot(engine: Engine) {
+    let Some(site) = container_site(engine, 1) else { return };
+    let host = &site[0];
+    add_disk(&site);
+    create_on_disk(host, "db");
+    run(
+        host,
+        "peerage guest kill db; peerage guest snapshot add db one
+        peerage guest backup db --storage san
+        umount /mnt/hdd; mount -t tmpfs -o size=400M,mode=755 second /mnt/hdd",
+    );
+
+    let unit = unit_of(engine);
+    run(host, &format!("mkdir /mnt/hdd/peerage-containers; systemctl restart {unit}"));
+    run(host, "peerage guest snapshot remove db one --yes");
+    run(host, "peerage guest restore san/db --in-place --start --yes");
+    assert_eq!(run(host, &inside("db", "cat /srv/data")), "monday");
+    wait_for(host, "peerage doctor", "no guest has a known problem");
+}
+
 fn containers_are_restored_after_their_disk_has_died(engine: Engine) {
     let Some(mut site) = container_site(engine, 1) else { return };
     add_disk(&site);
