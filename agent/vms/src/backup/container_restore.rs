@@ -127,7 +127,7 @@ fn restore_with(
     containers.warn_of(&planned.warnings);
     containers.transact(&mut record, Work::prepare(), |record| {
         // A lost instance or disk is a reason to restore. The engine cannot change an instance
-        // without its files, and cannot start it either.
+        // without its files, so that one is not locked.
         let has_instance = containers.engine.instance(&record.spec.instance_name())?.is_some();
         if has_instance && check_files(&record.spec).is_ok() {
             containers.configure(&record.spec, Startability::Locked)?;

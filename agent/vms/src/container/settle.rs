@@ -90,6 +90,8 @@ impl Containers<'_> {
             }
             Work::Replace => {
                 if self.engine.instance(&staging_name(id))?.is_some() {
+                    // After a power cut, the engine may have started an instance that was not locked.
+                    self.kill(&name)?;
                     self.engine.delete(&name)?;
                     self.rename(&record.spec.root.location, &staging_name(id), &name)?;
                 }
