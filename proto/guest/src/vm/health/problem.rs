@@ -77,8 +77,8 @@ impl VmProblemKind {
                  resume {guest}`; otherwise kill the VM and start it"
             ),
             Self::Unresponsive => format!(
-                "it usually waits for a storage, so check those; if they work, run `peerage guest \
-                 kill {guest}`, and start it again"
+                "it usually waits for a storage, so check those, or for a snapshot, which `peerage \
+                 task list` shows; otherwise run `peerage guest kill {guest}`, and start it again"
             ),
             Self::Crashed | Self::NotStarted => format!(
                 "start it with `peerage guest start {guest}`, or leave it off with `peerage guest \
