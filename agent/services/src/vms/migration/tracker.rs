@@ -147,12 +147,16 @@ impl Tracker {
     }
 }
 
-/// Refuses a target that is drained or being drained, because its operator may reboot it at any
-/// time.
+/// Refuses a target whose drain has begun and has not been undone, because its operator may reboot
+/// it at any time.
 pub(super) fn check_not_drained(membership: &Membership, target: &NodeId) -> Result<(), String> {
     let name = membership.roster().name_of(target);
     match membership.marks().maintenance(target).map(|maintenance| maintenance.phase) {
-        Some(Phase::Draining | Phase::Drained | Phase::Incomplete) => Err(format!(
+        Some(Phase::Incomplete) => Err(format!(
+            "{name} is in maintenance: run `peerage node resume {name}`, with --mark-only if a \
+             guest cannot start, or choose another node"
+        )),
+        Some(Phase::Draining | Phase::Drained) => Err(format!(
             "{name} is in maintenance: run `peerage node resume {name}`, or choose another node"
         )),
         _ => Ok(()),

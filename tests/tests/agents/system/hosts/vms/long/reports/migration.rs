@@ -125,6 +125,9 @@ fn disturbed_drains_stop_no_vm() {
         peerage task cancel $(peerage tasks --action guest.migrate --status running | awk 'NR == 2 {{ print $1 }}')"));
     refuses(host, &format!("peerage task follow {drain}"), "incomplete");
     wait_until_settled(&site);
+    run(host, "peerage guest create pve-2/c --disk san:8M --memory 64M --net none");
+    refuses(host, "peerage guest migrate pve-2/c pve-1", "--mark-only if a guest cannot start");
+    run(host, "peerage guest remove pve-2/c --yes");
     run(
         host,
         "peerage node resume pve-1; peerage settings set options bwlimit=default=0 --wait all",
