@@ -376,8 +376,20 @@ impl Browser {
     pub fn wait_for_text_within(&self, timeout: Duration, css: &str, text: &str) -> String {
         eventually(&format!("{css} shows {text:?}"), timeout, || match self.element_text(css) {
             Some(shown) if shown.contains(text) => Ok(shown),
-            other => Err((self.current_path(), other)),
+            other => {
+                self.reload_after_network_change();
+                Err((self.current_path(), other))
+            }
         })
+    }
+
+    /// Leaves the error page that Chromium shows if its host gains an interface, such as a VM's tap,
+    /// while a page loads. A user's Chromium does that by itself, but not one that is automated.
+    fn reload_after_network_change(&self) {
+        if self.element_text(".error-code").as_deref() == Some("ERR_NETWORK_CHANGED") {
+            // The caller's next attempt shows whether it has worked.
+            let _ = self.runtime.block_on(self.client.refresh());
+        }
     }
 
     /// Returns an element's text with whitespace collapsed, or `None` if there is no such element.

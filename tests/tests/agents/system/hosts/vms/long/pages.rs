@@ -151,7 +151,7 @@ fn change(browser: &Browser, host: &Host) {
     host.shell("virsh setmaxmem web 512M --config");
     browser.click("[aria-label='Remove Network device (net0)']");
     browser.click("#edit .primary");
-    browser.click_text("Discard the changes made with virsh");
+    browser.click_text("Discard the changes made with virsh, incus or lxc");
     save("Removed");
     browser.click("[aria-label='Edit Start at boot']");
     browser.click("[name=onboot]");
