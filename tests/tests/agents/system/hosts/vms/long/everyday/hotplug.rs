@@ -31,8 +31,26 @@ fn in_guest(host: &Host, script: &str) -> Option<String> {
     Some(String::from_utf8(output).unwrap().split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
+/// Prints the guest's state and the traces of its kernel if the test fails. They come from a dump of
+/// its memory, which also works for a guest that hangs.
+struct CrashReport<'a>(&'a Host);
+
+impl Drop for CrashReport<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let script = "virsh domstate a --reason
+                virsh qemu-monitor-command a --hmp 'info registers' | grep RIP=
+                virsh dump a /srv/memory --memory-only
+                tr -d '\\0' </srv/memory |
+                    LC_ALL=C grep -aoP '(RIP: 00\\d\\d:|panic - not syncing: )\\w.{0,1500}' | head -20";
+            eprintln!("--- the guest:\n{}", try_run(self.0, script).1);
+        }
+    }
+}
+
 #[track_caller]
 fn wait_in_guest(host: &Host, script: &str, expected: &str) {
+    let _report = CrashReport(host);
     let output = || {
         run(host, "sleep 1");
         in_guest(host, script)
