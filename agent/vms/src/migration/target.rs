@@ -229,8 +229,8 @@ fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec, arrival: &Arrival) -> B
 
     // This host can know the storage of a disk that stays in place under another ID. A source of
     // version 0.3 drops the disk's claim on its base unless it finds its own ID here.
-    let in_place = spec.disks.iter().filter(|disk| !arrival.copied.contains(&disk.index));
-    let kept = in_place.filter_map(|disk| disk.chain.volume.storage());
+    let uncopied = spec.disks.iter().filter(|disk| !arrival.copied.contains(&disk.index));
+    let kept = uncopied.filter_map(|disk| disk.chain.volume.storage());
     seen.chain(kept).map(str::to_owned).collect()
 }
 
