@@ -9,7 +9,7 @@ use peerage_helper::failover_units;
 use peerage_helper::vms::{AllowedFailover, RECORD_EXTENSION, read_failover};
 use peerage_vm::failover::sanlock::DaemonStatus;
 use peerage_vm::failover::{
-    LockspaceState, Protection, Timeouts, check_file_system, lease_storage,
+    LockspaceState, Protection, Timeouts, check_file_system, lease_move_error, lease_storage,
 };
 use peerage_vm::mounts::Mount;
 use peerage_vm::spec::{StorageDir, VmSpec};
@@ -214,11 +214,7 @@ pub(crate) fn check_spec(
     let storage = lease_storage(new)?;
     let old_storage = old.and_then(storage_of);
     if old_storage.is_some_and(|old_storage| !is_same_storage(old_storage, storage)) {
-        fail!(
-            Refused,
-            "{name} has failover, and its lease cannot follow its disks: run `peerage guest set \
-             {name} --failover false` first, and turn it on again afterwards"
-        );
+        return Err(lease_move_error(name));
     }
 
     let stores_secrets = match stores_secrets {

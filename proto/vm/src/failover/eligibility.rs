@@ -1,6 +1,9 @@
 //! The checks that a VM and its storage are safe for failover.
 
+use std::fmt::Display;
+
 use peerage_guest::vm::hardware::CacheMode;
+use peerage_guest::vm::{VmError, VmErrorKind};
 
 use crate::domain::{Domain, Drive};
 use crate::mounts::{LockRecovery, Mount};
@@ -88,6 +91,14 @@ pub fn lease_storage(spec: &VmSpec) -> Result<&StorageDir> {
         Some(dir) => Ok(dir),
         None => fail!(Refused, "{name} cannot have failover without a disk on a shared storage"),
     }
+}
+
+/// Returns the refusal of a change that would put the lease of the VM `name` on another storage.
+pub fn lease_move_error(name: impl Display) -> VmError {
+    VmErrorKind::Refused.error(format_args!(
+        "{name} has failover, and its lease cannot follow its disks: run `peerage guest set {name} \
+         --failover false` first, and turn it on again afterwards"
+    ))
 }
 
 /// Checks that a VM with failover would have its lease on this host where it has it on another.

@@ -25,7 +25,9 @@ pub mod sanlock;
 mod supervision;
 mod timeouts;
 
-pub use eligibility::{check_domain, check_file_system, check_same_lease_storage, lease_storage};
+pub use eligibility::{
+    check_domain, check_file_system, check_same_lease_storage, lease_move_error, lease_storage,
+};
 pub use fencing::{FenceStep, FenceView, may_unpin, must_fence, next_fence_step};
 pub use lease::{Goal, LeaseStep, LeaseView, WaitReason};
 pub use lockspace::LockspaceState;

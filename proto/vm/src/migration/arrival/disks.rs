@@ -13,6 +13,7 @@ use peerage_guest::vm::{ByteSize, CheckKind};
 
 use super::checklist::Checklist;
 use super::inputs::{ArrivalHost, Capacity, Offer};
+use crate::failover::lease_move_error;
 use crate::paths::is_plain_path;
 use crate::plan::DISKS_MAX;
 use crate::spec::{Chain, Disk, Volume};
@@ -81,12 +82,7 @@ impl DiskPlanner<'_> {
         let has_same_root = disk.chain.volume.root() == usual_volume.root();
         if (has_same_id || has_same_root) && self.host.sees_probe(storage) {
             if !has_same_id && self.offer.spec.failover.is_some() {
-                let name = &self.offer.spec.name;
-                fail!(
-                    Refused,
-                    "{name} has failover, and its lease cannot follow its disks: run `peerage guest \
-                     set {name} --failover false` first, and turn it on again afterwards"
-                );
+                return Err(lease_move_error(&self.offer.spec.name));
             }
             // The volume must have one of the names that peerage would give this disk. A volume
             // with any other name, such as that of an adopted VM, is copied.
