@@ -260,7 +260,7 @@ fn explain_absent_nodes(
             if storages.is_some_and(|storages| !storages.contains(storage)) {
                 let reason = format!(
                     "it cannot use {storage} for VMs: the storage must be enabled on that node, \
-                     be shared, and have the content type images"
+                     be shared, and have the content type images or be a lease-storage"
                 );
                 vm.obstacles.push(TakeoverObstacle { node: node.name.clone(), reason });
             }
