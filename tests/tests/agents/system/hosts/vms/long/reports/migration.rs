@@ -127,11 +127,9 @@ fn disturbed_drains_stop_no_vm() {
     wait_until_settled(&site);
     run(host, "peerage guest create pve-2/c --disk san:8M --memory 64M --net none");
     refuses(host, "peerage guest migrate pve-2/c pve-1", "--mark-only if a guest cannot start");
-    run(host, "peerage guest remove pve-2/c --yes");
-    run(
-        host,
-        "peerage node resume pve-1; peerage settings set options bwlimit=default=0 --wait all",
-    );
+    run(host, "peerage node resume pve-1 --mark-only");
+    run(host, "peerage settings set options bwlimit=default=0 --wait all");
+    run(host, "peerage guest migrate pve-2/c pve-1; peerage guest remove pve-1/c --yes");
     run(host, "peerage node drain pve-1 --migrate --yes; peerage node resume pve-1");
     run(host, "peerage node drain pve-2 --migrate --yes");
     for (name, serial) in ["a", "b"].into_iter().zip(&mut serials) {
