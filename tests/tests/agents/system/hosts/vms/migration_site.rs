@@ -15,6 +15,12 @@ pub(super) fn migration_site(hosts: usize) -> Option<Site> {
     Some(prepare_migrations(Site::with_shared_dir(&HostKit::with_engines()?, hosts, "/mnt/san")))
 }
 
+/// Returns a [`migration_site`] with Debian 13, for live migrations of a busy guest. The QEMU of
+/// Debian 12 loses some memory writes of an emulated guest, which then crashes now and then.
+pub(super) fn migration_site_for_linux(hosts: usize) -> Option<Site> {
+    Some(prepare_migrations(Site::with_shared_dir(&HostKit::with_incus()?, hosts, "/mnt/san")))
+}
+
 /// Sets a cluster that shares /mnt/san up as [`migration_site`] does.
 pub(super) fn prepare_migrations(site: Site) -> Site {
     let (hosts, site) = (site.len(), prepare(site));
