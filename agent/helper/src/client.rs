@@ -381,6 +381,9 @@ async fn with_response_timeout<T>(
     match timeout(RESPONSE_TIMEOUT, exchange).await {
         Ok(Ok(answer)) => Ok(Some(answer)),
         Ok(Err(error)) if is_helper_absent(&error) => Ok(None),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Err(format!("{helper} stopped before it answered: see `journalctl -u peerage-hands`"))
+        }
         Ok(Err(error)) => Err(format!("{helper} ended: {error}")),
         Err(_) => Err(format!("{helper} does not answer")),
     }

@@ -1,6 +1,7 @@
 //! Tests of the certificate requests, sent over a socket as the agent sends them.
 
 mod challenges;
+mod client;
 mod deploy;
 mod editing;
 mod features;
