@@ -17,7 +17,10 @@ fn key_is_in_no_command_line_definition_or_log() {
         "systemd-run -u tracer strace -f -qq -s 4096 -v -e trace=execve -e signal=none -o /srv/trace -p 1",
     );
     wait_for(host, "grep TracerPid /proc/1/status | grep -vw 0", "TracerPid");
-    run(host, "systemctl restart peerage-hands libvirtd");
+    // A request that the helper's restart interrupts would mark the storage as failed for a while.
+    run(host, "systemctl stop peerage; systemctl restart peerage-hands libvirtd peerage");
+    host.wait_ready();
+    wait_for(host, "peerage storage list | grep ^rbd", " active");
     start_counter_on_rbd(host);
     run(host, "peerage guest kill a; peerage guest clone a b; peerage guest backup b");
     run(host, "peerage guest start a; systemctl stop tracer");
