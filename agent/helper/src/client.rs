@@ -381,9 +381,9 @@ async fn with_response_timeout<T>(
     match timeout(RESPONSE_TIMEOUT, exchange).await {
         Ok(Ok(answer)) => Ok(Some(answer)),
         Ok(Err(error)) if is_helper_absent(&error) => Ok(None),
-        Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Err(format!("{helper} stopped before it answered: see `journalctl -u peerage-hands`"))
-        }
+        Ok(Err(error)) if is_interrupted(&error) => Err(format!(
+            "{helper} did not send a complete answer: see `journalctl -u peerage-hands`"
+        )),
         Ok(Err(error)) => Err(format!("{helper} ended: {error}")),
         Err(_) => Err(format!("{helper} does not answer")),
     }
@@ -409,4 +409,9 @@ fn not_running_message(source: Source, key: &str) -> String {
 
 fn is_helper_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+}
+
+fn is_interrupted(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
