@@ -259,8 +259,8 @@ fn explain_absent_nodes(
             let storages = node.id.parse().ok().and_then(|id| supervised.get(&id));
             if storages.is_some_and(|storages| !storages.contains(storage)) {
                 let reason = format!(
-                    "it cannot use {storage} for VMs: the storage must be enabled on that node, \
-                     be shared, and have the content type images or be a lease-storage"
+                    "it cannot use {storage} for VMs: the storage must be shared and enabled on \
+                     that node, and must either have the content type images or be a lease-storage"
                 );
                 vm.obstacles.push(TakeoverObstacle { node: node.name.clone(), reason });
             }
