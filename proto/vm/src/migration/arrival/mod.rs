@@ -122,8 +122,8 @@ fn check_dirty_tracking(offer: &Offer, checks: &mut Checklist) {
     if is_emulated && !offer.is_paused && offer.qemu_version < TCG_DIRTY_TRACKING_QEMU_MIN {
         let source = format_version(offer.qemu_version);
         checks.push(CheckKind::Versions.warning(format!(
-            "QEMU {source} can corrupt the memory of a VM without KVM during a live migration: to \
-             avoid that, shut the VM down first, or use QEMU 9.0 or later"
+            "the source's QEMU {source} can corrupt the memory of a VM without KVM during a live \
+             migration: shut the VM down first, or restart it under QEMU 9.0 or later"
         )));
     }
 }
