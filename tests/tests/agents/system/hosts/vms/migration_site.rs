@@ -17,6 +17,7 @@ pub(super) fn migration_site(hosts: usize) -> Option<Site> {
 
 /// Returns a [`migration_site`] with Debian 13, for live migrations of a busy guest. The QEMU of
 /// Debian 12 loses some memory writes of an emulated guest, which then crashes now and then.
+/// Incus is not used: its image is the only one with Debian 13.
 pub(super) fn migration_site_for_linux(hosts: usize) -> Option<Site> {
     Some(prepare_migrations(Site::with_shared_dir(&HostKit::with_incus()?, hosts, "/mnt/san")))
 }

@@ -18,7 +18,10 @@ fn key_is_in_no_command_line_definition_or_log() {
     );
     wait_for(host, "grep TracerPid /proc/1/status | grep -vw 0", "TracerPid");
     // A request that the helper's restart interrupts would mark the storage as failed for a while.
-    run(host, "systemctl stop peerage; systemctl restart peerage-hands libvirtd peerage");
+    run(
+        host,
+        "systemctl stop peerage; systemctl restart peerage-hands libvirtd; systemctl start peerage",
+    );
     host.wait_ready();
     wait_for(host, "peerage storage list | grep ^rbd", " active");
     start_counter_on_rbd(host);
