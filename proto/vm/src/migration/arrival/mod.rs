@@ -26,7 +26,7 @@ pub use self::takeover::plan_takeover;
 use crate::format::NEWEST_FORMAT;
 use crate::spec::{Disk, VmSpec};
 
-/// The first QEMU that reliably tracks the pages that an emulated guest writes during a migration
+/// The oldest QEMU version with correct dirty page tracking for emulated guests
 /// ("physmem: Fix migration dirty bitmap coherency with TCG memory access").
 const TCG_DIRTY_TRACKING_QEMU_MIN: u64 = 9_000_000;
 
