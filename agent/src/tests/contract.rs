@@ -35,6 +35,7 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "GET archives/{storage}/{name}",
     "DELETE archives/{storage}/{name}",
     "POST hosts/{node}/recoverable-vms/{uuid}/recover",
+    "POST guests/{node}/{engine}/{key}/reset",
     "POST guests/{node}/{engine}/{key}/migrate",
     "POST vms/{node}/{uuid}/resolve-migration",
     "GET guests/{node}/{engine}/{key}/snapshots",
@@ -191,7 +192,7 @@ where
         Err(error) if error.code == ErrorCode::Refused => {
             let alone = Agent::start().await;
             let answered = call_with_example_request::<O>(&alone, examples).await;
-            answered.unwrap_or_else(|error| panic!("{route}: {error:?}"));
+            answered.unwrap_or_else(|alone| panic!("{route}: {error:?}; standalone: {alone:?}"));
         }
         answered => drop(answered.unwrap_or_else(|error| panic!("{route}: {error:?}"))),
     }
@@ -300,13 +301,15 @@ impl<T: Item> CallableShape for Streamed<T> {
 }
 
 mod long {
+    use std::panic::catch_unwind;
+
     use super::*;
 
     #[test]
     #[ignore = "slow: `tests/run --long` runs it"]
     fn every_mutating_operation_responds_on_a_member_or_standalone() {
-        for check in Checks::all().mutating {
-            run_in_new_cluster(&[check]);
-        }
+        // Each failure prints its route, so one run names them all.
+        let fails = |check: &Check| catch_unwind(|| run_in_new_cluster(&[*check])).is_err();
+        assert_eq!(Checks::all().mutating.into_iter().filter(fails).count(), 0);
     }
 }
