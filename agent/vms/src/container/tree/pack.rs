@@ -95,12 +95,12 @@ impl<W: Write> Packer<'_, W> {
     /// Returns the path under which the archive already has this file.
     fn earlier_name(&mut self, node: &Node<'_>) -> Option<Vec<u8>> {
         let status = &node.status;
-        if node.file_type() == FileType::Directory || status.st_nlink < 2 {
+        if node.file_type() == FileType::Directory || node.link_count() < 2 {
             return None;
         }
         match self.links.entry((status.st_dev, status.st_ino)) {
             MapEntry::Vacant(slot) => {
-                slot.insert((node.path.to_vec(), status.st_nlink - 1));
+                slot.insert((node.path.to_vec(), node.link_count() - 1));
                 None
             }
             MapEntry::Occupied(slot) if slot.get().1 == 1 => Some(slot.remove().0),

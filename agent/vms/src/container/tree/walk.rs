@@ -38,6 +38,12 @@ impl Node<'_> {
         FileType::from_raw_mode(self.status.st_mode)
     }
 
+    /// Returns the number of hard links to the file.
+    #[allow(clippy::useless_conversion, reason = "`st_nlink` has 32 bits on arm64")]
+    pub(super) fn link_count(&self) -> u64 {
+        u64::from(self.status.st_nlink)
+    }
+
     /// Returns the space that the file takes on a storage that does not compress, as ZFS does.
     fn uncompressed_bytes(&self) -> Result<u64> {
         let allocated = self.status.st_blocks as u64 * BLOCK_BYTES;
@@ -126,8 +132,7 @@ impl Root {
         self.walk(|node| {
             channel.check_cancelled()?;
             // Each name of a file counts for its share.
-            let names =
-                if node.file_type() == FileType::Directory { 1 } else { node.status.st_nlink };
+            let names = if node.file_type() == FileType::Directory { 1 } else { node.link_count() };
             bytes += node.uncompressed_bytes()? / names.max(1);
             Ok(if started.elapsed() > limit {
                 ControlFlow::Break(())
