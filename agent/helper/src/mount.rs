@@ -11,9 +11,12 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use nix::unistd::User;
 use peerage_base::blocking::run_isolated;
 use peerage_base::task::spawn_blocking;
-use peerage_model::helper::{HostResponse, Layout, MOUNT_SECONDS, MountUnit, NewFile, Storage};
+use peerage_model::helper::{
+    HostResponse, Layout, MOUNT_SECONDS, MountMatch, MountUnit, NewFile, Storage,
+};
 use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
 use serde::Deserialize;
 use tokio::sync::Mutex;
@@ -41,6 +44,9 @@ pub(super) const STATE_DIR: &str = "/etc/peerage/storage";
 /// Extension of a marker file that keeps a mount point from being removed with its storage. It is
 /// written if root, not peerage, created the mount point.
 const KEEP: &str = "keep";
+
+/// The users that run QEMU on Debian and Ubuntu, and on RHEL, Fedora and SUSE.
+const QEMU_USERS: [&str; 2] = ["libvirt-qemu", "qemu"];
 
 /// Time for which a reload of systemd waits for further storages.
 const RELOAD_DELAY: Duration = Duration::from_millis(300);
@@ -81,6 +87,11 @@ impl AllowedStorage {
         // systemd refuses a mount point with a symlink in its path.
         let mut storage = storage.clone();
         storage.path = real_path(&layout.path).await?;
+        if storage.type_name() == "cifs"
+            && let Some(uid) = find_qemu_uid().await?
+        {
+            storage.give_share_to_qemu(uid);
+        }
         storage.layout(id, &state_file_path(&storage.path, "credentials"))
     }
 
@@ -106,6 +117,19 @@ impl AllowedStorage {
     }
 }
 
+/// Returns the ID of QEMU's user, if libvirt is installed.
+async fn find_qemu_uid() -> Result<Option<u32>, String> {
+    run_blocking("/etc/passwd", |_| {
+        for name in QEMU_USERS {
+            if let Some(user) = User::from_name(name)? {
+                return Ok(Some(user.uid.as_raw()));
+            }
+        }
+        Ok(None)
+    })
+    .await
+}
+
 /// Returns the path of a storage without root's symlinks in its allowed folder.
 async fn real_path(path: &str) -> Result<String, String> {
     let owned = PathBuf::from(path);
@@ -124,15 +148,15 @@ pub(super) async fn set_up_storage(
     let Layout { path, unit, mount_point, folders } = layout;
     let create_missing = storage.create_base_path;
     let type_name = storage.type_name().to_owned();
-    let mut is_up_to_date = match &unit {
+    let mut active_mount = match &unit {
         Some(unit) => install_and_start_mount_unit(id, &path, unit, create_missing).await?,
-        None => true,
+        None => MountMatch::Same,
     };
     let probe = StorageProbe { path, creates: create_missing, mount_point, folders, type_name };
     let report = match (probe_storage(&probe).await, &unit) {
         (Err(why), Some(unit)) if is_stale_handle(&why) => {
             unmount_stale_share(&probe.path, &unit.name).await?;
-            is_up_to_date =
+            active_mount =
                 install_and_start_mount_unit(id, &probe.path, unit, create_missing).await?;
             probe_storage(&probe).await?
         }
@@ -143,12 +167,23 @@ pub(super) async fn set_up_storage(
         }
         (report, _) => report?,
     };
-    match unit.filter(|_| !is_up_to_date) {
-        None => judge(report, &probe.path, storage),
-        Some(MountUnit { name, .. }) => Err(format!(
+    let name = unit.map(|unit| unit.name).unwrap_or_default();
+    if active_mount == MountMatch::Outdated {
+        return Err(format!(
             "it is still mounted with its previous options: when it is no longer in use, run \
              `systemctl restart '{name}'` as root"
-        )),
+        ));
+    }
+    match judge(report, &probe.path, storage)? {
+        // The share works as before, so its guests and backups go on.
+        HostResponse::Active(usage) if active_mount == MountMatch::LacksAccessOptions => {
+            let why = format!(
+                "its owner and modes take effect at the next mount: when it is no longer in use, \
+                 run `systemctl restart '{name}'` as root"
+            );
+            Ok(HostResponse::Limited(usage, why))
+        }
+        response => Ok(response),
     }
 }
 
@@ -177,12 +212,7 @@ async fn unmount_stale_share(path: &str, unit: &str) -> Result<(), String> {
     }
 }
 
-/// Returns the `[Mount]` section of a unit, which is all that an active mount depends on.
-fn mount_section(text: &str) -> Option<&str> {
-    text.split("\n\n").find(|section| section.starts_with("[Mount]\n"))
-}
-
-/// Installs the unit and mounts the storage. Returns whether the active mount matches the unit. A
+/// Installs the unit and mounts the storage. Returns how the active mount matches the unit. A
 /// storage is never remounted for new options, because that would stop the programs that use it on
 /// all hosts at once.
 async fn install_and_start_mount_unit(
@@ -190,7 +220,7 @@ async fn install_and_start_mount_unit(
     path: &str,
     unit: &MountUnit,
     create_missing: bool,
-) -> Result<bool, String> {
+) -> Result<MountMatch, String> {
     let file = Path::new(UNIT_DIR).join(&unit.name);
     let name = unit.name.as_str();
     let before = tokio::fs::read_to_string(&file).await.ok();
@@ -207,7 +237,7 @@ async fn install_and_start_mount_unit(
             ));
         }
     }
-    let mut is_up_to_date = true;
+    let mut active_mount = MountMatch::Same;
     if is_up {
         // Record the options of the active mount under its systemd invocation id. The id changes
         // with each mount, so a remount invalidates the record.
@@ -215,9 +245,9 @@ async fn install_and_start_mount_unit(
         let record = state_file_path(path, "mounted");
         let known = tokio::fs::read_to_string(&record).await.unwrap_or_default();
         let in_use = known.strip_prefix(&mounting).or(before.as_deref()).unwrap_or_default();
-        is_up_to_date = mount_section(in_use) == mount_section(&unit.text);
-        write_or_remove(record, (!is_up_to_date).then(|| format!("{mounting}{in_use}")), 0o600)
-            .await?;
+        active_mount = unit.compare_with_active(in_use);
+        let differs = active_mount != MountMatch::Same;
+        write_or_remove(record, differs.then(|| format!("{mounting}{in_use}")), 0o600).await?;
     } else {
         run_blocking(path, move |path| protect_mount_point(path, create_missing)).await?;
     }
@@ -244,7 +274,7 @@ async fn install_and_start_mount_unit(
         }
         info!("mounted storage/{id} at {path}");
     }
-    Ok(is_up_to_date)
+    Ok(active_mount)
 }
 
 /// A mount unit that peerage manages.

@@ -19,7 +19,7 @@ pub use certs::{CertFiles, DnsChange, check_webroot_file};
 pub use files::{FileAttributes, FilesOutcome, FilesRequest, GeneratedFile};
 pub use host::{BackupUpload, HostRequest, HostResponse};
 pub use section::HostConfigKind;
-pub use storage::{GUEST_UNITS, Layout, MOUNT_SECONDS, MountUnit, Storage};
+pub use storage::{GUEST_UNITS, Layout, MOUNT_SECONDS, MountMatch, MountUnit, Storage};
 pub use volume::{Usage, Volume, ceph_key, parse_block_size};
 
 /// Maximum size of a request, in bytes.

@@ -32,6 +32,13 @@ const IMPLIED_OPTIONS: [&str; 7] = ["_netdev", "auto", "bg", "defaults", "fg", "
 /// The content types that are of no use on a read-only storage.
 const WRITTEN_CONTENT: [&str; 3] = ["backup", "images", "rootdir"];
 
+/// The content types whose files QEMU opens.
+const QEMU_CONTENT: [&str; 3] = ["images", "import", "iso"];
+
+/// The options that decide which users of the host can use an SMB share. SMB ignores the modes of
+/// files, and without these options, Linux shows them all as 0755.
+const SMB_ACCESS_OPTIONS: [&str; 3] = ["file_mode", "dir_mode", "uid"];
+
 /// The units that start guests at boot. Storages are ordered before them.
 pub const GUEST_UNITS: &str = "libvirtd.service virtqemud.service libvirt-guests.service docker.service \
     podman-restart.service incus.service lxd.service lxc.service pve-guests.service";
@@ -134,6 +141,52 @@ impl MountUnit {
         let id = text.lines().next()?.strip_prefix(UNIT_HEADER)?;
         Some((id, text.lines().find_map(|line| line.strip_prefix("Where="))?))
     }
+
+    /// Compares the unit with the text of the unit with which the storage was mounted.
+    pub fn compare_with_active(&self, active_text: &str) -> MountMatch {
+        let wanted = mount_settings(&self.text);
+        let active = mount_settings(active_text);
+        if wanted == active {
+            return MountMatch::Same;
+        }
+
+        let mut without_added = wanted;
+        without_added.retain(|setting| {
+            let name = option_name(setting);
+            !SMB_ACCESS_OPTIONS.contains(&name)
+                || active.iter().any(|other| option_name(other) == name)
+        });
+        if without_added == active { MountMatch::LacksAccessOptions } else { MountMatch::Outdated }
+    }
+}
+
+/// How an active mount relates to its storage's unit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MountMatch {
+    /// It has the unit's settings.
+    Same,
+    /// It is the same SMB share, and lacks only options that limit the access of the host's users.
+    LacksAccessOptions,
+    /// It differs in another way.
+    Outdated,
+}
+
+/// Returns the lines and the options of a unit's `[Mount]` section, which is all that an active mount
+/// depends on.
+fn mount_settings(unit_text: &str) -> Vec<&str> {
+    let section = unit_text.split("\n\n").find(|section| section.starts_with("[Mount]\n"));
+    let mut settings = Vec::new();
+    for line in section.unwrap_or_default().lines() {
+        match line.strip_prefix("Options=") {
+            Some(options) => settings.extend(options.split(',')),
+            None => settings.push(line),
+        }
+    }
+    settings
+}
+
+fn option_name(option: &str) -> &str {
+    option.split('=').next().unwrap_or_default().trim()
 }
 
 impl Storage {
@@ -177,6 +230,20 @@ impl Storage {
     pub fn needs_writes(&self) -> bool {
         !self.is_read_only()
             && self.content.iter().any(|content| WRITTEN_CONTENT.contains(&content.as_str()))
+    }
+
+    /// Makes QEMU's user the owner of an SMB share whose files QEMU opens, unless the options name an
+    /// owner.
+    pub fn give_share_to_qemu(&mut self, uid: u32) {
+        let is_smb = matches!(self.source, Source::Cifs { .. });
+        let is_for_qemu = self.content.iter().any(|kind| QEMU_CONTENT.contains(&kind.as_str()));
+        if is_smb && is_for_qemu && !self.has_option("uid") {
+            self.options += &format!(",uid={uid}");
+        }
+    }
+
+    fn has_option(&self, name: &str) -> bool {
+        self.options.split(',').any(|option| option_name(option) == name)
     }
 
     /// Returns the subdirectory for backups.
@@ -272,6 +339,9 @@ impl Storage {
             }
             Source::Nfs { server, export } => ("nfs", format!("{}:{export}", bracketed(server))),
             Source::Cifs { server, share, subdir, username, password, domain, smbversion } => {
+                if !self.has_option("file_mode") && !self.has_option("dir_mode") {
+                    options.push("file_mode=0600,dir_mode=0700".to_owned());
+                }
                 if smbversion != "default" {
                     options.push(validate_option("smbversion", &format!("vers={smbversion}"))?);
                 }
@@ -405,11 +475,45 @@ mod tests {
         let Layout { unit, folders, .. } = cifs_layout_with(more).unwrap();
         let MountUnit { name, text, credentials } = unit.unwrap();
         assert_eq!(name, "mnt-nas\\x2d1.mount");
-        let mount = "What=//nas/data\nWhere=/mnt/nas-1\nType=cifs\nOptions=soft,uid=7,credentials=/c,nosuid,nodev,";
+        let mount = "What=//nas/data\nWhere=/mnt/nas-1\nType=cifs\nOptions=soft,uid=7,file_mode=0600,dir_mode=0700,credentials=/c,nosuid,nodev,";
         assert!(text.contains(mount) && !text.contains("a,b"), "{text}");
         assert_eq!(MountUnit::storage_of(&text), Some(("nas1", "/mnt/nas-1")));
         assert_eq!(credentials.unwrap(), "username=u\npassword=a,b\n");
         assert_eq!(folders, ["template/iso"]);
+    }
+
+    #[test]
+    fn smb_share_is_private_unless_its_options_set_a_mode() {
+        let text =
+            |options| cifs_layout_with(json!({"options": options})).unwrap().unit.unwrap().text;
+        assert!(text("nobrl").contains("=nobrl,file_mode=0600,dir_mode=0700,"));
+        assert!(text("gid=7,file_mode=0660").contains("=gid=7,file_mode=0660,guest,"));
+    }
+
+    #[test]
+    fn qemu_owns_only_the_smb_shares_that_it_uses() {
+        for (fields, options) in [
+            (json!({"content": ["iso"]}), ",uid=107"),
+            (json!({"content": ["images"], "options": "uid=7"}), "uid=7"),
+            (json!({"content": ["backup"]}), ""),
+            (json!({"content": ["images"], "type": "nfs", "export": "/a"}), ""),
+        ] {
+            let mut storage = cifs_storage_with(fields);
+            storage.give_share_to_qemu(107);
+            assert_eq!(storage.options, options);
+        }
+    }
+
+    #[test]
+    fn mount_without_access_options_differs_from_an_outdated_one() {
+        let unit = |options| cifs_layout_with(json!({"options": options})).unwrap().unit.unwrap();
+        let private = unit("nobrl,uid=7");
+        let public = private.text.replace("uid=7,file_mode=0600,dir_mode=0700,", "");
+
+        assert_eq!(private.compare_with_active(&private.text), MountMatch::Same);
+        assert_eq!(private.compare_with_active(&public), MountMatch::LacksAccessOptions);
+        assert_eq!(unit("uid=7").compare_with_active(&public), MountMatch::Outdated);
+        assert_eq!(unit("nobrl,uid=8").compare_with_active(&private.text), MountMatch::Outdated);
     }
 
     #[test]
@@ -455,12 +559,14 @@ mod tests {
     }
 
     fn cifs_layout_with(extra_fields: Value) -> Result<Layout, String> {
+        cifs_storage_with(extra_fields).layout("nas1", Path::new("/c"))
+    }
+
+    fn cifs_storage_with(extra_fields: Value) -> Storage {
         let usual =
             json!({"type": "cifs", "server": "nas", "share": "data", "path": "/mnt/nas-1/"});
         let fields =
             [usual, extra_fields].into_iter().flat_map(|part| part.as_object().unwrap().clone());
-        deserialize_document::<Storage>("storage/nas1", fields.collect())
-            .unwrap()
-            .layout("nas1", Path::new("/c"))
+        deserialize_document("storage/nas1", fields.collect()).unwrap()
     }
 }
