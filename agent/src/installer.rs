@@ -7,7 +7,7 @@ use peerage_cli::{Installer, MissingSoftware};
 use peerage_helper::packages::{self, InstallError};
 use peerage_proto::api::{ApiError, ErrorCode};
 
-pub(super) const INSTALLER: Installer = Installer { find_missing, find_container_engine, install };
+pub(super) const INSTALLER: Installer = Installer { find_missing, add_container_engine, install };
 
 const ROOT: &str = "/";
 
@@ -20,16 +20,21 @@ fn find_missing() -> Result<MissingSoftware, ApiError> {
     Ok(MissingSoftware {
         packages: names.into_iter().map(str::to_owned).collect(),
         is_libvirt_stopped: !packages::is_libvirt_started(root),
+        is_container_engine_stopped: false,
     })
 }
 
-fn find_container_engine() -> Result<Option<String>, ApiError> {
-    let name = packages::missing_container_engine(Path::new(ROOT)).map_err(to_api_error)?;
-    Ok(name.map(str::to_owned))
+fn add_container_engine(missing: &mut MissingSoftware) -> Result<(), ApiError> {
+    let root = Path::new(ROOT);
+    let package = packages::missing_container_engine(root).map_err(to_api_error)?;
+    missing.packages.extend(package.map(str::to_owned));
+    missing.is_container_engine_stopped =
+        package.is_some() || packages::stopped_container_engine(root).is_some();
+    Ok(())
 }
 
-fn install(names: &[String], output: Sender<String>) -> Result<(), ApiError> {
-    let names = Vec::from_iter(names.iter().map(String::as_str));
+fn install(missing: &MissingSoftware, output: Sender<String>) -> Result<(), ApiError> {
+    let names = Vec::from_iter(missing.packages.iter().map(String::as_str));
     let install = async {
         if !names.is_empty() {
             // The installation goes on if nobody reads its output.
@@ -37,6 +42,9 @@ fn install(names: &[String], output: Sender<String>) -> Result<(), ApiError> {
         }
         if !packages::is_libvirt_started(Path::new(ROOT)) {
             packages::start_libvirt().await?;
+        }
+        if missing.is_container_engine_stopped {
+            packages::start_container_engine().await?;
         }
         Ok(())
     };

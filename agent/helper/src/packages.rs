@@ -6,6 +6,7 @@
 //! as that of Proxmox VE, is used as it is.
 
 use std::fs;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -65,6 +66,17 @@ const PACKAGES: [Package; 9] = [
 /// The sockets of libvirt's monolithic and modular daemons.
 const LIBVIRT_SOCKETS: [&str; 2] = ["run/libvirt/libvirt-sock", "run/libvirt/virtqemud-sock"];
 
+/// The sockets of Incus and of LXD from a package, each with the unit that listens on it. The snap of
+/// LXD starts by itself.
+const CONTAINER_ENGINES: [(&str, &str); 3] = [
+    ("incus.socket", "var/lib/incus/unix.socket"),
+    ("incus.socket", "run/incus/unix.socket"),
+    ("lxd.socket", "var/lib/lxd/unix.socket"),
+];
+
+/// The directories of the units that packages install.
+const UNIT_DIRS: [&str; 2] = ["usr/lib/systemd/system", "lib/systemd/system"];
+
 /// Why packages cannot be installed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -78,6 +90,9 @@ pub enum InstallError {
     /// systemd cannot start libvirt.
     #[error("cannot start libvirt: {0}")]
     Start(String),
+    /// systemd cannot start the engine of containers.
+    #[error("cannot start Incus or LXD: {0}")]
+    StartContainerEngine(String),
 }
 
 /// Returns the names of the packages that the host at `root` lacks.
@@ -139,6 +154,16 @@ pub fn is_libvirt_started(root: &Path) -> bool {
     LIBVIRT_SOCKETS.iter().any(|socket| root.join(socket).exists())
 }
 
+/// Returns the socket unit of Incus or LXD on the host at `root`, if one is installed and neither listens.
+pub fn stopped_container_engine(root: &Path) -> Option<&'static str> {
+    // A stopped unit leaves its socket behind, so only a connection shows that it listens.
+    if CONTAINER_ENGINES.iter().any(|(_, socket)| UnixStream::connect(root.join(socket)).is_ok()) {
+        return None;
+    }
+    let mut units = CONTAINER_ENGINES.into_iter().map(|(unit, _)| unit);
+    units.find(|unit| UNIT_DIRS.iter().any(|dir| root.join(dir).join(unit).exists()))
+}
+
 /// Installs packages on this host, and passes each line of the output to `on_line`.
 ///
 /// # Errors
@@ -181,8 +206,21 @@ pub async fn start_libvirt() -> Result<(), InstallError> {
     } else {
         &["libvirtd.service", "libvirtd.socket", "libvirtd-ro.socket"]
     };
+    enable_and_start(units).await.map_err(InstallError::Start)
+}
+
+/// Enables and starts the socket of Incus or LXD, unless one of them listens.
+///
+/// # Errors
+/// If systemd refuses.
+pub async fn start_container_engine() -> Result<(), InstallError> {
+    let Some(unit) = stopped_container_engine(Path::new("/")) else { return Ok(()) };
+    enable_and_start(&[unit]).await.map_err(InstallError::StartContainerEngine)
+}
+
+async fn enable_and_start(units: &[&str]) -> Result<(), String> {
     let argv = [&["systemctl", "--quiet", "enable", "--now"], units].concat();
-    run_within(&argv, START_TIMEOUT).await.map(drop).map_err(InstallError::Start)
+    run_within(&argv, START_TIMEOUT).await.map(drop)
 }
 
 async fn run_package_manager(
@@ -254,6 +292,19 @@ mod tests {
         fs::write(debian.path().join("etc/os-release"), "VERSION_CODENAME=bookworm\n").unwrap();
         assert_eq!(missing_container_engine(debian.path()).unwrap(), Some("lxd"));
         assert_eq!(missing_container_engine(host_with(&["usr/bin/incus"]).path()).unwrap(), None);
+    }
+
+    #[test]
+    fn container_engine_is_stopped_until_its_socket_listens() {
+        assert_eq!(stopped_container_engine(host_with(&[]).path()), None);
+
+        let host = host_with(&["lib/systemd/system/lxd.socket", "var/lib/lxd/unix.socket"]);
+        assert_eq!(stopped_container_engine(host.path()), Some("lxd.socket"));
+
+        let socket = host.path().join("var/lib/lxd/unix.socket");
+        fs::remove_file(&socket).unwrap();
+        let _listener = std::os::unix::net::UnixListener::bind(socket).unwrap();
+        assert_eq!(stopped_container_engine(host.path()), None);
     }
 
     #[test]

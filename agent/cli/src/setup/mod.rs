@@ -76,7 +76,8 @@ pub(super) async fn run_setup(
         let mut missing = blocking::run(client.installer()?.find_missing)?;
         missing.packages.extend(network.packages().into_iter().map(str::to_owned));
         if args.containers {
-            missing.packages.extend(blocking::run(client.installer()?.find_container_engine)?);
+            let add_container_engine = client.installer()?.add_container_engine;
+            blocking::run(|| add_container_engine(&mut missing))?;
         }
         software = Some(missing);
     } else if let Some(package) = network.packages().first() {

@@ -10,7 +10,7 @@ use crate::{Console, Installer, MissingSoftware};
 
 impl MissingSoftware {
     fn is_empty(&self) -> bool {
-        self.packages.is_empty() && !self.is_libvirt_stopped
+        self.packages.is_empty() && !self.is_libvirt_stopped && !self.is_container_engine_stopped
     }
 
     pub(super) fn step(&self) -> Step {
@@ -20,6 +20,9 @@ impl MissingSoftware {
         }
         if self.is_libvirt_stopped {
             details.push("start libvirt, now and at boot".to_owned());
+        }
+        if self.is_container_engine_stopped {
+            details.push("start Incus or LXD, now and at boot".to_owned());
         }
         if !cfg!(target_arch = "x86_64") {
             details
@@ -40,6 +43,6 @@ impl MissingSoftware {
         if self.is_empty() {
             return Ok(());
         }
-        blocking::run_with_output(console, |output| (installer.install)(&self.packages, output))
+        blocking::run_with_output(console, |output| (installer.install)(self, output))
     }
 }
