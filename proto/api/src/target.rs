@@ -134,6 +134,13 @@ impl Target {
         })
     }
 
+    /// Returns whether a word is the key of a term in a guest selector.
+    #[doc(hidden)]
+    pub fn is_guest_key(word: &str) -> bool {
+        let mut keys = GUEST_KEYS.iter().map(|(name, _)| *name).chain([POOL_KEY]);
+        keys.any(|key| key.eq_ignore_ascii_case(word))
+    }
+
     /// Parses a node selector.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Selects the guests that a command acts on, by name or by a filter such as `tag:prod`.
 
-use peerage_api::guests::{GetTree, Guest, GuestName, ListGuests};
+use peerage_api::guests::{Engine, GetTree, Guest, GuestName, ListGuests};
 use peerage_api::target::Target;
 use peerage_api::vms::VmId;
 use peerage_api::{ApiError, ErrorCode};
@@ -150,13 +150,15 @@ pub(super) async fn select_guests(
     client: &Client,
     console: &mut Console,
 ) -> Result<GuestSelection, ApiError> {
-    let is_name = |word: &String| has_node(word);
-    // A pattern is not a name, and as a filter it needs a key.
-    let is_bare = |word: &String| is_bare_name(word) && !word.contains(['*', '?', ',', ' ']);
-    if selectors.iter().all(|word| is_name(word) || is_bare(word)) {
+    if selectors.iter().all(|word| has_node(word) || is_bare_name(word)) {
         let mut guests: Vec<Guest> = Vec::new();
         for word in selectors {
-            let guest = select_guest_at_risk(word, risk, client).await?;
+            let guest = match select_guest_at_risk(word, risk, client).await {
+                Err(error) if error.code == ErrorCode::NotFound && resembles_filter(word) => {
+                    return Err(not_a_filter(word));
+                }
+                found => found?,
+            };
             if !guests.iter().any(|other| other.resource() == guest.resource()) {
                 guests.push(guest);
             }
@@ -164,14 +166,10 @@ pub(super) async fn select_guests(
         return Ok(GuestSelection { guests, is_target: false, unlisted_nodes: Vec::new() });
     }
     let target = selectors.join(" ");
-    if selectors.iter().any(is_name)
+    if selectors.iter().any(|word| has_node(word))
         || !Target::of_guests(&target).map_err(usage_error)?.is_explicit()
     {
-        let message = format!(
-            "{target:?} is not a guest such as NODE/NAME, or a filter such as tag:prod name:web-*"
-        );
-        return Err(usage_error(message)
-            .hint("give either names or a filter, and a key for each term of a filter"));
+        return Err(not_a_filter(&target));
     }
     let tree = client.call(&GetTree { target: target.clone(), bare: false }).await?;
     print_inventory_problems(&tree, console);
@@ -183,6 +181,24 @@ pub(super) async fn select_guests(
         }
         guests => Ok(GuestSelection { guests, is_target: true, unlisted_nodes: unknown }),
     }
+}
+
+/// Returns whether a word that names no guest was probably meant as a filter.
+fn resembles_filter(word: &str) -> bool {
+    let has_unknown_key =
+        word.split_once(':').is_some_and(|(key, _)| key.parse::<Engine>().is_err());
+    !has_node(word) && (has_unknown_key || word.contains(['*', '?', ',']))
+}
+
+/// Returns the error for text that is neither the name of a guest nor a filter with keys.
+fn not_a_filter(text: &str) -> ApiError {
+    if let Err(why) = Target::of_guests(text) {
+        return usage_error(why);
+    }
+    let message = format!(
+        "{text:?} is not a guest such as NODE/NAME, or a filter such as tag:prod name:web-*"
+    );
+    usage_error(message).hint("give either names or a filter, and a key for each term of a filter")
 }
 
 pub(super) fn usage_error(message: String) -> ApiError {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use peerage_api::guests::{Branch, Engine, EngineStatus, GetTree, Guest, GuestName, Health};
+use peerage_api::guests::{Branch, EngineStatus, GetTree, Guest, GuestName, Health};
 use peerage_api::members::MemberState;
+use peerage_api::target::Target;
 use peerage_api::vms::VmId;
 use peerage_api::{ApiError, ErrorCode};
 use tokio::time::{Instant, sleep};
@@ -35,10 +36,10 @@ pub(super) enum Preference {
     Manageable,
 }
 
-/// Returns whether a word is `NAME` or `ENGINE:NAME`, and so neither `NODE/NAME` nor a filter.
+/// Returns whether a word is `NAME` or `ENGINE:NAME`, and so neither `NODE/NAME` nor a filter. A name
+/// can contain any character but a slash.
 pub(super) fn is_bare_name(word: &str) -> bool {
-    let has_filter_key =
-        word.split_once(':').is_some_and(|(key, _)| key.parse::<Engine>().is_err());
+    let has_filter_key = word.split_once(':').is_some_and(|(key, _)| Target::is_guest_key(key));
     !word.is_empty() && !word.contains('/') && !has_filter_key
 }
 
@@ -170,6 +171,16 @@ mod tests {
             "engines": engines, "guests": guests,
         });
         from_value(branch).unwrap()
+    }
+
+    #[test]
+    fn only_the_key_of_a_filter_keeps_a_word_from_being_a_name() {
+        for name in ["Home Server", "a,b", "what?", "Win 11: test", "libvirt:tag:prod"] {
+            assert!(is_bare_name(name), "{name}");
+        }
+        for word in ["tag:prod", "POOL:dev", "pve-1/web", ""] {
+            assert!(!is_bare_name(word), "{word}");
+        }
     }
 
     #[test]

@@ -59,7 +59,7 @@ texts! {
         as_new: "A new VM", "新的虛擬機";
         in_place: "The original VM, in place", "原虛擬機（就地還原）";
         mode_help: "A new VM gets its own UUID and MAC addresses.", "新的虛擬機會有自己的 UUID 與 MAC 位址。";
-        restored_name_help: "The name of the new VM. For a restore in place, type the VM's own name to confirm that it loses all changes since the backup.", "新虛擬機的名稱。就地還原時，請輸入該虛擬機本身的名稱，以確認備份之後的所有變更都會遺失。";
+        restored_name_help: "The name of the new VM, or empty for the name in the backup. For a restore in place, type the VM's own name to confirm that it loses all changes since the backup.", "新虛擬機的名稱；留空則沿用備份中的名稱。就地還原時，請輸入該虛擬機本身的名稱，以確認備份之後的所有變更都會遺失。";
         network: "Network", "網路";
         as_in_backup: "As in the backup", "與備份相同";
         no_network: "No network cards", "不含網路卡";

@@ -189,8 +189,15 @@ impl GuestName {
     pub fn find_matches<'g>(&self, guests: &'g [Guest]) -> Vec<&'g Guest> {
         let all =
             guests.iter().filter(|guest| self.engine.is_none_or(|engine| engine == guest.engine));
-        let named: Vec<_> =
+        let mut named: Vec<_> =
             all.clone().filter(|guest| guest.name == self.name || guest.id == self.name).collect();
+        // The name of an engine and a colon can also be the start of a guest's own name.
+        if let Some(engine) = self.engine
+            && named.is_empty()
+        {
+            let whole = format!("{engine}:{}", self.name);
+            named.extend(guests.iter().filter(|guest| guest.name == whole));
+        }
         if !named.is_empty() || self.name.len() < ID_MIN {
             return named;
         }

@@ -57,7 +57,9 @@ pub use migration::{
     CheckKind, CheckResult, DataChannel, Departure, HandoverInput, MigrationCheck, MigrationChecks,
     MigrationId, MigrationInput, MigrationPhase, MigrationState, Resolution,
 };
-pub use names::{BackupName, ImageName, ImageRef, NameError, SnapshotName, VmId, VmName};
+pub use names::{
+    BackupName, ImageName, ImageRef, NameError, SnapshotName, VmId, VmName, is_domain_name,
+};
 pub use options::{
     CloneOptions, CloudInitOptions, CloudInitSetting, Firmware, OsType, VmChanges, VmOptions,
 };

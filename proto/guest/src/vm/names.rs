@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{self, CatalogEntry};
 
 const VM_NAME_BYTES_MAX: usize = 63;
+/// libvirt names files after a domain.
+const DOMAIN_NAME_BYTES_MAX: usize = 200;
 const IMAGE_NAME_BYTES_MAX: usize = 128;
 const ARCHIVE_NAME_BYTES_MAX: usize = 200;
 const SNAPSHOT_NAME_BYTES: RangeInclusive<usize> = 2..=40;
@@ -231,6 +233,12 @@ impl ImageRef {
     fn split(&self) -> (&str, &str) {
         self.0.split_once('/').unwrap_or(("", &self.0))
     }
+}
+
+/// Returns whether libvirt takes a name. An adopted VM can have any such name.
+pub fn is_domain_name(name: &str) -> bool {
+    let has_special_character = name.contains(|c: char| c == '/' || c.is_control());
+    !name.is_empty() && name.len() <= DOMAIN_NAME_BYTES_MAX && !has_special_character
 }
 
 /// Accepts only the canonical form of a UUID, which [`VmId::from_bits`] produces.

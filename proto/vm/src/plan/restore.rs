@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_guest::vm::{Firmware, NicOptions, RestoreOptions, Startup, VmId, VmName};
+use peerage_guest::vm::{Firmware, NicOptions, RestoreOptions, Startup, VmId, is_domain_name};
 
 use super::change::repair_boot_order;
 use super::disks::DiskContent;
@@ -115,10 +115,8 @@ fn new_vm_spec(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) ->
     let id = VmId::from_random(host.random());
     let name = match &options.name {
         Some(name) => name.to_string(),
-        None => match saved.name.parse::<VmName>() {
-            Ok(name) => name.to_string(),
-            Err(why) => fail!(Invalid, "{why}"),
-        },
+        None if is_domain_name(&saved.name) => saved.name.clone(),
+        None => fail!(Invalid, "the backup has an invalid name: give the new VM another one"),
     };
     let cloud_init = if saved.template {
         // The clones of a template have yet to boot, so they need the whole setup.

@@ -68,7 +68,7 @@ impl Handle<CloneVm> for Agent {
         // A dry run in a worker process yields the plan: the clone as it would be.
         let request = VmRequest::Clone(uuid, name.clone(), Box::new(options));
         let (plan, ()) =
-            tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, &name))?;
+            tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, name.as_str()))?;
 
         // Only the plan shows all that the clone inherits, so its autostart, storages and ISO image
         // are authorized now.

@@ -103,7 +103,7 @@ impl Agent {
         let request = VmRequest::Create(name.clone(), Box::new(options));
         let (plan, ()) = tokio::try_join!(
             planner.plan_with_images(&request, &images),
-            self.check_vm_name(caller, &name)
+            self.check_vm_name(caller, name.as_str())
         )?;
         let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;
         Ok(planner.submit(request, plan, dry_run).await)

@@ -164,9 +164,7 @@ impl Agent {
         else {
             return Err(unexpected_outcome().into());
         };
-        if let Ok(name) = plan.name.parse() {
-            self.check_vm_name(caller, &name).await?;
-        }
+        self.check_vm_name(caller, &plan.name).await?;
         // The worker sees only this node's backups, of which the agent's difference also speaks.
         let is_inherited = |other: &Difference| other.item == "uuid" && other.needs_consent;
         if differences.iter().any(is_inherited) {

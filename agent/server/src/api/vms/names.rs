@@ -5,7 +5,6 @@
 
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
-use peerage_api::vms::VmName;
 use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_model::access::{Caller, Resource};
 use peerage_model::guests::{Engine, is_container_uuid};
@@ -17,7 +16,7 @@ use crate::api::Agent;
 impl Agent {
     /// Refuses the name of a VM or a container on any node that answers. This is no lock: two nodes can
     /// still create the same name at once, and their VMs then differ by node or UUID.
-    pub(super) async fn check_vm_name(&self, caller: &Caller, name: &VmName) -> RequestResult<()> {
+    pub(super) async fn check_vm_name(&self, caller: &Caller, name: &str) -> RequestResult<()> {
         let mut nodes = self.matching_nodes(&Selector::default());
         nodes.retain(|node| node.state == MemberState::Alive);
         let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
@@ -43,7 +42,7 @@ impl Agent {
     }
 
     /// Returns the node and the ID of a guest with this name. Ignores stale inventories.
-    async fn find_vm_named(&self, nodes: &[NodeId], name: &VmName) -> Option<(NodeId, String)> {
+    async fn find_vm_named(&self, nodes: &[NodeId], name: &str) -> Option<(NodeId, String)> {
         let guests_by_node = self.guests.fetch_guests(nodes).await;
         for (node, node_guests) in &guests_by_node {
             let is_stale = node_guests.age.is_some();
@@ -51,7 +50,7 @@ impl Agent {
                 continue;
             }
             for guest in &node_guests.inventory.guests {
-                if guest.is_manageable() && guest.name.eq_ignore_ascii_case(name.as_str()) {
+                if guest.is_manageable() && guest.name.eq_ignore_ascii_case(name) {
                     return Some((*node, guest.id.clone()));
                 }
             }

@@ -51,7 +51,7 @@ impl Agent {
     ) -> RequestResult<NodeChoice> {
         let mut rejections = Rejections::default();
         let candidates = self.candidate_nodes(caller, request, &mut rejections).await?;
-        self.check_vm_name(caller, &request.name).await?;
+        self.check_vm_name(caller, request.name.as_str()).await?;
 
         let mut probe = CreateVm { dry_run: true, ..request.clone() };
         // Only the chosen node gets the secrets.

@@ -22,7 +22,7 @@ impl Agent {
         name: &VmName,
     ) -> RequestResult<Option<String>> {
         if !vm.name.eq_ignore_ascii_case(name.as_str()) {
-            self.check_vm_name(caller, name).await?;
+            self.check_vm_name(caller, name.as_str()).await?;
         }
         let Some(membership) = self.node.membership() else { return Ok(None) };
         let jobs = membership.replica.read(BackupJob::all).await.map_err(write_error_to_api)?;

@@ -80,8 +80,8 @@ impl Handle<RestoreVm> for Agent {
         let original =
             if is_in_place { Some(self.read_local_vm(caller, &plan.id).await?) } else { None };
         // Only a new VM needs an unused name.
-        if !is_in_place && let Ok(name) = plan.name.parse() {
-            self.check_vm_name(caller, &name).await?;
+        if !is_in_place {
+            self.check_vm_name(caller, &plan.name).await?;
         }
 
         // Storages and networks that the options leave open come from the backup, so only the plan

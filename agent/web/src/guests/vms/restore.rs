@@ -81,7 +81,11 @@ pub(super) async fn find_backup(
 fn parse_options(view: &View, entries: &Entries) -> Result<RestoreOptions, EntryError> {
     let in_place = entries.is_on("in_place");
     let labels = &view.messages().vms;
-    let name = if in_place { None } else { Some(entries.require("name", labels.enter_value)?) };
+    let name = if in_place || entries.text("name").is_none() {
+        None
+    } else {
+        Some(entries.require("name", labels.enter_value)?)
+    };
     Ok(RestoreOptions {
         in_place,
         name,

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_guest::vm::{CheckResult, ImageRef, MigrationChecks, TakeoverOptions};
+use peerage_guest::vm::{CheckResult, ImageRef, MigrationChecks, TakeoverOptions, is_domain_name};
 
 use super::checklist::Checklist;
 use super::hardware::{Hardware, localize_hardware};
@@ -14,9 +14,6 @@ use crate::paths::{is_firmware_path, is_plain_path};
 use crate::plan::{DISKS_MAX, PlanHost, admit_existing, bridge_of, repair_boot_order};
 use crate::spec::{DEFAULT_MTU, Disk, FileRef, Nic, Platform, VmSpec, Volume};
 use crate::{Result, fail, fail_at};
-
-/// libvirt names files after a domain.
-const NAME_BYTES_MAX: usize = 200;
 
 /// Returns the spec for this host, and the warnings. `volumes` has this host's volume for the index
 /// of each disk that was found.
@@ -126,8 +123,7 @@ fn reset_missing_firmware(
 /// Checks the text that libvirt or the cloud-init disk would refuse only after the takeover.
 fn check_text(spec: &VmSpec) -> Result<()> {
     let name = &spec.name;
-    let has_special_character = name.contains(|c: char| c == '/' || c.is_control());
-    if name.is_empty() || name.len() > NAME_BYTES_MAX || has_special_character {
+    if !is_domain_name(name) {
         fail_at!("name", Refused, "the VM's record has an invalid name: choose one with --name");
     }
     if let Some(cloud_init) = &spec.cloud_init
