@@ -240,6 +240,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     spawn(agent.clone().run_host_registration());
     spawn(agent.vms().clone().run_recovery());
     spawn(agent.vms().clone().resume_restarts());
+    spawn(agent.vms().clone().protect_images());
     spawn(agent.vms().clone().run_owner_checks());
     spawn(agent.vms().clone().run_failover());
     spawn(agent.vms().clone().run_health_monitor());

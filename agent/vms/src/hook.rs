@@ -216,12 +216,19 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
         driver.open(&disk.chain)?;
         driver.check_locks()?;
         driver.give_to_qemu(qemu_user, DiskAccess::ReadWrite)?;
+        // An ACL may allow what the mode does not, so it is QEMU that reports a lack of access.
+        for base in disk.chain.bases.iter().filter(|base| base.file.dir.storage.is_some()) {
+            files::let_qemu_read(&base.file, qemu_user)?;
+        }
     }
 
     // libvirt leaves out a CD that does not exist.
     for cd in spec.cd_images() {
         if domain.sources.contains(&cd.path()) && Path::new(&cd.path()).exists() {
             files::open(cd, OFlags::RDONLY)?;
+            if cd.dir.storage.is_some() {
+                files::let_qemu_read(cd, qemu_user)?;
+            }
         }
     }
 

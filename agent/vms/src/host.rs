@@ -28,9 +28,6 @@ use crate::worker::{Worker, is_listed};
 /// More cores would need an emulated IOMMU.
 const CORES_MAX: u32 = 255;
 
-/// The read bit in one digit of a file mode.
-const READ_PERMISSION: u32 = 0o4;
-
 pub(crate) struct Host<'w> {
     worker: &'w Worker,
     /// The volumes of the VM that is changed, or restored in place.
@@ -208,11 +205,15 @@ impl PlanHost for Host<'_> {
                 why = details.problem.unwrap_or_default()
             );
         };
-        if !files::is_accessible(&file, self.capabilities.qemu_user, READ_PERMISSION)? {
+        let qemu_user = self.capabilities.qemu_user;
+        if !files::let_qemu_read(&file, qemu_user)? {
             fail!(
                 Refused,
-                "QEMU's user cannot read {image}: as root, run `chmod a+r {}`",
-                file.path()
+                "QEMU runs as the user {user}, who cannot read {image}: add {} again under another \
+                 name with `peerage image add`, on this node; an NFS share needs no_root_squash, \
+                 and an SMB share the option uid={user}",
+                file.path(),
+                user = qemu_user.uid
             );
         }
         Ok(ImageFile { file, format, size: details.virtual_size })

@@ -25,8 +25,8 @@ use crate::operations::release::undo_adoption;
 use crate::operations::relocate::relocate;
 use crate::operations::remove::Disks;
 use crate::operations::{
-    adopt, ballooning, change, clone, create, images, observe, recover, remove, snapshot, upload,
-    usage,
+    adopt, ballooning, change, clone, create, image_privacy, images, observe, recover, remove,
+    snapshot, upload, usage,
 };
 use crate::state::StateDir;
 use crate::storage::drivers::HostDrivers;
@@ -92,7 +92,9 @@ fn serve(
     let state = StateDir(state_dir(&allowlist_path));
     let is_housekeeping = matches!(
         request,
-        VmRequest::Recover | VmRequest::Ownership(OwnershipRequest::Check { .. })
+        VmRequest::Recover
+            | VmRequest::ProtectImages(_)
+            | VmRequest::Ownership(OwnershipRequest::Check { .. })
     );
     if !request.is_read_only() && !is_housekeeping {
         create_state_dir(&allowlist_path).at(state.0.display())?;
@@ -137,6 +139,9 @@ pub(crate) fn dispatch(
         }
         VmRequest::ListAllImages(storage) => {
             images::list(worker, &storage, images::ALL_KINDS).map(VmOutcome::Images)
+        }
+        VmRequest::ProtectImages(storage) => {
+            image_privacy::protect(worker, &storage).map(VmOutcome::Images)
         }
         VmRequest::ListUsage => usage::list(worker).map(VmOutcome::Usage),
         VmRequest::ListDevices => passthrough::listing::list(worker).map(VmOutcome::Devices),

@@ -57,6 +57,8 @@ pub enum Feature {
     Failover,
     /// System containers that peerage creates, and their images.
     Containers,
+    /// Encrypts and decrypts the secrets beside the disks of VMs.
+    RecordKeys,
 }
 
 /// The features of 0.2. Version 0.1 has none.
@@ -88,6 +90,7 @@ const ADVERTISED: &[Feature] = &[
     Feature::Pools,
     Feature::Failover,
     Feature::Containers,
+    Feature::RecordKeys,
 ];
 
 impl Feature {
@@ -118,6 +121,7 @@ impl Feature {
             Self::Pools => "pools",
             Self::Failover => "ha",
             Self::Containers => "ct",
+            Self::RecordKeys => "keys",
         }
     }
 }

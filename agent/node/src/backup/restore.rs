@@ -4,6 +4,7 @@ use peerage_cluster::roster::{Roster, is_same_name};
 use peerage_crdt::{Document, Edit, Path};
 use peerage_model::access::{Access, AuditStamp};
 use peerage_model::backup_schedule::BackupSchedule;
+use peerage_model::guests::record_keys;
 use peerage_model::settings::documents_with_nodes;
 use peerage_model::vm_backups::BackupJob;
 use peerage_model::{approval, network, succession};
@@ -58,7 +59,7 @@ impl Backup {
         let takes_place = |node: &NodeId| (Some(*node) == old_member).then_some(me);
         let access = Access::plan_restore(&self.access, &self.roster, takes_place, audit_stamp);
         let mut edits = Vec::from_iter(
-            ["", network::RECORDS]
+            ["", network::RECORDS, record_keys::RECORDS]
                 .into_iter()
                 .flat_map(|prefix| self.replica.documents(prefix))
                 .map(to_edit)

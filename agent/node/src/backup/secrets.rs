@@ -11,6 +11,7 @@ use peerage_cluster::secrets::Sealer;
 use peerage_crdt::{Edit, Field, Path, Replica};
 use peerage_model::access::{Access, REALM_RECORDS, Subject};
 use peerage_model::certs::{Source, StoredCertificate};
+use peerage_model::guests::record_keys;
 use peerage_types::hash::sha256;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
@@ -106,6 +107,11 @@ pub(super) fn missing(
                 let name = &access.account(&id)?.name.shown;
                 Some(format!("the TOTP key of {name}; `peerage user totp {name}` sets a new one"))
             }
+            _ if path.as_str().starts_with(record_keys::RECORDS) => Some(
+                "a key to the TPM states and logins of VMs on shared storages; `peerage guest \
+                 recover` names its copy on their hosts"
+                    .to_owned(),
+            ),
             _ => Some(match path.as_str().strip_prefix(REALM_RECORDS) {
 Some(name) => format!("the secret of the realm {name}; `peerage realm set {name} --secret-stdin` sets it again"),
 None => format!("{path}: the secret {field}; set it again"),
@@ -126,8 +132,9 @@ None => format!("{path}: the secret {field}; set it again"),
 }
 
 fn sealed_fields(replica: &Replica) -> impl Iterator<Item = (&Path, &Field, &Value)> {
-    let documents =
-        ["", USERS, REALM_RECORDS].into_iter().flat_map(|prefix| replica.documents(prefix));
+    let documents = ["", USERS, REALM_RECORDS, record_keys::RECORDS]
+        .into_iter()
+        .flat_map(|prefix| replica.documents(prefix));
     documents.flat_map(|(path, document)| {
         let sealed = document.fields().filter(|(_, value, _)| is_sealed(value));
         sealed.map(move |(field, value, _)| (path, field, value))

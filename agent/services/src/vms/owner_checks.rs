@@ -130,7 +130,7 @@ impl Vms {
     }
 
     async fn run_owner_check(&self, group: &str, confirmed: Vec<VmId>) -> Option<OwnerReport> {
-        let context = self.settings().await.ok()?.context();
+        let context = self.settings_with_key().await.ok()?.context();
         let request =
             VmRequest::Ownership(OwnershipRequest::Check { group: group.to_owned(), confirmed });
         let outcome = match self.0.guests.helper().start_vm_worker(request, context).await {

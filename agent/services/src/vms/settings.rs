@@ -12,7 +12,8 @@ use peerage_api::storage::{StorageOnNode, StorageState};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Path, Replica};
-use peerage_guest::vm::{VmContext, VmStorage};
+use peerage_guest::vm::{StorageUse, VmContext, VmStorage};
+use peerage_model::guests::record_keys::{KeyProgress, RecordKeys};
 use peerage_model::network::{
     self, Host, VnetDhcp, bridge_names, nodes_by_document, read_documents, vnet_dhcp,
 };
@@ -21,6 +22,7 @@ use peerage_types::id::NodeId;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use super::record_keys::{create_key, may_encrypt};
 use super::{MigrationOptions, Vms};
 use crate::apply::{NetworkState, Programs};
 
@@ -42,6 +44,9 @@ pub struct VmSettings {
     pub migration: MigrationOptions,
     storages: BTreeMap<String, StorageEntry>,
     networks: Vec<VmNetwork>,
+    record_keys: RecordKeys,
+    /// Whether a shared storage for disks needs a key that the cluster does not have yet.
+    lacks_record_key: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -77,15 +82,38 @@ impl Vms {
         let roster = membership.roster();
         let me = membership.me;
         let programs = self.0.programs.clone();
+        let may_encrypt = may_encrypt(&membership);
         let read = membership.replica.read(move |replica: &Replica| {
             let options = read_options(replica, &roster).unwrap_or_default();
             settings.mac_prefix = options["mac_prefix"].as_str().map(str::to_owned);
             settings.migration = MigrationOptions::from_options(&options);
             settings.storages = read_storages(replica, &roster, &me, &programs);
             settings.networks = read_networks(replica, &roster, &me, &programs);
+
+            let (keys, progress) = RecordKeys::read(replica, &roster);
+            settings.record_keys = keys;
+            if may_encrypt {
+                let has_shared_disks = settings.active_storages().any(holds_shared_disks);
+                settings.lacks_record_key = has_shared_disks && progress != KeyProgress::Ready;
+            } else {
+                settings.record_keys.current = None;
+            }
             settings
         });
         read.await.map_err(|error| ApiError::new(ErrorCode::Busy, error.to_string()))
+    }
+
+    /// Reads the settings for a worker that may write owner records, after creating the key for their
+    /// secrets if that is missing.
+    pub(super) async fn settings_with_key(&self) -> Result<VmSettings, ApiError> {
+        let settings = self.settings().await?;
+        match self.0.node.membership() {
+            Some(membership) if settings.lacks_record_key => {
+                create_key(&membership).await;
+                self.settings().await
+            }
+            _ => Ok(settings),
+        }
     }
 
     /// Reads the settings, after waiting a moment for the documents at `paths` to be set up. A path
@@ -96,7 +124,7 @@ impl Vms {
     pub async fn settled(&self, paths: &[String]) -> Result<VmSettings, ApiError> {
         let deadline = Instant::now() + PENDING_TIMEOUT;
         loop {
-            let settings = self.settings().await?;
+            let settings = self.settings_with_key().await?;
             if Instant::now() >= deadline || !paths.iter().any(|path| settings.is_pending(path)) {
                 return Ok(settings);
             }
@@ -143,6 +171,7 @@ impl VmSettings {
             may_pass_devices: false,
             member_addresses: BTreeMap::new(),
             is_failover_disarmed: false,
+            record_keys: self.record_keys.clone(),
         }
     }
 
@@ -245,6 +274,10 @@ impl VmSettings {
             });
         has_pending_storage || has_pending_network
     }
+}
+
+fn holds_shared_disks(storage: &VmStorage) -> bool {
+    storage.is_shared && storage.check_use(StorageUse::Disks).is_ok()
 }
 
 /// Returns whether `path` names the whole `section`, or the document `id` in that section.

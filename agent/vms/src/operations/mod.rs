@@ -8,6 +8,7 @@ pub(crate) mod change;
 pub(crate) mod clone;
 pub(crate) mod create;
 mod failover_change;
+pub(crate) mod image_privacy;
 pub(crate) mod images;
 pub(crate) mod move_disk;
 pub(crate) mod names;

@@ -11,6 +11,8 @@
 //! | `snapshot-...` | The hardware at the time of a snapshot. |
 //! | `released` | Nothing. It keeps the generation while a node of 0.3 owns the VM. |
 //!
+//! On a shared storage, the parts with secrets are encrypted, and their names end in the key's ID.
+//!
 //! A host writes only its own generation, and deletes no later one.
 //!
 //! # Lock order
@@ -20,6 +22,7 @@
 
 pub(crate) mod check;
 mod cleanup;
+pub(crate) mod encryption;
 pub(crate) mod local;
 pub(crate) mod parts;
 pub(crate) mod rbd_clients;

@@ -7,6 +7,7 @@ use peerage_vm::ownership::OwnerRecord;
 use peerage_vm::spec::VmSpec;
 use serde::{Deserialize, Serialize};
 
+use super::encryption::{PartKey, is_key_id};
 use crate::error::AtPath as _;
 use crate::snapshot_records::SavedVm;
 use crate::state::WithFormat;
@@ -30,11 +31,29 @@ pub(super) fn encode_secrets(worker: &Worker, spec: &VmSpec) -> Result<Vec<u8>> 
     serde_json::to_vec(&Secrets { cloud_init: spec.cloud_init.clone(), files }).at(&spec.id)
 }
 
-/// Returns the name of a snapshot's part. It differs with and without secrets, since a part is
+/// Returns the name of a snapshot's part. It differs with its secrets and their key, since a part is
 /// never rewritten.
 pub(crate) fn snapshot_name(record: &OwnerRecord, snapshot: &Snapshot) -> String {
-    let suffix = if record.secrets.is_some() { "-secrets" } else { "" };
-    SavedVm::extension(snapshot) + suffix
+    let name = SavedVm::extension(snapshot);
+    match key_id(record) {
+        Some(id) => format!("{name}-secrets-{id}"),
+        None if record.secrets.is_some() => format!("{name}-secrets"),
+        None => name,
+    }
+}
+
+/// Returns what a record says of its secrets: their digest, and after a hyphen the ID of their key.
+pub(super) fn secrets_label(secrets: &[u8], key: Option<&PartKey>) -> String {
+    match key {
+        Some(key) => format!("{:.16}-{}", key.digest(secrets).to_hex().as_str(), key.id),
+        None => blake3::hash(secrets).to_hex()[..16].to_owned(),
+    }
+}
+
+/// Returns the ID of the key with which a record's secrets are encrypted.
+pub(crate) fn key_id(record: &OwnerRecord) -> Option<&str> {
+    let (_digest, id) = record.secrets.as_ref()?.split_once('-')?;
+    is_key_id(id).then_some(id)
 }
 
 pub(super) fn encode_snapshot(record: &OwnerRecord, mut saved: SavedVm) -> Result<Vec<u8>> {

@@ -61,6 +61,7 @@ impl Stamps {
             LocalOwnership::read(state, id)?,
             LocalIdentity::of_worker(worker)?,
             blake3::hash(&encode_secrets(worker, spec)?).to_string(),
+            worker.context.record_keys.current,
         ]);
         let path = Path::new(worker.system.runtime_dir()).join("peerage-checks").join(id.as_str());
         Ok(Some(Stamp { path, digest: blake3::hash(inputs.to_string().as_bytes()).to_string() }))

@@ -10,6 +10,7 @@ use peerage_vm::{Result, fail};
 use serde_json::json;
 use tracing::info;
 
+use super::encryption::PartKey;
 use super::local::{self, LocalIdentity, LocalOwnership};
 use super::parts;
 use super::reading::{Location, Records, volumes_by_location};
@@ -135,6 +136,8 @@ struct Draft<'a> {
     record: OwnerRecord,
     /// The encoded secrets, if `record` has their digest.
     secrets: Vec<u8>,
+    /// The key that encrypts the parts with secrets.
+    key: Option<PartKey>,
 }
 
 impl<'a> Draft<'a> {
@@ -154,11 +157,13 @@ impl<'a> Draft<'a> {
         }
 
         let mut secrets = Vec::new();
+        let mut key = None;
         if local.stores_secrets && !records.locations.is_empty() {
             secrets = parts::encode_secrets(worker, spec)?;
-            record.secrets = Some(blake3::hash(&secrets).to_hex()[..16].to_owned());
+            key = PartKey::for_vm(worker, spec);
+            record.secrets = Some(parts::secrets_label(&secrets, key.as_ref()));
         }
-        Ok(Self { worker, id, local, record, secrets })
+        Ok(Self { worker, id, local, record, secrets, key })
     }
 
     fn read_snapshots(&mut self) -> Result<()> {
@@ -236,7 +241,7 @@ impl<'a> Draft<'a> {
         if let Some(digest) = &record.secrets {
             let name = PartName::new(record.generation, parts::SECRETS_PREFIX.to_owned() + digest);
             if !location.parts.contains(&name) {
-                location.store.write(&name, &self.secrets, IfExists::Replace)?;
+                self.write_secret_part(location, &name, &self.secrets)?;
             }
             names.push(name);
         }
@@ -247,10 +252,17 @@ impl<'a> Draft<'a> {
                     self.worker.state.read_json(self.id, &SavedVm::extension(snapshot))?
             {
                 let bytes = parts::encode_snapshot(record, saved)?;
-                location.store.write(&name, &bytes, IfExists::Replace)?;
+                self.write_secret_part(location, &name, &bytes)?;
             }
             names.push(name);
         }
         Ok(names)
+    }
+
+    fn write_secret_part(&self, location: &Location, name: &PartName, plain: &[u8]) -> Result<()> {
+        let Some(key) = &self.key else {
+            return location.store.write(name, plain, IfExists::Replace);
+        };
+        location.store.write(name, &key.encrypt(self.worker, self.id, plain)?, IfExists::Replace)
     }
 }

@@ -24,7 +24,7 @@ const EXTENSION: &str = ".use";
 /// The files of one storage that a VM uses and does not own.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Claim {
-    node: String,
+    pub(crate) node: String,
     vm: String,
     pub(crate) files: BTreeSet<String>,
 }

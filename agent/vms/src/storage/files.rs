@@ -26,7 +26,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::locks::{check_locks, is_locked, refuses_lock};
-pub(crate) use self::permissions::{give_to_qemu, is_accessible};
+pub(crate) use self::permissions::{give_to_qemu, let_qemu_read, make_image_private};
 use crate::durable;
 use crate::error::{AtPath as _, optional};
 

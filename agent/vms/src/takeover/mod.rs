@@ -38,8 +38,9 @@ use crate::new_guest::lock_names;
 use crate::operations::adopt::has_permit;
 use crate::operations::create::check_room;
 use crate::ownership::claim_generation;
+use crate::ownership::encryption::{PartKey, decrypt};
 use crate::ownership::local::{LocalIdentity, LocalOwnership};
-use crate::ownership::parts::{SECRETS_PREFIX, Secrets};
+use crate::ownership::parts::{SECRETS_PREFIX, Secrets, key_id};
 use crate::ownership::rbd_clients;
 use crate::ownership::reading::Records;
 use crate::state::{LOCK_TIMEOUT, LockMode, Record, TOMBSTONE};
@@ -125,7 +126,10 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
     if records.latest().is_some_and(|latest| latest.contents().generation > record.generation) {
         fail!(Refused, "another node has just taken the VM: see `peerage guest list`");
     }
-    let secrets = read_secrets(&records, &record)?;
+    if !order.options.skip_missing {
+        check_key(worker, &record)?;
+    }
+    let secrets = read_secrets(worker, id, &records, &record)?;
     let mut warnings = scan::describe_losses(&record, &recorded, secrets.is_some());
     let Secrets { cloud_init, files: mut firmware } = secrets.unwrap_or_default();
     if cloud_init.is_some() {
@@ -149,7 +153,7 @@ pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
     }
     firmware.check_for(&spec)?;
 
-    let snapshots = PlannedSnapshots::read(&host, &records, &record, &spec, &mut warnings)?;
+    let snapshots = PlannedSnapshots::read(worker, &host, &records, &record, &spec, &mut warnings)?;
     let qemu_user = host.qemu_user();
     Ok(Plan {
         record,
@@ -188,25 +192,49 @@ fn check_permit(worker: &Worker, order: &Takeover, record: &OwnerRecord) -> Resu
     Ok(())
 }
 
-fn read_secrets(records: &Records, record: &OwnerRecord) -> Result<Option<Secrets>> {
+/// Checks that this node can decrypt the VM's secrets.
+fn check_key(worker: &Worker, record: &OwnerRecord) -> Result<()> {
+    let Some(id) = key_id(record) else { return Ok(()) };
+    if PartKey::find(worker, id)?.is_none() {
+        fail!(
+            Refused,
+            "this node lacks the key to the VM's UEFI variables, TPM state and login: restore an \
+             encrypted backup of the VM's cluster, or copy {} here from a host that has run the VM; \
+             --skip-missing discards those secrets and the VM's snapshots",
+            PartKey::copy_path(worker, id)
+        );
+    }
+    Ok(())
+}
+
+fn read_secrets(
+    worker: &Worker,
+    id: &VmId,
+    records: &Records,
+    record: &OwnerRecord,
+) -> Result<Option<Secrets>> {
     let Some(digest) = &record.secrets else { return Ok(None) };
-    let current = read_part(records, |part| part.strip_prefix(SECRETS_PREFIX) == Some(digest))?;
+    let current =
+        read_part(worker, id, records, |part| part.strip_prefix(SECRETS_PREFIX) == Some(digest))?;
     if current.is_some() {
         return Ok(current);
     }
     // An owner that died during a handover has left only the secrets of its predecessor.
-    read_part(records, |part| part.starts_with(SECRETS_PREFIX))
+    read_part(worker, id, records, |part| part.starts_with(SECRETS_PREFIX))
 }
 
 /// Returns an intact part whose name matches, from the highest generation of any location.
 fn read_part<T: DeserializeOwned>(
+    worker: &Worker,
+    id: &VmId,
     records: &Records,
     matches: impl Fn(&str) -> bool,
 ) -> Result<Option<T>> {
     for location in &records.locations {
         for name in location.parts.iter().rev().filter(|name| matches(&name.part)) {
             if let Some(bytes) = location.store.read(name)?
-                && let Ok(value) = serde_json::from_slice(&bytes)
+                && let Some(plain) = decrypt(worker, id, bytes)?
+                && let Ok(value) = serde_json::from_slice(&plain)
             {
                 return Ok(Some(value));
             }

@@ -27,6 +27,7 @@ pub(super) struct PlannedSnapshots {
 impl PlannedSnapshots {
     /// Reads and checks the snapshots of the VM that gets `spec`.
     pub(super) fn read(
+        worker: &Worker,
         host: &dyn ArrivalHost,
         records: &Records,
         record: &OwnerRecord,
@@ -38,7 +39,7 @@ impl PlannedSnapshots {
         for snapshot in record.snapshots.iter().take(SNAPSHOTS_MAX) {
             let Ok(name) = snapshot.name.parse::<SnapshotName>() else { continue };
             let part_name = snapshot_name(record, snapshot);
-            let saved = read_part(records, |part| part == part_name)?;
+            let saved = read_part(worker, &spec.id, records, |part| part == part_name)?;
             match saved.and_then(|saved| localize(host, snapshot, saved, spec)) {
                 Some((localized, files, losses)) => {
                     planned.snapshots.push(localized);

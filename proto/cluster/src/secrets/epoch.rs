@@ -313,6 +313,13 @@ pub fn repair_own_keys(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path
     edits
 }
 
+/// Returns whether a sealed value has a key that no former or unaccepted member knows.
+pub fn has_safe_key(replica: &Replica, roster: &Roster, sealed: &Value) -> bool {
+    let id = epoch_of(sealed);
+    epochs(replica)
+        .any(|epoch| Some(epoch.id) == id && epoch.is_safe_for_new_secrets(replica, roster))
+}
+
 /// A secret that must be replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SecretExposure {

@@ -16,7 +16,7 @@ mod epoch;
 mod tests;
 
 pub use epoch::{
-    Epochs, KeyWrapJob, Sealer, SecretExposure, Wrap, exposed_secrets, has_secrets, is_epoch,
-    missing_keys, prepare_wrap_jobs, repair_own_keys,
+    Epochs, KeyWrapJob, Sealer, SecretExposure, Wrap, exposed_secrets, has_safe_key, has_secrets,
+    is_epoch, missing_keys, prepare_wrap_jobs, repair_own_keys,
 };
 pub use peerage_crdt::epoch::DecryptError;

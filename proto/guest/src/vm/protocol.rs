@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use peerage_model::guests::Kind;
+use peerage_model::guests::record_keys::RecordKeys;
 use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupReport, BackupRequest};
@@ -65,6 +66,9 @@ pub struct VmContext {
     /// Whether failover is disarmed in the cluster.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_failover_disarmed: bool,
+    /// The keys for the secrets beside the disks of VMs.
+    #[serde(skip_serializing_if = "RecordKeys::is_empty")]
+    pub record_keys: RecordKeys,
 }
 
 impl VmContext {
@@ -131,6 +135,9 @@ pub enum VmRequest {
     ListImages(String),
     /// The same with the images of containers.
     ListAllImages(String),
+    /// Makes the images on a storage private that an earlier release has stored. Returns
+    /// [`VmOutcome::Images`] with those that have to stay public for now.
+    ProtectImages(String),
     /// Returns [`VmOutcome::Usage`]. It touches no storage.
     ListUsage,
     /// Returns [`VmOutcome::Devices`].
@@ -229,6 +236,7 @@ impl VmRequest {
             | Self::Failover(_) => Some(Kind::Vm),
             Self::ListImages(_)
             | Self::ListAllImages(_)
+            | Self::ProtectImages(_)
             | Self::ListUsage
             | Self::ObserveHost
             | Self::CheckDisks(_)

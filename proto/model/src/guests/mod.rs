@@ -23,6 +23,7 @@ mod power;
 mod pve;
 mod pve_details;
 pub mod pve_origins;
+pub mod record_keys;
 #[cfg(test)]
 mod tests;
 mod vm_hosts;

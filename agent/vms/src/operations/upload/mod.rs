@@ -27,13 +27,13 @@ use peerage_vm::image_content::{
 };
 use peerage_vm::spec::{FileRef, Volume};
 use peerage_vm::{Result, fail};
-use rustix::fs::fchmod;
 use tracing::warn;
 
 use self::input::Input;
 pub(super) use self::staging::clean_up;
 use self::staging::{Partial, Staging};
 use self::unpack::{Payload, Workspace, unpack};
+use super::image_privacy::local_qemu_user;
 use super::images::uninspected;
 use crate::error::AtPath as _;
 use crate::storage::files::IfMissing;
@@ -278,9 +278,8 @@ impl<'a> Upload<'a> {
         };
 
         partial.file.sync_all().at(image)?;
-        // QEMU's user differs between hosts, so everyone may read the file. This can fail on an SMB
-        // share, which has fixed modes. QEMU's access is checked when a VM gets the image.
-        let _ = fchmod(&partial.file, 0o644.into());
+        let qemu_user = if name.is_rootfs() { None } else { local_qemu_user(worker) };
+        files::make_image_private(&partial.file, qemu_user);
         // An SMB share cannot rename an open file, and sets its time when it is closed.
         let Partial { path: partial, file: open_file } = partial;
         drop(open_file);

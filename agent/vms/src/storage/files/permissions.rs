@@ -1,5 +1,6 @@
 //! Sets and checks the owner and the mode of a file, so that QEMU's user can open it.
 
+use std::fs::File;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 
 use peerage_vm::capabilities::QemuUser;
@@ -7,6 +8,7 @@ use peerage_vm::mounts::Mount;
 use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use rustix::fs::{OFlags, fchmod};
+use rustix::process::{getegid, geteuid};
 
 use super::{mount_table, open};
 use crate::error::AtPath as _;
@@ -19,6 +21,9 @@ const WRITE: u32 = 0o2;
 /// The positions of the owner's and the group's permission bits in a mode.
 const OWNER_SHIFT: u32 = 6;
 const GROUP_SHIFT: u32 = 3;
+
+/// The mode of an image that peerage has stored.
+const IMAGE_MODE: u32 = READ << OWNER_SHIFT;
 
 /// Makes QEMU's user the owner of a disk, and checks that this user then has `access`.
 pub(crate) fn give_to_qemu(file: &FileRef, qemu_user: QemuUser, access: DiskAccess) -> Result<()> {
@@ -48,8 +53,38 @@ pub(crate) fn give_to_qemu(file: &FileRef, qemu_user: QemuUser, access: DiskAcce
     Ok(())
 }
 
+/// Makes an image readable only by root, and by QEMU's user if there is one.
+pub(crate) fn make_image_private(image: &File, qemu_user: Option<QemuUser>) {
+    // An SMB share has a fixed owner and mode. QEMU's access is checked when a VM gets the image.
+    if let Some(qemu_user) = qemu_user {
+        let _ = fchown(image, Some(qemu_user.uid), None);
+    }
+    let _ = fchmod(image, IMAGE_MODE.into());
+}
+
+/// Lets QEMU's user read a base or a CD image on a storage, and returns whether it then can.
+///
+/// A QEMU with another user may have the file open on another host, and NFS checks each of its reads.
+/// So this replaces only root: as the file's owner, or else as its group.
+pub(crate) fn let_qemu_read(file: &FileRef, qemu_user: QemuUser) -> Result<bool> {
+    if is_accessible(file, qemu_user, READ)? {
+        return Ok(true);
+    }
+    let opened = open(file, OFlags::RDONLY)?;
+    let metadata = opened.metadata().at(file.path())?;
+
+    // A share may ignore or refuse these calls, so only the check after them counts.
+    if metadata.uid() == geteuid().as_raw() {
+        let _ = fchown(&opened, Some(qemu_user.uid), None);
+    } else if metadata.gid() == getegid().as_raw() {
+        let _ = fchown(&opened, None, Some(qemu_user.gid));
+        let _ = fchmod(&opened, (metadata.mode() & 0o707 | READ << GROUP_SHIFT).into());
+    }
+    is_accessible(file, qemu_user, READ)
+}
+
 /// Returns whether the mode of a file gives a user these permission bits.
-pub(crate) fn is_accessible(file: &FileRef, qemu_user: QemuUser, bits: u32) -> Result<bool> {
+fn is_accessible(file: &FileRef, qemu_user: QemuUser, bits: u32) -> Result<bool> {
     let metadata = open(file, OFlags::RDONLY)?.metadata().at(file.path())?;
     let granted_bits = if metadata.uid() == qemu_user.uid {
         metadata.mode() >> OWNER_SHIFT
