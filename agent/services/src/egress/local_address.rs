@@ -1,14 +1,26 @@
 //! The addresses that a download reaches only where root allows it. Services on them, such as a
 //! cloud's metadata, trust whoever can connect (server-side request forgery).
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The first segments of an IPv4 address behind NAT64 (RFC 6052).
 const NAT64_PREFIX: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 
-/// Returns whether an address is loopback, unspecified or link-local, or embeds such an address.
+/// The metadata services that are not link-local: those of Alibaba Cloud, Azure and Oracle Cloud, and
+/// over IPv6 those of AWS and Google Cloud.
+const METADATA_SERVICES: [IpAddr; 5] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
+];
+
+/// Returns whether an address is loopback, unspecified, link-local or a cloud's metadata service, or
+/// embeds such an address.
 pub(super) fn is_local(address: IpAddr) -> bool {
     match address {
+        _ if METADATA_SERVICES.contains(&address) => true,
         IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local() || ip.octets()[0] == 0,
         // `::` and `::1` have the form of IPv4-compatible addresses in 0.0.0.0/8.
         IpAddr::V6(ip) if ip.to_ipv4().is_some() || ip.segments().starts_with(&NAT64_PREFIX) => {
@@ -29,12 +41,14 @@ mod tests {
 
     #[test]
     fn local_addresses_are_recognized_in_every_form() {
-        for v4 in ["127.0.0.1", "127.255.0.9", "0.0.0.0", "0.1.2.3", "169.254.7.7"] {
+        for v4 in
+            ["127.0.0.1", "127.255.0.9", "0.0.0.0", "0.1.2.3", "169.254.7.7", "100.100.100.200"]
+        {
             for prefix in ["", "::", "::ffff:", "64:ff9b::"] {
                 assert!(is_local(format!("{prefix}{v4}").parse().unwrap()), "{prefix}{v4}");
             }
         }
-        for text in ["::", "::1", "fe80::1", "febf::1"] {
+        for text in ["::", "::1", "fe80::1", "febf::1", "fd00:ec2::254"] {
             assert!(is_local(text.parse().unwrap()), "{text}");
         }
         for text in ["10.0.0.1", "192.0.2.1", "::ffff:10.0.0.1", "fd00::1", "2001:db8::7f00:1"] {
