@@ -117,6 +117,22 @@ fn activate_all(volumes: Vec<(Volume, String)>) {
     let _ = all_ended.recv_timeout(PHASE_TIMEOUT);
 }
 
+/// Returns the volume groups of the storages of the host at `root`.
+pub fn recorded_volume_groups(root: &Path) -> Vec<String> {
+    let records = fs::read_dir(root.join(STATE_DIR.trim_start_matches('/')));
+    let mut groups = Vec::new();
+    for path in records.into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if path.to_string_lossy().ends_with(EXTENSION)
+            && let Ok(record) = fs::read(path)
+            && let Ok(Volume::Lvm { vgname, .. } | Volume::Lvmthin { vgname, .. }) =
+                serde_json::from_slice(&record)
+        {
+            groups.push(vgname);
+        }
+    }
+    groups
+}
+
 fn recorded_ids() -> Vec<String> {
     let entries = fs::read_dir(STATE_DIR).into_iter().flatten().flatten();
     entries

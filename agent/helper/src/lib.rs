@@ -60,7 +60,7 @@ mod write;
 
 pub use allowlist::FILE;
 pub use allowlist_edit::{AllowlistEditor, AllowlistError};
-pub use boot_volumes::{RESTORE_STORAGE, restore_storage_main};
+pub use boot_volumes::{RESTORE_STORAGE, recorded_volume_groups, restore_storage_main};
 pub use capability::{Capability, CapabilityStatus};
 pub use client::vm_worker::{VmEvents, VmInput};
 pub use client::{EngineReports, HelperClient};

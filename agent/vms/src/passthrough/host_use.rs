@@ -8,11 +8,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use peerage_helper::recorded_volume_groups;
 use peerage_vm::Result;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::attributes::{entries, file_name, link_name, read_hex, read_text};
+use crate::storage::lvm;
 
 /// `IFF_UP` in the `flags` of an interface.
 const INTERFACE_UP: u32 = 1;
@@ -118,6 +120,8 @@ struct DiskUsers {
     mount_points: BTreeMap<String, String>,
     /// The programs that have a device open for writing, as QEMU has a raw disk.
     writers: BTreeMap<String, String>,
+    /// The volume groups of storages. One without an active volume leaves no trace in sysfs.
+    storage_groups: BTreeMap<String, String>,
 }
 
 impl DiskUsers {
@@ -131,7 +135,12 @@ impl DiskUsers {
                 mount_points.insert(name.to_owned(), mount_point.to_owned());
             }
         }
-        Ok(Self { dev: root.join("dev"), mount_points, writers: find_writers(root)? })
+        Ok(Self {
+            dev: root.join("dev"),
+            mount_points,
+            writers: find_writers(root)?,
+            storage_groups: find_storage_groups(root, lvm::physical_volumes),
+        })
     }
 
     fn describe_use(&self, block_device: &Path) -> Result<Option<String>> {
@@ -145,6 +154,9 @@ impl DiskUsers {
         }
         if let Some(program) = self.writers.get(&name) {
             return Ok(Some(format!("the host's program {program} writes to the disk {name}")));
+        }
+        if let Some(group) = self.storage_groups.get(&name) {
+            return Ok(Some(format!("the host's disk {name} is a part of {group}")));
         }
 
         // One path of a multipath namespace, and a drive without a medium, cannot be opened.
@@ -172,6 +184,21 @@ impl DiskUsers {
     }
 }
 
+/// Returns the volume group of each disk that a storage of this host has.
+fn find_storage_groups(
+    root: &Path,
+    physical_volumes: impl Fn(&str) -> Result<Vec<String>>,
+) -> BTreeMap<String, String> {
+    let mut groups = BTreeMap::new();
+    for group in recorded_volume_groups(root) {
+        // A group that LVM cannot find has no disk on this host.
+        for path in physical_volumes(&group).unwrap_or_default() {
+            groups.insert(file_name(Path::new(&path)), group.clone());
+        }
+    }
+    groups
+}
+
 fn find_writers(root: &Path) -> Result<BTreeMap<String, String>> {
     let mut writers = BTreeMap::new();
     for process in entries(&root.join("proc"))? {
@@ -194,6 +221,21 @@ fn find_writers(root: &Path) -> Result<BTreeMap<String, String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disks_of_a_storages_volume_group_count_without_an_active_volume() {
+        let root = tempfile::tempdir().unwrap();
+        let records = root.path().join("etc/peerage/storage");
+        fs::create_dir_all(&records).unwrap();
+        let record = r#"{"type": "lvm", "vgname": "data", "shared": false}"#;
+        fs::write(records.join("san.volume"), record).unwrap();
+
+        let groups = find_storage_groups(root.path(), |group| {
+            assert_eq!(group, "data");
+            Ok(vec!["/dev/sdb1".to_owned()])
+        });
+        assert_eq!(groups, [("sdb1".to_owned(), "data".to_owned())].into());
+    }
 
     #[test]
     fn usb_card_in_a_container_counts_for_its_controller() {

@@ -73,6 +73,11 @@ pub(crate) fn free_bytes(LogicalVolume { group, pool, .. }: &LogicalVolume) -> R
     }
 }
 
+/// Returns the paths of a group's disks.
+pub(crate) fn physical_volumes(group: &str) -> Result<Vec<String>> {
+    Ok(query_rows("vgs", "pv_name", group)?.into_iter().map(|[path]| path).collect())
+}
+
 /// Returns the size of a group's extents, to which its volumes are rounded up.
 pub(crate) fn extent_bytes(group: &str) -> Result<u64> {
     let [size] = query_rows("vgs", "vg_extent_size", group)?.pop().unwrap_or_default();
