@@ -7,17 +7,18 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use peerage_guest::vm::{VmErrorKind, VmId, VmOutcome};
+use peerage_guest::vm::{VmChanges, VmErrorKind, VmId, VmOutcome};
 use peerage_helper::vms::{CONTAINER_EXTENSION, MIGRATION_EXTENSION, RECORD_EXTENSION};
 use peerage_vm::Result;
 use tracing::warn;
 
-use super::upload;
+use super::{change, upload};
 use crate::backup_export;
 use crate::container;
 use crate::freeze;
 use crate::migration_journal;
-use crate::state::{LOCK, LockMode, TOMBSTONE, UPLOAD};
+use crate::state::{LOCK, LockMode, Record, TOMBSTONE, UPLOAD};
+use crate::storage::direct_io;
 use crate::vm_lock::{finish_interrupted, has_intent};
 use crate::worker::Worker;
 
@@ -57,10 +58,26 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
         }
     }
 
+    turn_off_direct_io_on_zfs(worker)?;
     let removed = sweep_tombstones(worker)?;
     is_busy |= migration_journal::has_workers(state);
     let has_migrations = !state.list(MIGRATION_EXTENSION)?.is_empty();
     Ok(VmOutcome::Recovered { removed, problems, is_busy, has_migrations })
+}
+
+/// Redefines the VMs to which 0.3 has given direct I/O on ZFS. Any change corrects that.
+fn turn_off_direct_io_on_zfs(worker: &Worker) -> Result<()> {
+    for id in worker.state.list(RECORD_EXTENSION)? {
+        let Ok(Some(Record { spec: Some(spec), .. })) = worker.state.read(&id) else { continue };
+        if direct_io::turn_off_on_zfs(worker.system.as_ref(), &spec, &mut spec.clone()).is_empty() {
+            continue;
+        }
+        // The VM's health goes on reporting the disk.
+        if let Err(error) = change::change(worker, &id, &VmChanges::default()) {
+            warn!(vm = %id, %error, "cannot turn direct I/O off");
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the expired tombstones, and returns the removed VMs that still have one.

@@ -77,6 +77,21 @@ fn existing_disk_on_zfs_is_reported_until_any_change_corrects_it() {
 }
 
 #[test]
+fn recovery_turns_direct_io_off_on_zfs() {
+    let host = TestHost::new();
+    let id = host.create("web", "linux", &["dir"]);
+    let mut record = host.worker.state.read(&id).unwrap().unwrap();
+    record.spec.as_mut().unwrap().disks[0].is_direct = true;
+    host.worker.state.write(&id, &record).unwrap();
+    host.request(&json!({"change": [id, {"force": true}]})).unwrap();
+    assert_eq!(direct_disks(&host, "web"), [true]);
+
+    mount(&host, "dir", "zfs");
+    assert_eq!(host.recover(), [""; 0]);
+    assert_eq!(direct_disks(&host, "web"), [false]);
+}
+
+#[test]
 fn vm_on_a_share_names_the_selinux_boolean_that_is_off() {
     let mut host = TestHost::new();
     let id = host.create("web", "linux", &["dir"]);
