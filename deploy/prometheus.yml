@@ -15,10 +15,10 @@ scrape_configs:
     authorization:
       credentials_file: /etc/prometheus/peerage.token
     tls_config:
-      # Each node has a self-signed certificate by default. If yours are signed by a CA, set ca_file
-      # instead: without verification, the token is sent to whoever responds at the address.
-      insecure_skip_verify: true
+      # From `peerage ca export`, after `peerage ca init`. Leave it out if a public CA signs the nodes'
+      # certificates. Without verification, the token would go to whoever responds at the address.
+      ca_file: /etc/prometheus/peerage-ca.pem
     static_configs:
       - targets:
-          - pve-1.example.org:4748
-          - pve-2.example.org:4748
+          - 10.0.0.5:4748
+          - 10.0.0.6:4748
