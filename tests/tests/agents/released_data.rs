@@ -8,14 +8,14 @@ use std::process::Command;
 
 use peerage_model::resources::Figure;
 use peerage_model::resources::history::{History, Range};
-use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
+use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, ProcessOutput};
 use serde_json::{Value, json};
 
 const FORMAT_0: &str = "a154ff7";
-const FORMAT_1: [&str; 3] = [RELEASE_0_1, RELEASE_0_2, RELEASE_0_3];
-const WITH_TASKS_AND_HISTORY: [&str; 2] = [RELEASE_0_2, RELEASE_0_3];
+const FORMAT_1: [&str; 4] = [RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4];
+const WITH_TASKS_AND_HISTORY: [&str; 3] = [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4];
 const REFUSED: i32 = 4;
 
 pub(crate) fn golden(release: &str, name: &str) -> PathBuf {

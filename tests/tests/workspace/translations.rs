@@ -125,7 +125,7 @@ mod system {
     use super::*;
 
     /// The releases that have catalogs.
-    const RELEASES: [&str; 2] = [binary::RELEASE_0_2, binary::RELEASE_0_3];
+    const RELEASES: [&str; 3] = [binary::RELEASE_0_2, binary::RELEASE_0_3, binary::RELEASE_0_4];
 
     /// Returns the path of each catalog, relative to the workspace.
     fn catalog_paths() -> Vec<std::path::PathBuf> {

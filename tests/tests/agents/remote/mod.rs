@@ -133,7 +133,7 @@ fn revoked_expired_and_narrow_tokens_are_explained_and_never_printed() {
 mod system {
     use std::net::TcpListener;
 
-    use peerage_tests::binary::LATEST_RELEASE;
+    use peerage_tests::binary::{LATEST_RELEASE, RELEASE_0_3};
     use peerage_tests::report_skip;
 
     use super::*;
@@ -154,7 +154,7 @@ mod system {
     }
 
     #[test]
-    fn older_version_serves_a_laptop_and_names_what_it_lacks() {
+    fn older_version_serves_a_laptop() {
         let old = Agent::new("pve-2").with_binary(&old_binary(LATEST_RELEASE));
         let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
         let _helper = HelperProcess::start_for_agent(&fleet[0], "[shell]\n");
@@ -165,11 +165,21 @@ mod system {
             laptop.run(line).assert_exit(0);
         }
         assert_eq!(laptop.run("node shell pve-1 -- echo hi").assert_exit(0).stdout, "hi\n");
-        let missing = laptop.run("device list");
-        assert_ne!(missing.code, 0);
-        missing.assert_stderr_contains(&["upgrade"]);
+    }
 
-        let reset = fleet[0].client().post("guests/pve-2/libvirt/vm/reset", &json!({}));
-        reset.unwrap_err().assert_contains(&["upgrade peerage on pve-2"]);
+    mod long {
+        use super::*;
+
+        #[test]
+        fn older_version_names_what_it_lacks() {
+            let old = Agent::new("pve-2").with_binary(&old_binary(RELEASE_0_3));
+            let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
+            let missing = Laptop::logged_in(&fleet[1]).run("device list");
+            assert_ne!(missing.code, 0);
+            missing.assert_stderr_contains(&["upgrade"]);
+
+            let reset = fleet[0].client().post("guests/pve-2/libvirt/vm/reset", &json!({}));
+            reset.unwrap_err().assert_contains(&["upgrade peerage on pve-2"]);
+        }
     }
 }

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::binary::{LATEST_RELEASE, RELEASE_0_1, RELEASE_0_2, old_version_binary};
+use peerage_tests::binary::{LATEST_RELEASE, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, old_version_binary};
 use peerage_tests::fleet::DATA_CENTER;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Client, Fleet, StateReports, fail_missing_dependency};
@@ -52,7 +52,8 @@ macro_rules! test_with_latest_release {
 
 macro_rules! test_with_older_releases {
     ($($test:ident),*) => {$(
-        test_with_releases!($test: with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2);
+        test_with_releases!($test:
+            with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2, with_0_3 = RELEASE_0_3);
     )*};
 }
 
@@ -466,21 +467,27 @@ mod long {
     use super::*;
 
     test_with_older_releases!(
-        console_names_the_node_or_helper_to_upgrade,
         new_nodes_join_old_cluster,
         old_nodes_join_new_cluster,
-        rolling_upgrade_under_load_loses_nothing,
-        vm_administrator_spares_a_custom_role_and_binds_old_nodes
+        rolling_upgrade_under_load_loses_nothing
     );
 
+    test_with_releases!(console_names_the_node_or_helper_to_upgrade:
+        with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2);
+
+    test_with_releases!(vm_administrator_spares_a_custom_role_and_binds_old_nodes:
+        with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2);
+
     test_with_releases!(rules_and_jobs_of_pools_name_the_old_nodes_that_ignore_them:
-        with_latest = LATEST_RELEASE);
+        with_0_3 = RELEASE_0_3);
 
     test_with_releases!(old_and_new_nodes_share_a_sparse_overlay:
-        with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2, with_latest = LATEST_RELEASE);
+        with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2, with_0_3 = RELEASE_0_3,
+        with_latest = LATEST_RELEASE);
 
     test_with_releases!(rolling_upgrade_causes_no_false_positive:
-        with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2, with_latest = LATEST_RELEASE);
+        with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2, with_0_3 = RELEASE_0_3,
+        with_latest = LATEST_RELEASE);
 
     fn rolling_upgrade_causes_no_false_positive(old: &Path) {
         let reports = rolling_upgrade_under_load_loses_nothing(old);

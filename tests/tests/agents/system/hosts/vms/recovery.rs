@@ -62,7 +62,7 @@ fn vm_is_recovered_with_its_last_write_and_the_returning_host_gives_it_up() {
 }
 
 mod long {
-    use peerage_tests::binary::LATEST_RELEASE;
+    use peerage_tests::binary::RELEASE_0_3;
     use peerage_tests::hosts::HostKit;
     use peerage_tests::wait::LATER;
 
@@ -75,7 +75,7 @@ mod long {
     fn older_version_cannot_start_a_recovered_vm_and_gives_it_up_after_the_upgrade() {
         let Some(kit) = HostKit::with_engines() else { return };
         let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");
-        install_release(&site[0], LATEST_RELEASE);
+        install_release(&site[0], RELEASE_0_3);
         site[1].install();
         site.create_and_join();
         let mut site = prepare_migrations(site);

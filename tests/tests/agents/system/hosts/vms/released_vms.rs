@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use peerage_tests::binary::RELEASE_0_3;
+use peerage_tests::binary::{RELEASE_0_3, RELEASE_0_4};
 use peerage_tests::hosts::{Host, HostKit, Site};
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
@@ -18,9 +18,9 @@ const VMS: [(&str, Option<u16>); 4] =
     [("bios", Some(3)), ("uefi", None), ("linked", Some(5)), ("adopted", Some(6))];
 
 #[test]
-fn vms_of_0_3_keep_their_hardware_and_their_backups_are_restored() {
+fn vms_of_0_4_keep_their_hardware_and_their_backups_are_restored() {
     let Some(kit) = HostKit::with_engines() else { return };
-    check_golden_vms(&kit, &golden(RELEASE_0_3, "vms"));
+    check_golden_vms(&kit, &golden(RELEASE_0_4, "vms"));
 }
 
 fn check_golden_vms(kit: &HostKit, data: &Path) {
@@ -182,6 +182,12 @@ mod long {
     };
     use crate::system::hosts::vms::site::refuses;
 
+    #[test]
+    fn vms_of_0_3_keep_their_hardware_and_their_backups_are_restored() {
+        let Some(kit) = HostKit::with_engines() else { return };
+        check_golden_vms(&kit, &golden(RELEASE_0_3, "vms"));
+    }
+
     /// `PEERAGE_WRITE_GOLDEN=1` keeps the data, as the golden VMs of the release.
     #[test]
     fn fresh_vms_of_the_latest_release_pass_the_same_checks() {
@@ -212,7 +218,7 @@ mod long {
     fn running_vm_migrates_between_versions_and_outlives_the_upgrade() {
         let Some(kit) = HostKit::with_engines() else { return };
         let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");
-        install_release(&site[0], LATEST_RELEASE);
+        install_release(&site[0], RELEASE_0_3);
         site[1].install();
         site.create_and_join();
         let site = prepare_migrations(site);
@@ -260,7 +266,7 @@ mod long {
     fn linked_clone_keeps_its_base_when_the_release_sends_it_to_a_renamed_storage() {
         let Some(kit) = HostKit::with_engines() else { return };
         let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");
-        install_release(&site[0], LATEST_RELEASE);
+        install_release(&site[0], RELEASE_0_3);
         site[1].install();
         site.create_and_join();
         let site = prepare_migrations(site);

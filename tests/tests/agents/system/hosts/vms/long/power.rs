@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use peerage_tests::binary::LATEST_RELEASE;
+use peerage_tests::binary::RELEASE_0_3;
 use peerage_tests::hosts::Host;
 use peerage_tests::wait::{LATER, until};
 use rustix::process::Signal;
@@ -67,7 +67,7 @@ fn helper_of_an_older_version_refuses_a_reset() {
     let host = &site[0];
     run(host, "peerage image add nas1 /srv/boot.qcow2");
     run(host, &format!("peerage guest create web {SMALL} --start"));
-    fs::copy(old_binary(LATEST_RELEASE), host.path("/usr/bin/peerage-old")).unwrap();
+    fs::copy(old_binary(RELEASE_0_3), host.path("/usr/bin/peerage-old")).unwrap();
     run(
         host,
         "cd /etc/systemd/system; mkdir -p peerage-hands.service.d
