@@ -130,7 +130,9 @@ pub(crate) fn running_vms() -> BTreeSet<VmId> {
 fn list_qemus() -> impl Iterator<Item = (VmId, Pid)> {
     let entries = fs::read_dir(format!("{RUNTIME_DIR}/qemu")).into_iter().flatten().flatten();
     entries.filter_map(|entry| {
-        let pid = libvirt::qemu_pid(entry.file_name().to_string_lossy().strip_suffix(".pid")?)?;
+        let pid = libvirt::read_pid_file(
+            Some(entry.path()).filter(|path| path.extension() == Some("pid".as_ref()))?,
+        )?;
         let uuid = read_qemu_uuid(Path::new(&format!("/proc/{}", pid.as_raw_nonzero())))?;
         Some((uuid.parse().ok()?, pid))
     })

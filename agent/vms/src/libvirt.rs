@@ -390,7 +390,22 @@ impl LiveMigration for Libvirt {
 
 /// Returns the process of a running domain.
 pub(crate) fn qemu_pid(name: &str) -> Option<Pid> {
-    let text = std::fs::read_to_string(format!("/run/libvirt/qemu/{name}.pid")).ok()?;
+    read_pid_file(format!("/run/libvirt/qemu/{}", pid_file_name(name)))
+}
+
+/// libvirt escapes the domain's name as for XML (`virPidFileBuildPath`).
+fn pid_file_name(name: &str) -> String {
+    let entities =
+        [("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"), ("\"", "&quot;"), ("'", "&apos;")];
+    let mut file_name = format!("{name}.pid");
+    for (character, entity) in entities {
+        file_name = file_name.replace(character, entity);
+    }
+    file_name
+}
+
+pub(crate) fn read_pid_file(path: impl AsRef<std::path::Path>) -> Option<Pid> {
+    let text = std::fs::read_to_string(path).ok()?;
     let pid: u32 = text.trim().parse().ok()?;
     Pid::from_raw(pid.try_into().ok()?)
 }

@@ -57,7 +57,9 @@ pub(super) async fn find_unique(
     let key = if name.name.parse::<VmId>().is_ok() { "id" } else { "name" };
     // The filter only shortens the response. Its separators become wildcards.
     let pattern = name.name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "*");
-    let request = GetTree { target: format!("{key}:{pattern}"), bare: false };
+    // What looks like an engine can be the start of the name.
+    let start = if name.engine.is_some() { "*" } else { "" };
+    let request = GetTree { target: format!("{key}:{start}{pattern}"), bare: false };
 
     // In a large cluster, a node needs several seconds to fetch the lists of all others.
     let deadline = Instant::now() + FETCH_TIMEOUT;

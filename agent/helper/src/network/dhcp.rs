@@ -1,11 +1,11 @@
 //! Runs one dnsmasq for each bridge that has DHCP ranges.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, fs, io, thread};
 
-use peerage_model::network::{Link, Plan, dnsmasq_options};
+use peerage_model::network::{Leases, Link, Plan, dnsmasq_options, parse_leases};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::pass::{NO_DOCUMENT, Pass};
@@ -14,11 +14,11 @@ use crate::program::{ProgramError, require_installed, try_run};
 const CONFIG: &str = "conf";
 
 pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), String> {
+    pass.report.leases = Some(read_leases(plan, pass.state_dir));
     let mut served = BTreeSet::new();
     for link in plan.links.iter().filter(|link| dnsmasq_options(link).is_some()) {
         let config = pass.state_dir.join(format!("{}.{CONFIG}", link.name));
-        let subnets =
-            Vec::from_iter(link.subnets.iter().filter(|subnet| !subnet.dhcp_ranges.is_empty()));
+        let subnets = Vec::from_iter(link.subnets.iter().filter(|subnet| subnet.serves_dhcp()));
         let outcome = start(link, &subnets[0].document, &config, pass);
         subnets.iter().for_each(|subnet| pass.report(&subnet.document, outcome.clone()));
         served.insert(config);
@@ -37,6 +37,24 @@ pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), String> 
         let _ = fs::remove_file(config);
     }
     Ok(())
+}
+
+/// Returns the leases of each subnet, by its ID. A file that cannot be read gives no answer.
+fn read_leases(plan: &Plan, state_dir: &Path) -> BTreeMap<String, Leases> {
+    let mut by_subnet = BTreeMap::new();
+    for link in plan.links.iter().filter(|link| !link.subnets.is_empty()) {
+        let file = match fs::read_to_string(state_dir.join(format!("{}.leases", link.name))) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(_) => continue,
+        };
+        for subnet in &link.subnets {
+            let mut leases = parse_leases(&file);
+            leases.retain(|address, _| subnet.gateway.contains(*address));
+            by_subnet.insert(subnet.document.clone(), leases);
+        }
+    }
+    by_subnet
 }
 
 fn start(link: &Link, document: &str, config: &Path, pass: &mut Pass<'_>) -> Result<(), String> {

@@ -1,20 +1,12 @@
 //! The addresses that a download reaches only where root allows it. Services on them, such as a
 //! cloud's metadata, trust whoever can connect (server-side request forgery).
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
+
+use peerage_model::network::METADATA_SERVICES;
 
 /// The first segments of an IPv4 address behind NAT64 (RFC 6052).
 const NAT64_PREFIX: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
-
-/// The metadata services that are not link-local: those of Alibaba Cloud, Azure and Oracle Cloud, and
-/// over IPv6 those of AWS and Google Cloud.
-const METADATA_SERVICES: [IpAddr; 5] = [
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
-];
 
 /// Returns whether an address is loopback, unspecified, link-local or a cloud's metadata service, or
 /// embeds such an address.

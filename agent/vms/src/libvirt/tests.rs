@@ -82,3 +82,8 @@ fn destroy_fails_unless_the_domain_is_seen_to_have_stopped() {
         assert!(error.message.ends_with(&format!("error {OPERATION_INVALID}")), "{error}");
     }
 }
+
+#[test]
+fn pid_file_has_the_name_that_libvirt_gives_it() {
+    assert_eq!(super::pid_file_name("Ada's R&D, ü"), "Ada&apos;s R&amp;D, ü.pid");
+}

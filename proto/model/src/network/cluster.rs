@@ -6,6 +6,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use peerage_cluster::roster::Member;
 use sha2::{Digest, Sha256};
 
+use super::leases::Claims;
+use super::storage_servers::Service;
+
 /// A member of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Host {
@@ -62,6 +65,10 @@ pub struct Cluster {
     pub mac_seed: String,
     /// The address that each tunnel uses for each peer, by vnet and node ID.
     pub endpoints: BTreeMap<String, BTreeMap<String, IpAddr>>,
+    /// The DHCP addresses that each member has claimed, by node ID.
+    pub claims: BTreeMap<String, Claims>,
+    /// The servers of the storages.
+    pub storage_servers: BTreeSet<Service>,
 }
 
 impl Cluster {

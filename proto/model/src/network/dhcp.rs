@@ -9,8 +9,7 @@ use super::plan::{DhcpRange, Link};
 
 /// Returns the lines of the configuration for a bridge, or `None` if it has no DHCP ranges.
 pub fn dnsmasq_options(link: &Link) -> Option<Vec<String>> {
-    let served =
-        Vec::from_iter(link.subnets.iter().filter(|subnet| !subnet.dhcp_ranges.is_empty()));
+    let served = Vec::from_iter(link.subnets.iter().filter(|subnet| subnet.serves_dhcp()));
     if served.is_empty() {
         return None;
     }
@@ -36,6 +35,16 @@ pub fn dnsmasq_options(link: &Link) -> Option<Vec<String>> {
         };
         for DhcpRange { start, end } in &subnet.dhcp_ranges {
             options.push(format!("dhcp-range=set:{tag},{start},{end},{mask},12h"));
+        }
+        if !subnet.reservations.is_empty() {
+            let network = gateway.network().address();
+            options.push(format!("dhcp-range=set:{tag},{network},static,{mask},12h"));
+        }
+        for (address, client) in &subnet.reservations {
+            options.push(match address {
+                IpAddr::V4(_) => format!("dhcp-host={client},{address}"),
+                IpAddr::V6(_) => format!("dhcp-host=id:{client},[{address}]"),
+            });
         }
         options.extend(subnet.dns_server.map(|server| match server {
             IpAddr::V4(_) => format!("dhcp-option=tag:{tag},option:dns-server,{server}"),

@@ -24,6 +24,9 @@ pub(super) struct Document {
     pub(super) nodes: Option<Vec<String>>,
     pub(super) mtu: Option<u32>,
     legacy: Option<bool>,
+    /// The other zones to and from which a zone is routed.
+    #[serde(default, rename = "routed-zones")]
+    pub(super) routed_zones: Vec<String>,
     #[serde(rename = "@record")]
     pub(super) record: Option<Record>,
     #[serde(flatten)]
@@ -107,6 +110,10 @@ pub(super) struct Subnet {
     #[serde(default)]
     pub(super) dhcp_range: Vec<DhcpRange>,
     pub(super) dhcp_dns_server: Option<IpAddr>,
+    #[serde(default)]
+    pub(super) allow_from: Vec<Cidr>,
+    #[serde(default)]
+    pub(super) allow_to: Vec<Cidr>,
 }
 
 /// The fields that bridges, bonds and VLAN interfaces have in common.

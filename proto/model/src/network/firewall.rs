@@ -1,9 +1,16 @@
 //! The packet filter rules of a plan.
 
+use super::boundaries::{ClosedSubnet, forwarding_rules, input_rules};
 use super::plan::{BlockedRoute, Cidr, Link, LinkKind, LinkName, Plan};
 
 const NAT_CHAIN: &str = "nat hook postrouting priority srcnat";
 const FORWARD_CHAIN: &str = "filter hook forward priority 0";
+
+/// The source ports for guests behind NAT. NFS and other services trust a lower one as that of root.
+const UNPRIVILEGED_PORTS: &str = "1024-65535";
+
+/// A rule, after the ID of its document.
+pub(super) type Rule<'p> = (&'p str, String);
 
 /// An nftables table that peerage owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,7 +24,7 @@ pub struct NftTable<'p> {
 }
 
 /// Returns the tables for a plan. They are separate because a kernel may support only some of them.
-pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 5] {
+pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 7] {
     let mut nat = vec![];
     let mut routing = vec![];
     let mut anycast = vec![];
@@ -32,13 +39,17 @@ pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 5] {
             let id = subnet.document.as_str();
             let network = subnet.gateway.network();
             let source = format!("{} saddr {network}", family(&network));
+            let inside = if link.is_guest_only { vnets.clone() } else { format!("\"{name}\"") };
+            let translated = format!("{source} oifname != {inside}");
+            for protocol in ["tcp", "udp"] {
+                let ports = format!("meta l4proto {protocol} masquerade to :{UNPRIVILEGED_PORTS}");
+                nat.push((id, format!("{translated} {ports}")));
+            }
+            nat.push((id, format!("{translated} masquerade")));
             if link.is_guest_only {
-                nat.push((id, format!("{source} oifname != {vnets} masquerade")));
                 // NAT skips the packets that connection tracking rejects, and they would leak.
                 let leaving = format!("iifname \"{name}\" {source} oifname != {vnets}");
                 routing.push((id, format!("{leaving} ct state invalid drop")));
-            } else {
-                nat.push((id, format!("{source} oifname != \"{name}\" masquerade")));
             }
         }
         // The other nodes have the same addresses, so what this gateway sends must stay on this node.
@@ -68,6 +79,8 @@ pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 5] {
     [
         table("inet peerage_sdn", NAT_CHAIN, nat),
         table("inet peerage_routing", FORWARD_CHAIN, routing),
+        table("inet peerage_boundaries", FORWARD_CHAIN, forwarding_rules(plan, &vnets)),
+        table("inet peerage_input", "filter hook input priority 0", input_rules(plan)),
         table("bridge peerage_anycast", "filter hook output priority 0", anycast),
         table("bridge peerage_gateways", "filter hook prerouting priority -200", gateways),
         table("bridge peerage_isolation", FORWARD_CHAIN, isolation),
@@ -98,15 +111,15 @@ fn is_bridge(link: &Link) -> bool {
     matches!(link.kind, LinkKind::Bridge { .. })
 }
 
-fn family(network: &Cidr) -> &'static str {
+pub(super) fn family(network: &Cidr) -> &'static str {
     if network.address().is_ipv6() { "ip6" } else { "ip" }
 }
 
-fn name_set<'p>(names: impl Iterator<Item = &'p LinkName>) -> String {
+pub(super) fn name_set<'p>(names: impl Iterator<Item = &'p LinkName>) -> String {
     format!("{{ {} }}", Vec::from_iter(names.map(|name| format!("\"{name}\""))).join(", "))
 }
 
-fn table<'p>(name: &'static str, chain_type: &str, rules: Vec<(&'p str, String)>) -> NftTable<'p> {
+fn table<'p>(name: &'static str, chain_type: &str, rules: Vec<Rule<'p>>) -> NftTable<'p> {
     let (documents, rules): (Vec<_>, Vec<_>) = rules.into_iter().unzip();
     // Deleting a missing table is an error, and creating an existing one is not.
     let mut script = format!("table {name}\ndelete table {name}\n");
@@ -135,6 +148,13 @@ pub fn forward_rules(plan: &Plan, is_ipv6: bool) -> Vec<String> {
             .map(|subnet| subnet.gateway.network())
             .filter(|network| network.address().is_ipv6() == is_ipv6);
         rules.extend(routed.map(|network| format!("-d {network} -o {bridge} -j ACCEPT")));
+    }
+    for subnet in &plan.boundaries.closed_subnets {
+        let ClosedSubnet { bridge, network, allow_from, .. } = subnet;
+        let is_of_family = |cidr: &&Cidr| cidr.address().is_ipv6() == is_ipv6;
+        for source in allow_from.iter().filter(is_of_family).filter(|_| is_of_family(&network)) {
+            rules.push(format!("-s {} -d {network} -o {bridge} -j ACCEPT", source.network()));
+        }
     }
     rules
 }

@@ -10,14 +10,18 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::documents::{self, Document, Kind, SECTION};
+use super::leases::{Leases, Pool};
 use super::plan::{BlockedRoute, Cidr, IPV6_MTU_MIN, Link, LinkKind, LinkName, Route, Subnet};
 use super::planner::{Planner, derived_mac};
 
+const EXHAUSTED: &str =
+    "the nodes share its dhcp-range, and this one has no free address left: enlarge the range";
+
 /// A subnet whose gateway peerage provides on some node.
-struct Gateway<'d> {
-    id: &'d str,
-    subnet: &'d documents::Subnet,
-    address: Cidr,
+pub(super) struct Gateway<'d> {
+    pub(super) id: &'d str,
+    pub(super) subnet: &'d documents::Subnet,
+    pub(super) address: Cidr,
     is_vxlan: bool,
     is_anycast: bool,
     is_legacy: bool,
@@ -61,7 +65,7 @@ impl<'p> Planner<'p> {
         })
     }
 
-    fn gateways(&self) -> Vec<Gateway<'p>> {
+    pub(super) fn gateways(&self) -> Vec<Gateway<'p>> {
         self.all
             .iter()
             .filter_map(|(id, document)| self.gateway(id, document.as_ref().ok()?))
@@ -130,6 +134,20 @@ impl<'p> Planner<'p> {
             }
             _ => name,
         };
+        let mut dhcp_ranges = if serves_dhcp { subnet.dhcp_range.clone() } else { Vec::new() };
+        let mut reservations = Leases::new();
+        if matches!(zone.kind, Kind::Simple { .. }) && !dhcp_ranges.is_empty() {
+            let nodes = gateway.nodes.as_deref();
+            let hosts = self.cluster.hosts().filter(|host| host.is_among(nodes));
+            let pool = Pool::new(id, dhcp_ranges, address.address(), hosts, self.cluster);
+            dhcp_ranges = pool.own_ranges();
+            reservations = pool.reservations();
+            if pool.is_exhausted() {
+                self.result.warnings.insert(id.to_owned(), EXHAUSTED.to_owned());
+            }
+            self.result.pools.insert(id.to_owned(), pool);
+        }
+
         let Some(link) = self.bridge(device.as_str()) else { return };
         if gateway.is_anycast {
             (link.is_anycast, link.mac) = (true, shared_mac);
@@ -139,8 +157,10 @@ impl<'p> Planner<'p> {
             document: id.to_owned(),
             gateway: address,
             snat: subnet.snat,
-            dhcp_ranges: if serves_dhcp { subnet.dhcp_range.clone() } else { Vec::new() },
+            dhcp_ranges,
             dns_server: subnet.dhcp_dns_server,
+            reservations,
+            allow_to: subnet.allow_to.clone(),
         });
     }
 
@@ -172,6 +192,9 @@ impl<'p> Planner<'p> {
                 other.address.address().is_ipv6() == from.address.address().is_ipv6()
             };
             for to in gateways.iter().filter(is_of_family).filter(|to| to.id != from.id) {
+                if !self.are_routed(&from.subnet.vnet, &to.subnet.vnet) {
+                    continue;
+                }
                 if from.reaches(to) && to.reaches(from) {
                     self.add_route(to, None);
                 } else if (from.is_anycast || to.is_anycast) && from.subnet.vnet != to.subnet.vnet {

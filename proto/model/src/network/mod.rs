@@ -3,6 +3,7 @@
 //! The agent builds a [`Plan`] and sends it to the helper, which makes the host match it. The helper
 //! does not trust the agent, so a plan consists only of types that are validated when deserialized.
 
+mod boundaries;
 mod checkpoint;
 mod cluster;
 mod conflicts;
@@ -12,15 +13,18 @@ mod documents;
 mod elements;
 mod firewall;
 mod gateways;
+mod leases;
 mod monitor;
 mod plan;
 mod planner;
 mod record;
 mod request;
+mod storage_servers;
 #[cfg(test)]
 mod tests;
 mod tunnels;
 
+pub use boundaries::METADATA_SERVICES;
 pub use checkpoint::Checkpoint;
 pub use cluster::{Cluster, Host};
 pub use conflicts::{Conflict, find_conflicts};
@@ -30,6 +34,7 @@ pub use documents::{Documents, SECTION, bridge_names, guest_bridges, nodes_by_do
 pub use elements::Element;
 pub use firewall::{NftTable, forward_rules, guard_table, nft_tables};
 pub use gateways::small_mtu_problem;
+pub use leases::{Claims, ClientId, Leases, claims_edit, next_claims, parse_leases, read_claims};
 pub use monitor::{CHECK_INTERVAL, TunnelMonitor, TunnelState};
 pub use plan::{
     Cidr, DhcpRange, ETHERNET_MTU, HOST_GROUP, IPV6_MTU_MIN, Keyword, Link, LinkKind, LinkName,
@@ -38,3 +43,4 @@ pub use plan::{
 pub use planner::{NodePlan, plan_for_host};
 pub use record::{RECORDS, Underlay, read_documents, record_edits};
 pub use request::{NetworkAction, NetworkReport, NetworkRequest, Probe, ProbeOutcome};
+pub use storage_servers::{Service, storage_servers};

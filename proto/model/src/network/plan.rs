@@ -6,6 +6,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::boundaries::Boundaries;
+use super::leases::Leases;
+
 /// The device group (ip-link(8)) of the bridges, bonds and VLAN interfaces that peerage created.
 pub const HOST_GROUP: u32 = 4747;
 
@@ -29,6 +32,9 @@ pub struct Plan {
     /// The pairs of subnets between which the host must not route.
     #[serde(default)]
     pub blocked_routes: Vec<BlockedRoute>,
+    /// What may enter and leave the vnets.
+    #[serde(default)]
+    pub boundaries: Boundaries,
 }
 
 /// Traffic from one subnet to another that would arrive only for some placements of the guests.
@@ -222,6 +228,19 @@ pub struct Subnet {
     pub dhcp_ranges: Vec<DhcpRange>,
     /// The DNS server to announce; the gateway if `None`.
     pub dns_server: Option<IpAddr>,
+    /// The leases of other hosts, which their guests keep if they migrate here.
+    #[serde(default)]
+    pub reservations: Leases,
+    /// The link-local services and storage servers that its guests may reach.
+    #[serde(default)]
+    pub allow_to: Vec<Cidr>,
+}
+
+impl Subnet {
+    /// Returns whether this host answers its DHCP clients.
+    pub fn serves_dhcp(&self) -> bool {
+        !self.dhcp_ranges.is_empty() || !self.reservations.is_empty()
+    }
 }
 
 /// A range of addresses.

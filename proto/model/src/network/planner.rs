@@ -7,6 +7,7 @@ use sha2::{Digest, Sha256};
 use super::cluster::Cluster;
 use super::conflicts::conflicts_of;
 use super::documents::{self, Document, Documents, Kind, Parsed, SECTION, Vnet};
+use super::leases::Pool;
 use super::plan::{
     ETHERNET_MTU, Keyword, Link, LinkKind, LinkName, Plan, VLAN_TAG_BYTES, vxlan_overhead,
 };
@@ -25,6 +26,8 @@ pub struct NodePlan {
     pub warnings: BTreeMap<String, String>,
     /// The tunnels to probe.
     pub tunnels: Vec<Tunnel>,
+    /// The DHCP ranges that every node of a subnet serves, by the subnet's ID.
+    pub pools: BTreeMap<String, Pool>,
 }
 
 /// Returns the plan for this node.
@@ -56,6 +59,7 @@ pub fn plan_for_host(documents: &Documents, cluster: &Cluster) -> NodePlan {
     usable.iter().for_each(|(id, document)| planner.add_device(id, document));
     usable.iter().for_each(|(id, document)| planner.add_subnet(id, document));
     planner.route_between_vnets();
+    planner.add_boundaries();
     planner.sort_by_dependency();
     planner.result
 }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use super::elements::Element;
+use super::leases::Leases;
 use super::plan::{LinkName, Plan};
 
 /// A request about one plan.
@@ -51,6 +52,8 @@ pub struct NetworkReport {
     pub detached: BTreeMap<String, Vec<String>>,
     /// Whether the next boot would restore what is in effect of this plan.
     pub is_saved: bool,
+    /// The DHCP leases that this host has given, by the ID of their subnet. A helper of 0.4 reports none.
+    pub leases: Option<BTreeMap<String, Leases>>,
     /// The outcome of each probe, in the order of the request.
     pub probes: Vec<ProbeOutcome>,
 }

@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use peerage_crdt::Actor;
 use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_model::network::{
-    CHECK_INTERVAL, Checkpoint, Documents, NetworkAction, NetworkReport, NetworkRequest, NodePlan,
-    Plan, TunnelMonitor, TunnelState, plan_for_host,
+    CHECK_INTERVAL, Checkpoint, Cluster, Documents, NetworkAction, NetworkReport, NetworkRequest,
+    NodePlan, Plan, TunnelMonitor, TunnelState, claims_edit, next_claims, plan_for_host,
 };
 use peerage_types::backoff::Backoff;
 use tokio::time::Instant;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::underlay::{observe_cluster, own_host};
 use super::witnesses::Witnesses;
@@ -82,6 +83,22 @@ impl Round<'_> {
     }
 }
 
+/// Stores this node's claims on DHCP addresses. Returns whether they have changed.
+async fn claim_addresses(cluster: &Cluster, round: &Round<'_>, report: &NetworkReport) -> bool {
+    let Some(leases) = &report.leases else { return false };
+    let me = &cluster.me.id;
+    let claims = next_claims(&round.wanted.pools, leases);
+    if claims == cluster.claims.get(me).cloned().unwrap_or_default() {
+        return false;
+    }
+
+    let (path, edit) = claims_edit(me, &claims);
+    let wants_receipt = false;
+    let replica = &round.context.membership.replica;
+    let written = replica.write(path, edit, Actor::agent(), wants_receipt).await;
+    written.inspect_err(|error| warn!(%error, "cannot claim DHCP addresses")).is_ok()
+}
+
 impl Reconciler {
     /// Returns what it observed, and when the next round is due. `mark_pending` gets the documents
     /// that are about to be repaired.
@@ -97,7 +114,9 @@ impl Reconciler {
         if documents.is_empty() && self.checkpoint.confirmed.is_empty() && !has_leftovers {
             return (Observation::default(), None);
         }
-        let mut cluster = observe_cluster(&context.membership, &self.checkpoint);
+        let Some(mut cluster) = observe_cluster(&context.membership, &self.checkpoint).await else {
+            return (Observation::default(), None);
+        };
         self.checkpoint.track_peer_names(documents, &mut cluster);
         let Checkpoint { confirmed, rejected, .. } = &self.checkpoint;
         let applied = self.checkpoint.documents_to_apply(documents);
@@ -134,7 +153,9 @@ impl Reconciler {
         let own = Vec::from_iter(seen.documents.union(&round.before.documents).cloned());
         let interval = match outcome {
             Ok(Some(report)) => {
-                let is_urgent = self.add_findings(&mut seen, report, &round) || has_moved;
+                let has_claimed = claim_addresses(&cluster, &round, &report).await;
+                let is_urgent =
+                    self.add_findings(&mut seen, report, &round) || has_moved || has_claimed;
                 Some(if is_urgent { URGENT_INTERVAL } else { CHECK_INTERVAL })
             }
             Ok(None) => {

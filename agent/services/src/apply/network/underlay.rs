@@ -7,9 +7,15 @@ use std::sync::Arc;
 use nix::ifaddrs::getifaddrs;
 use peerage_base::route::route_to;
 use peerage_cluster::roster::Member;
+use peerage_crdt::Replica;
 use peerage_host::links::list_devices;
-use peerage_model::network::{Checkpoint, Cluster, Host, LinkName, Underlay};
+use peerage_model::network::{
+    Checkpoint, Cluster, Host, LinkName, Underlay, read_claims, storage_servers,
+};
+use peerage_model::settings::effective_fields;
 use peerage_node::membership::Membership;
+
+use crate::apply::queue::query_replica;
 
 /// The routes and devices of this host, and the paths of its mesh.
 pub struct HostUnderlay(pub Arc<Membership>);
@@ -49,17 +55,33 @@ pub(super) fn own_host(membership: &Membership) -> Host {
     Host { id: membership.me.to_string(), name, ..Host::default() }
 }
 
-pub(super) fn observe_cluster(membership: &Membership, checkpoint: &Checkpoint) -> Cluster {
+pub(super) async fn observe_cluster(
+    membership: &Membership,
+    checkpoint: &Checkpoint,
+) -> Option<Cluster> {
+    let roster = membership.roster();
+    let read = move |replica: &Replica| {
+        let storages = replica.documents("storage/");
+        let storages = storages.map(|(path, document)| effective_fields(path, document, &roster));
+        (read_claims(replica), Vec::from_iter(storages))
+    };
+    let (claims, storages) = query_replica(membership, read).await?;
+    let names = membership.mesh.names();
+
     let me = own_host(membership);
     let (own, others): (Vec<_>, _) =
         hosts(membership).into_iter().partition(|host| host.id == me.id);
-    Cluster {
+    Some(Cluster {
+        claims,
+        storage_servers: storage_servers(&storages, |address| {
+            names.resolve_cached(std::slice::from_ref(address))
+        }),
         me: own.into_iter().next().unwrap_or(me),
         others,
         own_addresses: own_addresses(),
         mac_seed: checkpoint.mac_seed.clone(),
         endpoints: checkpoint.endpoints.clone(),
-    }
+    })
 }
 
 fn own_addresses() -> BTreeSet<IpAddr> {

@@ -1,4 +1,5 @@
 mod gateways;
+mod leases;
 mod tunnels;
 
 use serde_json::{Value, json};

@@ -168,6 +168,8 @@ pub(super) const LABELS: &Labels = &[
     (
         "network",
         &[
+            ("allow-from", "Allowed sources", "允許的來源"),
+            ("allow-to", "Allowed services", "允許的服務"),
             ("alias", "Alias", "別名"),
             ("asn", "ASN", "自治系統編號"),
             ("autostart", "Autostart", "開機時啟用"),
@@ -192,6 +194,7 @@ pub(super) const LABELS: &Labels = &[
             ("isolate-ports", "Isolate ports", "隔離連接埠"),
             ("legacy", "Legacy behaviour", "舊版行為"),
             ("peers", "Peer addresses", "對端位址"),
+            ("routed-zones", "Routed zones", "互相路由的區域"),
             ("slaves", "Interfaces", "介面"),
             ("snat", "SNAT", "來源位址轉換（SNAT）"),
             ("tag", "Tag", "VLAN/VXLAN 編號"),

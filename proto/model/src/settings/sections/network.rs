@@ -70,12 +70,20 @@ const TYPES: &[Type] = &[
     ),
 ];
 
-const ZONE: &[Rule] = &[Rule::new(
-    "mtu",
-    MTU,
-    "The MTU, in bytes; derived from the underlying network if unset",
-    "最大封包（位元組）；未設定時依下層網路而定",
-)];
+const ZONE: &[Rule] = &[
+    Rule::new(
+        "mtu",
+        MTU,
+        "The MTU, in bytes; derived from the underlying network if unset",
+        "最大封包（位元組）；未設定時依下層網路而定",
+    ),
+    Rule::new(
+        "routed-zones",
+        Kind::List(&Kind::Document("network", ZONES)),
+        "The other zones to and from which its subnets are routed",
+        "與其子網路互相路由的其他區域",
+    ),
+];
 
 const MTU: Kind = Kind::Whole(1280, 65_520);
 
@@ -176,6 +184,18 @@ const SUBNET: &[Rule] = &[
         Kind::Text(IP),
         "The DNS server announced by DHCP",
         "DHCP 指定的 DNS 伺服器",
+    ),
+    Rule::new(
+        "allow-from",
+        Kind::List(&Kind::Text(CIDR)),
+        "With snat, the outside networks that may connect to its guests",
+        "使用 SNAT 時，可連入其客體的外部網路",
+    ),
+    Rule::new(
+        "allow-to",
+        Kind::List(&Kind::Text(CIDR)),
+        "The link-local services and storage servers that its guests may reach, as networks",
+        "其客體可連往的鏈路本機服務與儲存伺服器所在的網路",
     ),
 ];
 

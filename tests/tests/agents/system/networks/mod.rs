@@ -1,5 +1,6 @@
 //! The `network/` settings on hosts in namespaces. A guest is a namespace that is attached to a bridge.
 
+mod boundaries;
 mod connectivity;
 mod gateways;
 mod guests;

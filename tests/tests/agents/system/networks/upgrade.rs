@@ -10,7 +10,7 @@ use crate::system::versions::old_binary;
 
 /// Prints what decides the traffic of the host and its guests.
 const STATE: &str = "ip -details -oneline link | grep -v guest | sed 's/[a-z_]*_timer *[0-9.]*//g; s/<[^>]*>//; s/state [A-Z]*//'; \
-    ip -4 -oneline address | grep -v pvx; ip route | sed 's/ linkdown//'; nft list ruleset | sort; \
+    ip -4 -oneline address | grep -v pvx; ip route | sed 's/ linkdown//'; \
     bridge fdb | grep ^00:00:00:00:00:00; cd /proc/sys/net; \
     grep . ipv4/ip_forward ipv4/conf/lan/rp_filter ipv6/conf/lan/accept_ra";
 
