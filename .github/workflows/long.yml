@@ -33,7 +33,7 @@ jobs:
     timeout-minutes: 360
     # The same container as in test.yml.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=private --volume /tmp --volume /dev:/dev
     env:
       XDG_CACHE_HOME: /tmp/cache

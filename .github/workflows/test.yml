@@ -32,7 +32,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=private --volume /tmp --volume /dev:/dev
     env:
       XDG_CACHE_HOME: /tmp/cache

@@ -8,6 +8,7 @@ use std::thread;
 
 use data_encoding::BASE64_MIME;
 use flate2::read::GzDecoder;
+use peerage_base::tls::crypto_provider;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -68,8 +69,11 @@ impl RecordingServer {
             "-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n",
             BASE64_MIME.encode(&der)
         );
-        let tls =
-            ServerConfig::builder().with_no_client_auth().with_single_cert(vec![der], key.into());
+        let tls = ServerConfig::builder_with_provider(crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("ring has them")
+            .with_no_client_auth()
+            .with_single_cert(vec![der], key.into());
         let tls = Arc::new(tls.expect("the key is that of the certificate"));
         let shared = Arc::new(Shared {
             tls,

@@ -14,4 +14,5 @@ pub mod resolver;
 pub mod route;
 pub mod ssh_banner;
 pub mod task;
+pub mod tls;
 pub mod transient_unit;

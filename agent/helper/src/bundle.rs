@@ -1,8 +1,8 @@
 //! The five files of a certificate: the four that certbot writes, and the one that HAProxy reads.
 
+use peerage_base::tls::crypto_provider;
 use peerage_model::helper::{CertFiles, NewFile};
 use rustls::InconsistentKeys::KeyMismatch;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -56,7 +56,7 @@ fn check_key_matches_chain(key: &str, chain: &str) -> Result<(), &'static str> {
         PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "the key is not valid PEM")?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     let chain = chain.map_err(|_| "the chain is not valid PEM")?;
-    match CertifiedKey::from_der(chain, key, &default_provider()) {
+    match CertifiedKey::from_der(chain, key, &crypto_provider()) {
         Err(rustls::Error::InconsistentKeys(KeyMismatch)) => {
             Err("the key does not belong to the certificate")
         }

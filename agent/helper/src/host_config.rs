@@ -142,7 +142,7 @@ fn replace_managed_block(old: &[u8], block: &str) -> io::Result<Vec<u8>> {
     if !block.is_empty() {
         new.extend(new.last().is_some_and(|last| *last != b'\n').then_some(b'\n'));
         for line in [BEGIN].into_iter().chain(block.lines()).chain([END]) {
-            new.extend(line.bytes().chain([b'\n']));
+            new.extend(line.bytes().chain(*b"\n"));
         }
     }
     Ok([new, after.concat()].concat())

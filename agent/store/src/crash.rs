@@ -70,7 +70,7 @@ fn write_until_killed(folder: &Path) -> ! {
             let changes = changes.clone();
             writers.spawn(async move {
                 let start = (1..).find(|seq| !changes.contains(&change_bytes(writer, *seq)));
-                for seq in start.expect("the numbers do not end").. {
+                for seq in start.expect("the numbers do not end")..u64::MAX {
                     store.commit(vec![put_change_op(writer, seq)]).await.unwrap();
                     let mut out = std::io::stdout().lock();
                     out.write_all(format!("\nkept {writer} {seq}.\n").as_bytes()).unwrap();

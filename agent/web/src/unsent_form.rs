@@ -23,7 +23,7 @@ pub(super) async fn offer_to_resend(agent: &Agent, request: Request) -> Option<R
     let is_form = parts.method == Method::POST
         && header("sec-fetch-mode") == Some("navigate")
         && header(CONTENT_TYPE.as_str()) == Some("application/x-www-form-urlencoded");
-    let body = to_bytes(Some(body).filter(|_| is_form)?, FORM_BYTES_MAX).await.ok()?;
+    let body = to_bytes(is_form.then_some(body)?, FORM_BYTES_MAX).await.ok()?;
     let as_query = Uri::try_from([b"/?", &body[..]].concat()).ok()?;
     let Query(fields) = Query::<Vec<(String, String)>>::try_from_uri(&as_query).ok()?;
     let view = View::from_request_parts(&mut parts, agent).await.ok()?;

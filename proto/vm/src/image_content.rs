@@ -245,15 +245,18 @@ fn last_partition_end(header: &[u8]) -> u64 {
         let start = little_endian(header, SECTOR_BYTES + 72, 8).saturating_mul(SECTOR);
         let count = little_endian(header, SECTOR_BYTES + 80, 4) as usize;
         let table = usize::try_from(start).ok().and_then(|start| header.get(start..));
-        let entries = table.unwrap_or_default().chunks_exact(GPT_ENTRY_BYTES).take(count);
+        let entries = table.unwrap_or_default().as_chunks::<GPT_ENTRY_BYTES>().0.iter().take(count);
         let used = entries.filter(|entry| entry[..16] != [0; 16]);
-        return used.map(|entry| little_endian(entry, 40, 8).saturating_add(1)).max().unwrap_or(0);
+        return used
+            .map(|entry| little_endian(&entry[..], 40, 8).saturating_add(1))
+            .max()
+            .unwrap_or(0);
     }
     if !has_boot_sector(header) {
         return 0;
     }
 
-    let entries = header[446..510].chunks_exact(16);
+    let entries = header[446..510].as_chunks::<16>().0.iter();
     // A file system's boot sector has code in place of the table.
     if entries.clone().any(|entry| ![0, 0x80].contains(&entry[0])) {
         return 0;

@@ -17,7 +17,7 @@ const DISKS: [&str; 2] = ["a.vmdk", "b.vmdk"];
 fn pack(list: &[u8]) -> Vec<u8> {
     let parts: Vec<&[u8]> = pieces(list).take(32).collect();
     let members: Vec<(&[u8], &[u8])> =
-        parts.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+        parts.as_chunks().0.iter().map(|&[name, data]| (name, data)).collect();
     samples::tar(&members)
 }
 

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
+use peerage_base::tls::crypto_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -26,7 +27,11 @@ impl VerifiedClient {
     pub fn connect(host: &Namespace, port: u16, name: &str, roots: &str) -> io::Result<Self> {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(CertificateDer::pem_slice_iter(roots.as_bytes()).flatten());
-        let config = ClientConfig::builder().with_root_certificates(store).with_no_client_auth();
+        let config = ClientConfig::builder_with_provider(crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("ring has them")
+            .with_root_certificates(store)
+            .with_no_client_auth();
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let mut tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
         let mut stream = host.run_inside(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port)))?;

@@ -146,8 +146,8 @@ async fn check_nodes(own: &str, all: bool, client: &Client) -> Vec<Row> {
     let others = others.map(|member| {
         (
             member.name.clone(),
-            direct.clone().through(Some(member.id.as_str()).filter(|_| !member.is_self)),
-            Some(own.to_owned()).filter(|_| !all),
+            direct.clone().through((!member.is_self).then_some(member.id.as_str())),
+            (!all).then(|| own.to_owned()),
         )
     });
     let check = |(name, client, peer): (String, Client, Option<String>)| async move {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use data_encoding::HEXUPPER_PERMISSIVE;
 use peerage_api::{ApiError, ErrorCode};
+use peerage_base::tls::crypto_provider;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -117,7 +118,7 @@ impl Trust {
             Self::Pinned(fingerprint) => pinned = Some(*fingerprint),
         }
 
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = crypto_provider();
         let algorithms = provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()

@@ -93,8 +93,9 @@ pub(super) fn read_toml_layer(path: &Path) -> Result<Layer, ConfigError> {
             return Err(ConfigError::Invalid { key: key.to_owned(), source_name: source, message });
         }
     }
-    match values.keys().find(|key| !KEYS.contains(&key.as_str())) {
-        Some(key) => Err(ConfigError::UnknownKey { key: key.clone(), source_name: source }),
+    let unknown_key = values.keys().find(|key| !KEYS.contains(&key.as_str())).cloned();
+    match unknown_key {
+        Some(key) => Err(ConfigError::UnknownKey { key, source_name: source }),
         None => Ok(Layer { source, values }),
     }
 }

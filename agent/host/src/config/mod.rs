@@ -694,9 +694,10 @@ fn display_entries(figment: &Figment) -> Vec<ConfigEntry> {
 }
 
 fn to_config_error(error: figment::Error) -> ConfigError {
+    let origin = error.origins().first();
     ConfigError::Invalid {
         key: error.path.join("."),
-        source_name: error.metadata.as_ref().map_or("nobody", |metadata| &metadata.name).to_owned(),
+        source_name: origin.map_or("nobody", |origin| &origin.metadata.name).to_owned(),
         message: error.kind.to_string(),
     }
 }

@@ -7,6 +7,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use peerage_base::tls::crypto_provider;
 use peerage_cluster::admission::verdict::Binding;
 use peerage_cluster::wire::{ALPN_BULK, ALPN_JOIN, ALPN_MEMBER};
 use peerage_types::id::NodeId;
@@ -63,7 +64,7 @@ impl Identity {
     /// # Errors
     /// rustls rejects the key, which cannot happen for a valid [`Keypair`].
     pub(crate) fn new(keypair: &Keypair) -> Result<Self, Error> {
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = crypto_provider();
         let pkcs8 = [PKCS8_PREFIX.as_slice(), &keypair.seed()].concat();
         let key = provider.key_provider.load_private_key(PrivatePkcs8KeyDer::from(pkcs8).into())?;
         let spki = [SPKI_PREFIX.as_slice(), keypair.node_id().as_bytes()].concat();

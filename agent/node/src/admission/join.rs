@@ -251,6 +251,7 @@ impl Joiner {
     }
 
     /// Runs `exchange` against each seed member in order until one succeeds.
+    #[expect(clippy::result_large_err, reason = "it runs once for each attempt to join")]
     async fn try_seeds<T, F>(
         &self,
         invitation: &Invitation,

@@ -62,7 +62,7 @@ impl Serve<Detailed<ListTasks>> for Agent {
             only
         };
         // Each node gets absolute times, since its clock may differ.
-        let since = Some(Since::At(filter.since_ms)).filter(|_| filter.since_ms > 0);
+        let since = (filter.since_ms > 0).then_some(Since::At(filter.since_ms));
         let request =
             ListTasks { node: None, since, until: None, before: filter.before.clone(), ..request };
         let deadline = Instant::now() + TOTAL_TIMEOUT;
@@ -81,8 +81,8 @@ impl Serve<Detailed<ListTasks>> for Agent {
                 page.tasks.into_iter().map(to_entry).collect()
             } else {
                 let copy = timeout_at(deadline, self.copied_tasks(id)).await.ok().flatten();
-                missing = Some(missing_node(self, &member, copy.is_some()))
-                    .filter(|_| may_see_node(visibility, &member));
+                missing = may_see_node(visibility, &member)
+                    .then(|| missing_node(self, &member, copy.is_some()));
                 copy.unwrap_or_default()
             };
             let tasks = records

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_base::blocking::run_isolated;
+use peerage_base::tls::crypto_provider;
 use peerage_host::clock::{Clock, rfc3339};
 use peerage_store::{Store, StoreError, Write};
 use peerage_types::codec;
@@ -373,7 +374,7 @@ fn build_tls_config(pairs: Vec<DerChainAndKey>) -> Result<ActiveCertificate, Cer
     let first = pairs.first().and_then(|(chain, _)| chain.first()).map(|leaf| leaf.to_vec());
     let first = first.unwrap_or_default();
     let mut all = Vec::new();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     for (chain, key) in pairs {
         let leaf = chain.first().and_then(|leaf| x509::leaf(leaf).ok()).unwrap_or_default();
         all.push((leaf.names, Arc::new(CertifiedKey::from_der(chain, key, &provider)?)));

@@ -66,15 +66,13 @@ impl ProxySettings {
     fn proxy_for(self, url: &Uri) -> Result<Option<Intercept>, String> {
         let proxy = if url.scheme_str() == Some("https") { self.https } else { self.http };
         let proxy = encode_credentials(proxy.trim());
-        // The matcher ignores a proxy that it cannot parse, which would bypass it.
-        if !proxy.is_empty() && Matcher::builder().all(&proxy).build().intercept(url).is_none() {
+        let Ok(matcher) = Matcher::builder().all(proxy).no(self.no_proxy).build_strict() else {
             return Err(
                 "the proxy's address is not valid: write http://[USER:PASSWORD@]HOST:PORT \
                         in `http_proxy` of the options or in the agent's environment"
                     .to_owned(),
             );
-        }
-        let matcher = Matcher::builder().all(proxy).no(self.no_proxy).build();
+        };
         // A proxy on another host cannot reach this host's loopback interface.
         Ok(matcher.intercept(url).filter(|proxy| !is_loopback(url) || is_loopback(proxy.uri())))
     }

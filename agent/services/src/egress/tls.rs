@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_base::task::spawn_blocking;
+use peerage_base::tls::crypto_provider;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{
-    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -92,7 +91,7 @@ pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     host: &str,
     roots: Option<Arc<TrustStore>>,
 ) -> io::Result<TlsStream<S>> {
-    let provider = ring::default_provider();
+    let provider = crypto_provider();
     let verifier = Verifier { roots, algorithms: provider.signature_verification_algorithms };
     let config = ClientConfig::builder_with_provider(provider.into());
     let config = config.with_safe_default_protocol_versions().map_err(io::Error::other)?;
@@ -241,7 +240,7 @@ mod tests {
         let untrusted = self_signed(&["san.test"], 2999);
         let verifier = Verifier {
             roots: Some(TrustStore::new(vec![named.clone(), bare.clone(), expired.clone()]).into()),
-            algorithms: ring::default_provider().signature_verification_algorithms,
+            algorithms: crypto_provider().signature_verification_algorithms,
         };
         let verify = |leaf, name: &str| {
             let name = ServerName::try_from(name).unwrap();

@@ -42,7 +42,7 @@ let url = String(panel.dataset.url); // it names the guest's node, which a migra
 
 class Connection {
   #socket = new WebSocket(location.origin.replace(/^http/, 'ws') + url);
-  /** @type {Uint8Array[]} */
+  /** @type {Uint8Array<ArrayBuffer>[]} */
   #queue = [];
   #credit = WINDOW_BYTES;
   #consumed = 0;

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{io, thread};
 
+use peerage_base::tls::crypto_provider;
 use rustix::net::{Shutdown, shutdown};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -46,7 +47,11 @@ impl Front {
         let (host, certificate) = (pebble.host.clone(), pebble.certificate.clone());
         let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).flatten().collect();
         let key = PrivateKeyDer::from_pem_slice(pebble.key.as_bytes()).expect("it is a key");
-        let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+        let tls = ServerConfig::builder_with_provider(crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("ring has them")
+            .with_no_client_auth()
+            .with_single_cert(chain, key);
         let tls = Arc::new(tls.expect("the key is that of the certificate"));
         let listener = host.run_inside(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 443)));
         let listener = Arc::new(listener.expect("the host is the test's own"));

@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
+use peerage_base::tls::crypto_provider;
 use peerage_tests::laptop::{Laptop, create_admin_token, fingerprint_of, url_of};
 use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{SOON, until};
@@ -43,12 +44,11 @@ fn start_other_server(
     responses: Vec<&'static str>,
 ) -> (String, JoinHandle<String>) {
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-    let config =
-        ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certificate.into()], key);
+    let config = ServerConfig::builder_with_provider(crypto_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.into()], key);
     let config = Arc::new(config.unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());

@@ -172,8 +172,8 @@ impl<R: Read> TarReader<R> {
         let mut extents = Vec::new();
         let mut end = 0;
         let mut total = 0;
-        for pair in numbers.chunks_exact(2) {
-            let extent = Extent { offset: pair[0], length: pair[1] };
+        for &[offset, length] in numbers.as_chunks().0 {
+            let extent = Extent { offset, length };
             if extent.offset < end || extent.offset > size || extent.length > size - extent.offset {
                 return Err(ArchiveError::Position.into());
             }
