@@ -176,6 +176,22 @@ async fn prune_removes_unlisted_documents_below_the_prefix() {
 }
 
 #[tokio::test]
+async fn prune_also_removes_the_fields_that_the_file_lacks_except_secrets() {
+    let agent = Agent::start_with_cluster().await;
+    agent.run_cli_ok("settings set web/a x=1 added=2").await;
+    agent.run_cli_ok("settings set web/a password=3 --secret").await;
+    let file = r#"[{"path": "web/a", "fields": {"x": 1}}]"#;
+
+    for (options, changed) in [("", 0), (" --prune web", 1), (" --prune web", 0)] {
+        let apply = format!("settings apply -f - --json{options}");
+        let output = agent.run_cli_with_input(&apply, file, Terminal::default()).await;
+        assert_eq!(output.json()["changed"], changed, "{apply}");
+    }
+    let left = agent.run_cli_ok("settings get web/a").await.out;
+    assert!(left.contains("password") && !left.contains("added"), "{left}");
+}
+
+#[tokio::test]
 async fn prune_requires_permission_on_each_document() {
     let agent = Agent::start_with_cluster().await;
     for words in [

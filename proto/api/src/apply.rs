@@ -16,15 +16,19 @@ pub const APPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Atomically sets the given fields in several documents, where they differ. The changes form one
 /// commit, persisted with a single sync. Other nodes notify their watchers only once they have the
-/// whole commit. Fields and documents that are not named are unchanged.
+/// whole commit. Fields and documents that are not named are unchanged, unless they are pruned.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApplyDocuments {
     /// The documents, each at most once, in the format returned by
     /// [`super::settings::ListDocuments`]. `meta`, which records who wrote each field, is ignored.
     pub documents: Vec<Document>,
-    /// Removes the documents at or below this path that are not in the request.
+    /// Removes the documents at or below this path that are not in the request. The others there lose
+    /// the fields that the request lacks, except for secrets, unless it names them without any field.
     pub prune: Option<String>,
+    /// Like `prune`, but only for the fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prune_fields: Option<String>,
     /// Whether to only report the changes, without writing them.
     #[serde(deserialize_with = "deserialize_flag")]
     pub dry_run: bool,
@@ -40,7 +44,7 @@ impl Operation for ApplyDocuments {
     const PATH: &'static str = "apply";
     const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.apply");
-    const QUERY: &'static [&'static str] = &["prune", "dry_run", "wait", "timeout"];
+    const QUERY: &'static [&'static str] = &["prune", "prune_fields", "dry_run", "wait", "timeout"];
     const BODY_BYTES_MAX: usize = APPLY_BYTES_MAX;
     const IS_ON_ITS_WAY: Option<fn(&Applied) -> bool> =
         Some(|applied| !applied.wait.met && !applied.dry_run);

@@ -644,6 +644,10 @@ impl Document {
         if siblings.iter().any(|change| change.trial.is_some() && !self.is_expired_trial(change)) {
             return false;
         }
+        // A single write can be in conflict with a removal of the document.
+        if self.conflicted_fields.contains_key(field) {
+            return false;
+        }
         let siblings = siblings.len();
         match value {
             None => siblings == 0 || (siblings == 1 && self.is_unset(field)),

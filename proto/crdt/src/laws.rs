@@ -295,6 +295,23 @@ fn edit_concurrent_with_removal_is_a_conflict() {
 }
 
 #[test]
+fn setting_the_shown_value_resolves_a_conflict_with_a_removal() {
+    let [mut a, mut b] = [0, 1].map(new_replica);
+    let write = |replica: &mut Replica, edit, ms| {
+        expect_change(replica.write(&test_path(), edit, test_actor(), 1, time_at_ms(ms)))
+    };
+    let first = write(&mut a, set_field_edit(0, 1), 1000);
+    let _ = b.merge(first, false, time_at_ms(1000));
+    let removal = write(&mut a, Edit { remove: true, ..Edit::default() }, 2000);
+    write(&mut b, set_field_edit(0, 2), 3000);
+    let _ = b.merge(removal, false, time_at_ms(3000));
+    assert_eq!(b.conflicts().count(), 1);
+
+    write(&mut b, set_field_edit(0, 2), 4000);
+    assert_eq!(b.conflicts().count(), 0);
+}
+
+#[test]
 fn writes_are_dated_by_the_corrected_clock() {
     let mut node = new_replica(0);
     for (path, wall_ms) in [("a", 900_000_000), ("b", 1000)] {

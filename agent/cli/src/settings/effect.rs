@@ -95,6 +95,11 @@ impl StoredOnly {
                 "{path} is not in a built-in section, so peerage only stores it: did you mean {meant}?"
             )));
         }
+        if let Some(command) = command_for_path(path) {
+            console.warn(to_single_line(&format!(
+                "{path} is only stored, and creates or changes no such object: use `peerage {command}`"
+            )));
+        }
         let Some(marks) = self.marks_at(path) else { return };
         let mut of_type = document_type(written).map(str::to_owned);
         if of_type.is_none() && marks["fields"].get("").is_none() {
@@ -114,6 +119,25 @@ impl StoredOnly {
         };
         console.warn(to_single_line(&format!("{path}: {subject} stored only, without any effect")));
     }
+}
+
+/// Returns the command that manages the objects after which a path is named, if they are no settings.
+fn command_for_path(path: &str) -> Option<&'static str> {
+    let (folder, _name) = path.split_once('/')?;
+    let folder = folder.to_ascii_lowercase().replace('_', "-");
+    Some(match folder.strip_suffix('s').unwrap_or(&folder) {
+        "guest" | "vm" | "container" => "guest",
+        "backup-job" => "guest backup-job",
+        "snapshot" => "guest snapshot",
+        "pool" => "pool",
+        "user" => "user",
+        "group" => "group",
+        "role" => "role",
+        "grant" | "permission" => "grant",
+        "token" => "token",
+        "realm" => "realm",
+        _ => return None,
+    })
 }
 
 /// Returns the path with its section corrected, if it is in no section but differs from one only by
@@ -311,6 +335,13 @@ mod tests {
             let node = serde_json::from_value(node).unwrap();
             assert_eq!(node_problem(&node, "storage/a", None), Some(expected));
         }
+    }
+
+    #[test]
+    fn path_of_an_object_that_is_no_setting_names_its_command() {
+        assert_eq!(command_for_path("guests/web"), Some("guest"));
+        assert_eq!(command_for_path("Backup_Jobs/nightly"), Some("guest backup-job"));
+        assert_eq!([command_for_path("app/users"), command_for_path("users")], [None, None]);
     }
 
     #[test]

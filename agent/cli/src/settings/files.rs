@@ -82,8 +82,14 @@ pub(super) async fn apply_documents(
     let ApplyArgs { file, dry_run, prune, parts, wait: WaitArgs { wait, timeout } } = args;
     let documents = read_documents(&file, console)?;
     check_no_duplicates(&documents)?;
-    let options =
-        ApplyDocuments { documents: Vec::new(), prune, dry_run, wait, timeout: Some(timeout) };
+    let options = ApplyDocuments {
+        documents: Vec::new(),
+        prune,
+        prune_fields: None,
+        dry_run,
+        wait,
+        timeout: Some(timeout),
+    };
     let applied = parts::apply(&documents, &options, parts, client, console).await?;
     if !dry_run {
         super::approve::warn_of_all_pending_approvals(client, console).await;
@@ -101,15 +107,15 @@ pub(super) async fn apply_documents(
         }
         console.print_info(summarize_apply_result(&applied));
     }
-    if dry_run {
-        impact::warn_of_plan(&applied.changes, client, console).await;
-        return Ok(());
-    }
     let changed = &applied.paths[..applied.changed.min(applied.paths.len())];
     let changed_paths = BTreeSet::from_iter(changed);
     let marks = effect::StoredOnly::fetch("", client).await;
     for document in documents.iter().filter(|document| changed_paths.contains(&document.path)) {
         marks.warn(&document.path, &document.fields, client, console).await;
+    }
+    if dry_run {
+        impact::warn_of_plan(&applied.changes, client, console).await;
+        return Ok(());
     }
     effect::warn_if_not_in_effect(changed, client, console).await;
     check_replication_reached("what was applied", &applied.wait)

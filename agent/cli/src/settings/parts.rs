@@ -34,6 +34,7 @@ pub(super) async fn apply(
     let part_count = parts.len();
     let part_request = |part: Vec<&Document>| ApplyDocuments {
         prune: None,
+        prune_fields: request.prune.clone(),
         ..with(part.into_iter().cloned().collect())
     };
     let mut requests = Vec::from_iter(parts.into_iter().map(part_request));

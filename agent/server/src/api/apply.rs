@@ -11,6 +11,7 @@ use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::{Edits, Views, WriteFailure};
 use peerage_services::apply::HostUnderlay;
+use peerage_types::sealing::is_sealed;
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::network_records::with_network_records;
@@ -29,15 +30,15 @@ async fn apply_documents(
     visibility: &VisibilityFilter,
     request: ApplyDocuments,
 ) -> ApiResult<Applied> {
-    let ApplyDocuments { documents, prune, dry_run, wait, timeout } = request;
+    let ApplyDocuments { documents, prune, prune_fields, dry_run, wait, timeout } = request;
     let wanted = documents.into_iter().map(document_edit).collect::<ApiResult<Edits>>()?;
     check_templates(node, Vec::from_iter(wanted.iter().map(|(path, edit)| (path, edit))))
         .await
         .map_err(RequestError::into_plain)?;
-    // Parsing rejects an empty path, which would otherwise prune all documents.
-    let prune = prune.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
-    let prune = prune.map_err(|e| bad_name_error(&e))?;
+    let prune_fields = parse_prefix(prune_fields.or_else(|| prune.clone()))?;
+    let prune = parse_prefix(prune)?;
     let edits = move |replica: &Replica, visibility: &VisibilityFilter| {
+        let wanted = with_pruned_fields(wanted, prune_fields, replica, visibility);
         let edits = with_prune_removals(wanted, prune, replica, visibility)?;
         validation::prepare_edits(
             replica,
@@ -148,6 +149,37 @@ fn document_edit(document: Document) -> ApiResult<(Path, Edit)> {
     let set = settings::parse_fields(document.fields)
         .map_err(|error| ApiError { message: format!("{path}: {}", error.message), ..error })?;
     Ok((path, Edit { set, ..Edit::default() }))
+}
+
+/// Parses the path below which to prune. It rejects an empty one, which would prune all documents.
+fn parse_prefix(path: Option<String>) -> ApiResult<Option<Path>> {
+    let parsed = path.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
+    parsed.map_err(|error| bad_name_error(&error))
+}
+
+/// Unsets the fields that `edits` lack in their documents at or below `prefix`. Secrets stay, because
+/// people keep them out of such files.
+fn with_pruned_fields(
+    mut edits: Edits,
+    prefix: Option<Path>,
+    replica: &Replica,
+    visibility: &VisibilityFilter,
+) -> Edits {
+    let Some(prefix) = prefix else { return edits };
+    for (path, edit) in &mut edits {
+        let Some(document) = replica.document(path) else { continue };
+        if edit.set.is_empty() || !path.is_at_or_below(&prefix) {
+            continue;
+        }
+        let kept =
+            validation::normalize_edit(replica, path, edit.clone(), &visibility.policy.roster);
+        for (field, value, _) in document.fields() {
+            if !kept.set.contains_key(field) && !is_sealed(value) {
+                edit.unset.insert(field.clone());
+            }
+        }
+    }
+    edits
 }
 
 /// Adds a removal for each document at or below `prune` that `edits` does not mention. The caller
