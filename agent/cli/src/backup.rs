@@ -32,9 +32,12 @@ pub struct BackupArgs {
     #[arg(long)]
     force: bool,
     /// Encrypt the file with the passphrase on stdin, and include the secrets, the certificate keys
-    /// and the CA
+    /// and the CA; a terminal asks for the passphrase by default
     #[arg(long, conflicts_with = "with_identity")]
     passphrase_stdin: bool,
+    /// Ask for no passphrase, and leave the secrets out, so that the file cannot rebuild the cluster
+    #[arg(long, conflicts_with = "passphrase_stdin")]
+    no_secrets: bool,
 }
 
 /// The kind of backup to ask the agent for.
@@ -45,10 +48,16 @@ enum BackupRequest {
 
 impl BackupRequest {
     fn read(args: &BackupArgs, console: &mut Console) -> Result<Self, CliError> {
-        Ok(match args.passphrase_stdin {
-            true => Self::Encrypted(MakeEncryptedBackup::new(passphrase::read_new(console)?)),
-            false => Self::Plain(MakeBackup { with_identity: args.with_identity }),
-        })
+        let asks = console.can_prompt() && !args.no_secrets && !args.with_identity;
+        if !args.passphrase_stdin && !asks {
+            return Ok(Self::Plain(MakeBackup { with_identity: args.with_identity }));
+        }
+        if !args.passphrase_stdin {
+            console.print_info(
+                "the backup includes the secrets, so it needs a passphrase; --no-secrets leaves them out",
+            );
+        }
+        Ok(Self::Encrypted(MakeEncryptedBackup::new(passphrase::read_new(console)?)))
     }
 
     async fn save(&self, client: &Client, to: &mut impl std::io::Write) -> Result<(), ApiError> {
@@ -59,7 +68,7 @@ impl BackupRequest {
         }
     }
 
-    /// Reads the saved file back, and warns of the secrets that an encrypted one lacks.
+    /// Reads the saved file back, and warns of the secrets that it lacks.
     fn verify(
         &self,
         backup: &Path,
@@ -71,15 +80,33 @@ impl BackupRequest {
             ..error
         };
         let look = client.backups()?.look;
-        let Self::Encrypted(request) = self else { return Ok(look(backup).map_err(failed)?) };
+        let Self::Encrypted(request) = self else {
+            let contents = look(backup).map_err(failed)?;
+            // The node's own keys decrypt the secrets.
+            if !contents.identity && warn_of_missing_secrets(backup, client, console)? {
+                console.warn("to include the secrets, give a passphrase with --passphrase-stdin");
+            }
+            return Ok(contents);
+        };
         let plain = BackupInput::decrypt(backup, "it".to_owned(), &request.passphrase);
         let plain = plain.map_err(failed)?;
         let contents = look(plain.path()).map_err(failed)?;
-        for missing in client.missing_secrets(plain.path())? {
-            console.warn(format_args!("a restore would leave out: {missing}"));
-        }
+        warn_of_missing_secrets(plain.path(), client, console)?;
         Ok(BackupContents { bytes: fs::metadata(backup)?.len(), ..contents })
     }
+}
+
+/// Lists the secrets that a new cluster would not get from a backup. Returns whether there are any.
+fn warn_of_missing_secrets(
+    backup: &Path,
+    client: &Client,
+    console: &mut Console,
+) -> Result<bool, CliError> {
+    let secrets = client.missing_secrets(backup)?;
+    for missing in &secrets {
+        console.warn(format_args!("a restore would leave out: {missing}"));
+    }
+    Ok(!secrets.is_empty())
 }
 
 pub(super) async fn run_backup(
@@ -138,7 +165,7 @@ pub(super) async fn run_backup(
         console
             .print_info("it contains the private keys of this node: keep it as safe as a password");
     }
-    if args.passphrase_stdin {
+    if matches!(request, BackupRequest::Encrypted(_)) {
         console.print_info("it is encrypted and contains the secrets: do not lose the passphrase");
     }
     Ok(())

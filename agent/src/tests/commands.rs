@@ -260,3 +260,19 @@ pub(super) fn to_argv(command_line: &str) -> Vec<std::ffi::OsString> {
     let command_line = command_line.split(' ').filter(|word| !word.is_empty());
     std::iter::once("peerage").chain(command_line).map(Into::into).collect()
 }
+
+#[tokio::test]
+async fn default_backup_has_the_secrets_or_lists_them() {
+    let agent = Agent::start_with_cluster().await;
+    agent.run_cli_ok("settings set app/db password=hunter2 --secret").await;
+    let dir = tempfile::tempdir().unwrap();
+    let [asked, scripted] = ["asked", "scripted"].map(|name| dir.path().join(name));
+
+    let typed = "violet tram under cheese\n".repeat(2);
+    let output =
+        agent.run_cli_with_input(&format!("backup {}", asked.display()), &typed, TERMINAL).await;
+    assert!(output.err.contains("contains the secrets"), "{output:?}");
+
+    let output = agent.run_cli_ok(&format!("backup {}", scripted.display())).await;
+    assert!(output.err.contains("would leave out") && output.err.contains("app/db"), "{output:?}");
+}

@@ -16,18 +16,19 @@ use serde::Deserialize;
 use super::backup_schedule::{self, ScheduleForm};
 use super::guests::render_backup_panels;
 use super::menu::Page;
-use super::page::{render_field, with_error_status, with_inline_code};
+use super::page::{render_checkbox, render_field, with_error_status, with_inline_code};
 use super::view::View;
 
 /// URL path of the page and of the download.
 const PATH: &str = "/backup";
 
-/// The download form. Without a passphrase, the backup is not encrypted.
+/// The download form.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct BackupForm {
     passphrase: String,
     repeated: String,
+    no_secrets: bool,
 }
 
 pub(super) fn routes() -> Router<Agent> {
@@ -99,6 +100,7 @@ fn render_download_panel(view: &View, error: Option<&ApiError>) -> Markup {
                     div.body.fields.two {
                         (render_field("download-passphrase", labels.passphrase, labels.passphrase_help, &input("passphrase")))
                         (render_field("download-repeated", labels.repeat_passphrase, "", &input("repeated")))
+                        div.wide { (render_checkbox("no_secrets", labels.no_secrets, labels.no_secrets_help, false)) }
                     }
                     div.foot { button.btn { (labels.backup_save) } }
                 }
@@ -113,11 +115,11 @@ async fn download_backup(
     headers: HeaderMap,
     form: Result<Form<BackupForm>, FormRejection>,
 ) -> Response {
-    let BackupForm { passphrase, repeated } = match form {
+    let BackupForm { passphrase, repeated, no_secrets } = match form {
         Ok(Form(form)) => form,
         // A request without a body has no content type.
         Err(FormRejection::InvalidFormContentType(_)) if !headers.contains_key(CONTENT_TYPE) => {
-            BackupForm::default()
+            BackupForm { no_secrets: true, ..BackupForm::default() }
         }
         Err(error) => {
             return view
@@ -126,7 +128,9 @@ async fn download_backup(
     };
     let sent = if passphrase != repeated {
         Err(ApiError::new(ErrorCode::BadRequest, view.messages().settings.passphrases_differ))
-    } else if passphrase.is_empty() {
+    } else if no_secrets != passphrase.is_empty() {
+        Err(ApiError::new(ErrorCode::BadRequest, view.messages().settings.passphrase_or_no_secrets))
+    } else if no_secrets {
         view.call(MakeBackup::default()).await
     } else if let Err(weak) = check_passphrase_strength(&passphrase) {
         Err(weak)
