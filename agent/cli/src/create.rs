@@ -11,8 +11,7 @@ use super::{CliError, CliResult, Client, Console};
 pub struct CreateArgs {
     /// The name of the cluster
     name: String,
-    /// Restrict unprivileged local users of the hosts to `status` and `members`, so that they
-    /// cannot read settings, users or sessions
+    /// Restrict unprivileged local users of the hosts to `status` and `members`, which is the default
     #[arg(long)]
     private: bool,
     #[command(flatten)]
@@ -48,16 +47,6 @@ async fn create_and_print(
     console.print_info(format_args!(
         "created the cluster {datacenter}, with {node} as its first node"
     ));
-    console.print_info(match request.private {
-        true => {
-            "users other than root and the group peerage see only the state of the nodes, such as \
-             `status` and `members`"
-        }
-        false => {
-            "every user of its hosts can read all settings, users and sessions, but no secrets; \
-             `peerage grant remove default:others` prevents that"
-        }
-    });
     console.print_info(
         "to add a node: run `peerage invite` here, and paste its output on the new node",
     );

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use peerage_proto::api::Exit;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -289,26 +288,17 @@ async fn events_and_notices_name_no_hidden_document() {
 }
 
 #[tokio::test]
-async fn create_warns_of_open_access_unless_private() {
-    let open = Agent::start().await;
-    let output = open.run_cli_ok("create lab").await;
-    assert!(
-        output.err.contains("every user of") && output.err.contains("default:others"),
-        "{output:?}"
-    );
-
-    let by_command = Agent::start().await;
-    let by_form = Agent::start().await;
-    by_command.run_cli_ok("create lab --private").await;
-    let root = by_form.sign_in_as_root().await;
-    assert!(by_form.request_https("GET /", &[&root], "").await.body.contains("name=\"private\""));
-    by_form.request_https("POST /create", &[&root, FORM], "name=lab&private=true").await;
-    for agent in [by_command, by_form] {
+async fn other_local_users_see_only_the_state_of_the_nodes_by_default() {
+    for command in ["create lab", "create lab --private"] {
+        let agent = Agent::start().await;
+        agent.run_cli_ok(command).await;
         let grants = agent.run_cli_ok("grant list --json").await.json();
         let of_others =
             grants.as_array().unwrap().iter().filter(|grant| grant["to"] == "local:others");
         let of_others: Vec<_> = of_others.map(|grant| (&grant["role"], &grant["path"])).collect();
         assert_eq!(of_others, [(&json!("StatusViewer"), &json!("/nodes"))]);
-        assert_eq!(agent.run_cli("create lab --private").await.exit, Exit::Refused);
+
+        agent.run_cli_ok("grant remove default:others").await;
+        assert!(!agent.run_cli_ok("grant list").await.out.contains("local:others"));
     }
 }

@@ -9,8 +9,7 @@ use serde::Deserialize;
 
 use super::input::{FieldError, Input};
 use super::page::{
-    Width, render_checkbox, render_field, render_panel, short_id, with_error_status,
-    with_inline_code,
+    Width, render_field, render_panel, short_id, with_error_status, with_inline_code,
 };
 use super::view::View;
 use super::{administrator, identity};
@@ -19,7 +18,6 @@ use super::{administrator, identity};
 #[derive(Default)]
 pub(super) struct StartPageInput<'t> {
     pub(super) name: &'t str,
-    pub(super) private: bool,
     pub(super) token: &'t str,
     /// Why the pasted invitation string cannot be parsed, in the user's language.
     pub(super) mistake: Option<&'t str>,
@@ -65,7 +63,7 @@ pub(super) async fn render_start_page(
                     }
                 }
             }
-            div.two-ways { (render_create_cluster_form(view, submitted.name, submitted.private, name_error.as_ref())) (render_join_form(view, submitted.token, submitted.mistake)) }
+            div.two-ways { (render_create_cluster_form(view, submitted.name, name_error.as_ref())) (render_join_form(view, submitted.token, submitted.mistake)) }
             (render_panel(labels.this_host, &render_host_details(view, &status)))
         }
     };
@@ -75,7 +73,6 @@ pub(super) async fn render_start_page(
 fn render_create_cluster_form(
     view: &View,
     submitted: &str,
-    private: bool,
     error: Option<&FieldError<'_>>,
 ) -> Markup {
     let labels = &view.messages().start;
@@ -86,7 +83,6 @@ fn render_create_cluster_form(
             div.body {
                 p.soft { (labels.for_first) }
                 (Input::new("name", labels.name, submitted).help(labels.name_help).required().render(view, error))
-                (render_checkbox("private", labels.private, labels.private_help, private))
                 ul.dots.small { li { (labels.no_quorum) } li { (labels.no_role) } }
                 p.soft.small { (with_inline_code(labels.from_backup)) }
             }
@@ -130,18 +126,16 @@ fn render_host_details(view: &View, status: &Status) -> Markup {
 #[derive(Deserialize)]
 pub(super) struct CreateClusterForm {
     name: String,
-    #[serde(default)]
-    private: bool,
 }
 
 pub(super) async fn create_cluster(view: View, Form(form): Form<CreateClusterForm>) -> Response {
-    let CreateClusterForm { name, private } = form;
-    match view.call(CreateDataCenter { name: name.clone(), private }).await {
+    let CreateClusterForm { name } = form;
+    match view.call(CreateDataCenter { name: name.clone(), private: false }).await {
         Ok(_) => Redirect::to(administrator::PATH).into_response(),
         Err(error) => {
             render_start_page(
                 &view,
-                StartPageInput { name: &name, private, ..StartPageInput::default() },
+                StartPageInput { name: &name, ..StartPageInput::default() },
                 Some(&error),
             )
             .await

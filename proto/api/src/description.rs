@@ -133,7 +133,7 @@ pub(crate) fn possible_errors(method: Method, fields: &[Field]) -> Vec<ErrorCode
     let is_possible = |code: &ErrorCode| match code {
         ErrorCode::Changed => is_conditional,
         ErrorCode::TooLarge => method.has_body(),
-        ErrorCode::Full | ErrorCode::NeedsForce => !method.is_read_only(),
+        ErrorCode::Full | ErrorCode::NeedsForce | ErrorCode::NotReached => !method.is_read_only(),
         // Only returned for requests with a method other than this operation's.
         ErrorCode::MethodNotAllowed => false,
         _ => true,

@@ -67,9 +67,7 @@ pub enum ErrorCode {
     /// Client-side only: the agent cannot be reached.
     #[schemars(skip)]
     Unreachable,
-    /// Client-side only: the write is committed on this node, but did not reach the other nodes in
-    /// time.
-    #[schemars(skip)]
+    /// The change is in effect on this node, but did not reach the other nodes in time.
     NotReached,
     /// A code introduced by a newer version.
     #[serde(other)]
@@ -79,7 +77,7 @@ pub enum ErrorCode {
 
 impl ErrorCode {
     /// The codes that an agent can return, sorted by HTTP status.
-    pub const OF_AGENTS: [Self; 14] = [
+    pub const OF_AGENTS: [Self; 15] = [
         Self::BadRequest,
         Self::Unauthenticated,
         Self::Forbidden,
@@ -93,6 +91,7 @@ impl ErrorCode {
         Self::Failed,
         Self::Busy,
         Self::NodeUnreachable,
+        Self::NotReached,
         Self::Full,
     ];
 
@@ -110,8 +109,8 @@ impl ErrorCode {
             Self::Full => 507,
             Self::Failed => 502,
             Self::Busy => 503,
-            Self::NodeUnreachable => 504,
-            Self::Internal | Self::Unreachable | Self::NotReached | Self::Unknown => 500,
+            Self::NodeUnreachable | Self::NotReached => 504,
+            Self::Internal | Self::Unreachable | Self::Unknown => 500,
         }
     }
 

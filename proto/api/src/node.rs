@@ -186,8 +186,7 @@ pub struct Notice {
 pub struct CreateDataCenter {
     /// The name of the cluster.
     pub name: String,
-    /// Whether to restrict the hosts' non-root users to viewing the state of the nodes. By default
-    /// they are allowed to read all settings, users and sessions, but no secrets.
+    /// Has no effect: the hosts' unprivileged users always start out seeing only the state of the nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub private: bool,
 }

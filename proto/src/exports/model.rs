@@ -15,8 +15,7 @@ pub mod access {
         RECOVERY_CODES, Rank, Refusal, Resource, ResourcePath, ResourcePathError, RoleRef,
         SCOPES_MAX, SESSION_LIFETIME_MAX, Scope, Subject, TOKEN_PREFIX, TOTP_KEY_BYTES, Ticket,
         TicketError, Times, Token, TokenError, TooManyAttempts, TotpKey, TotpState, User,
-        VerifiedCode, access_name, check_password, is_recovery_code,
-        private_cluster_permission_edits, recovery_code, same_name,
+        VerifiedCode, access_name, check_password, is_recovery_code, recovery_code, same_name,
     };
 
     #[doc(hidden)]

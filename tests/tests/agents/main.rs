@@ -51,6 +51,7 @@ mod released_data;
 mod remote;
 mod resources;
 mod restarts;
+mod revocations;
 mod rollouts;
 mod secret_destinations;
 mod secret_leaks;

@@ -20,7 +20,7 @@ use super::{Node, NodeError};
 use crate::admission::join::{Dialler, JoinError, Joiner, SeedDialError};
 use crate::admission::steps::JoinProgress;
 use crate::membership::Membership;
-use crate::replica::{Edits, WriteFailure, new_incarnation};
+use crate::replica::{WriteFailure, new_incarnation};
 
 /// Timeout for a dry run of a join.
 const CHECK_JOIN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -46,19 +46,6 @@ impl Node {
     /// # Errors
     /// [`NodeError`].
     pub async fn create(&self, name: &str, actor: Actor) -> Result<Arc<Membership>, NodeError> {
-        self.create_with_edits(name, actor, Edits::new()).await
-    }
-
-    /// Creates a cluster with additional edits in its first commit.
-    ///
-    /// # Errors
-    /// [`NodeError`].
-    pub async fn create_with_edits(
-        &self,
-        name: &str,
-        actor: Actor,
-        initial: Edits,
-    ) -> Result<Arc<Membership>, NodeError> {
         let mut transition = self.transition.lock().await;
         self.check_standalone()?;
         let name = datacenter_name(name)?;
@@ -71,8 +58,7 @@ impl Node {
         let admission =
             Roster::default().admission(&me, &own, &self.addresses(), None, now.wall_ms);
         let founding = Roster::create_cluster_edit(&name, now.wall_ms);
-        let mut edits = vec![(datacenter_path(), founding), (member_path(&me), admission)];
-        edits.extend(initial);
+        let edits = vec![(datacenter_path(), founding), (member_path(&me), admission)];
         let (_, outputs) = replica.write_all(edits, actor.clone(), new_incarnation(), now)?;
         self.become_member(replica, &outputs).await?;
         let message = format!("{} created the cluster {name} on {own}", actor.who);

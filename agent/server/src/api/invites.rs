@@ -250,8 +250,10 @@ impl Serve<RevokeInvite> for Agent {
             let edits = (!record.revoked).then(revoking).into_iter().collect();
             Ok::<_, ApiError>((InviteRecord { revoked: true, ..record.clone() }, edits))
         };
-        let revoked = membership.replica.transact(actor, false, decide).await;
-        let (revoked, _) = revoked.map_err(transaction_error_to_api)?;
+        let wants_receipt = true;
+        let revoked = membership.replica.transact(actor, wants_receipt, decide).await;
+        let (revoked, write) = revoked.map_err(transaction_error_to_api)?;
+        super::revocation::wait_for_second_node(&membership, &write).await?;
         Ok(invite_to_api(&revoked, &membership.roster(), now_ms))
     }
 }

@@ -53,6 +53,7 @@ mod quota;
 mod realm_trust;
 mod redaction;
 mod resources;
+mod revocation;
 mod rights;
 mod rollback;
 mod rollout;

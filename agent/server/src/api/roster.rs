@@ -211,6 +211,7 @@ async fn write_removal(
     if let Some(member) = roster.member(&id).filter(|member| member.is_current()) {
         return Err(still_member_error(member));
     }
+    super::revocation::wait_for_second_node(&membership, &acknowledged).await?;
     Ok(Removed {
         name,
         id: id.to_string(),

@@ -12,7 +12,7 @@ use peerage_cluster::admission::check::Check;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_crdt::Actor;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{AuditStamp, Caller, private_cluster_permission_edits};
+use peerage_model::access::Caller;
 use peerage_node::admission::join::JoinError;
 use peerage_node::admission::steps::Step;
 use peerage_node::node::{self, Node, NodeError, SeedReconnectResult};
@@ -169,14 +169,7 @@ async fn create_cluster(
     actor: Actor,
     request: CreateDataCenter,
 ) -> ApiResult<Created> {
-    let touch = AuditStamp { by: node.id(), actor: actor.clone(), at_ms: node.now().wall_ms };
-    let initial = if request.private {
-        private_cluster_permission_edits(&touch, rand::random)
-    } else {
-        Vec::new()
-    };
-    let membership =
-        node.create_with_edits(&request.name, actor, initial).await.map_err(node_error)?;
+    let membership = node.create(&request.name, actor).await.map_err(node_error)?;
     Ok(Created {
         datacenter: Named {
             name: membership.roster().datacenter_name.clone(),

@@ -148,13 +148,20 @@ texts! {
         backup_restores:
             "`peerage restore FILE` creates a new cluster from it.",
             "執行 `peerage restore FILE` 可以用它建立新的資料中心。";
-        passphrase: "Passphrase (optional)", "密語（選填）";
+        passphrase: "Passphrase", "密語";
         passphrase_help:
             "At least 15 characters. Encrypts the file, and includes the secrets, the CA and the keys of the shared \
              certificates that this node serves. A lost passphrase cannot be recovered.",
             "至少 15 個字元。加密檔案，並納入機密、CA，以及此節點所用共用憑證的金鑰。密語遺失後無法復原。";
         repeat_passphrase: "Repeat the passphrase", "再輸入一次密語";
         passphrases_differ: "the two passphrases differ", "兩次輸入的密語不同";
+        no_secrets: "Without secrets", "不含機密";
+        no_secrets_help:
+            "The file needs no passphrase. It can undo a mistake, but cannot rebuild the cluster.",
+            "檔案不需要密語。它可用來復原誤操作，但無法重建叢集。";
+        passphrase_or_no_secrets:
+            "either enter a passphrase, or choose Without secrets",
+            "請輸入密語，或勾選「不含機密」，兩者擇一";
         backup_save: "Download backup", "下載備份";
         reverts_in(&str): |path| format!("The change of {path} reverts in "), |path| format!("{path} 的變更將在 ");
         unless_confirmed: " unless you confirm it", "後復原，除非您確認";

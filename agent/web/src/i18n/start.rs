@@ -17,11 +17,6 @@ texts! {
         name_help:
             "Any text, up to 64 characters. It is shown at the top of every page.",
             "任何文字，最多 64 個字元。會顯示在每一頁的最上方。";
-        private: "Private", "私有";
-        private_help:
-            "Otherwise every local user of the hosts can read all settings, users and sessions, \
-             but no secrets. In a private cluster they can only see the state of the nodes.",
-            "若不勾選，主機上的所有使用者都能讀取全部設定、使用者與工作階段（機密除外）。勾選後，他們只能查看節點狀態。";
         no_quorum:
             "No quorum: with one node, two or two hundred, each can always read and write.",
             "不需仲裁（quorum）：一個、兩個或兩百個節點，每個節點都能讀寫。";

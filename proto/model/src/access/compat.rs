@@ -370,6 +370,7 @@ impl BuiltInRole {
             Self::VmAdministrator => RoleRef::Own(RoleId(*b"vm-administrator")),
             Self::VmUser => RoleRef::Own(RoleId(*b"built-in-vm-user")),
             Self::ResourceUser => RoleRef::Own(RoleId(*b"resource-user-01")),
+            Self::StatusViewer => RoleRef::Own(RoleId(*b"status-viewer-01")),
         }
     }
 

@@ -14,7 +14,7 @@ use super::compat::RoleRef;
 use super::grant::{Grant, Grantee};
 use super::policy::Policy;
 use super::pool_membership::Reading;
-use super::privilege::{Privilege, Requirement};
+use super::privilege::{Privilege, PrivilegeArea, Requirement};
 use super::resource::Resource;
 use super::resource_path::{ResolvedResource, ResourcePath};
 use super::role::{BuiltInRole, Role};
@@ -565,15 +565,30 @@ impl Refusal<'_> {
             ) => {
                 let role = self.smallest_role().unwrap_or_default();
                 let resource_path = self.path_to_grant();
-                let on = match self.on {
-                    Resource::Anywhere => "PATH".to_owned(),
-                    _ => access.format_resource_path(&resource_path, &self.policy.roster),
+                // An object that does not exist has no path of its own, and `/` would be too much.
+                let is_unknown = resource_path.is_root()
+                    && !matches!(self.on, Resource::Root | Resource::Path(_));
+                let on = if is_unknown {
+                    "PATH".to_owned()
+                } else {
+                    access.format_resource_path(&resource_path, &self.policy.roster)
                 };
-                format!(
-                    "{} can change that: `peerage grant add --to user:{} --role {role} --path {on}`",
-                    self.format_possible_grantors(&resource_path),
-                    user.name
-                )
+                let grantors = self.format_possible_grantors(&resource_path);
+                let name = &user.name;
+                if !self.would_reveal_other_guests(privilege) {
+                    format!(
+                        "{grantors} can change that: `peerage grant add --to user:{name} --role \
+                         {role} --path {on}`"
+                    )
+                } else if privilege == Privilege::GuestMigrate {
+                    format!(
+                        "{grantors} can allow the node as a target, without its guests: `peerage \
+                         role add MigrationTarget guest.migrate` once, and `peerage grant add --to \
+                         user:{name} --role MigrationTarget --path {on} --no-propagate`"
+                    )
+                } else {
+                    format!("this concerns other guests too, so ask {grantors} to do it")
+                }
             }
             (DenyReason::Forbidden(grant), _) => {
                 let id = grant.id.map(|id| id.short()).unwrap_or_default();
@@ -632,6 +647,19 @@ impl Refusal<'_> {
         }
     }
 
+    /// Returns whether the caller is limited to some guests, and a role with the missing privilege on a
+    /// whole node or on `/` would add the others.
+    fn would_reveal_other_guests(&self, privilege: Privilege) -> bool {
+        let is_allowed = |on| {
+            let decision = decide(self.policy, self.caller, Privilege::GuestAudit.on(on));
+            matches!(decision, Decision::Allowed(_))
+        };
+        privilege.area() == PrivilegeArea::Guest
+            && matches!(self.on, Resource::Root | Resource::Node(_) | Resource::ThisNode)
+            && is_allowed(Resource::Anywhere)
+            && !is_allowed(self.on)
+    }
+
     fn hint_for_local_process(&self, process: &Process, privilege: Privilege) -> String {
         let Policy { host, me, .. } = self.policy;
         let group = &host.group;
@@ -657,7 +685,10 @@ impl Refusal<'_> {
             ),
             (Some(_), None) => format!("use sudo, or run it as a member of the group {group}"),
             (Some(_), Some(user)) => {
-                format!("use sudo, or have root run: usermod -aG {group} {user}")
+                format!(
+                    "use sudo; root can also make you an administrator of the whole cluster: usermod \
+                     -aG {group} {user}"
+                )
             }
         }
     }

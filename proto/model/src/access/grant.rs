@@ -126,11 +126,13 @@ pub struct Grant {
 /// class replaces it.
 static DEFAULTS: LazyLock<[Grant; 3]> = LazyLock::new(|| {
     Rank::ALL.map(|rank| {
-        let role = match rank {
-            Rank::Root | Rank::Group => BuiltInRole::Administrator,
-            Rank::Others => BuiltInRole::Auditor,
+        let (role, path) = match rank {
+            Rank::Root | Rank::Group => (BuiltInRole::Administrator, "/"),
+            // On `/`, `member.audit` would also list the invitations.
+            Rank::Others => (BuiltInRole::StatusViewer, "/nodes"),
         };
-        Grant::new(Grantee::Local(rank, None), role.reference(), ResourcePath::root())
+        let path = ResourcePath::parse_stored(path).expect("both paths exist");
+        Grant::new(Grantee::Local(rank, None), role.reference(), path)
     })
 });
 
@@ -153,7 +155,7 @@ impl Grant {
     }
 
     /// Returns the default grants for local users. Root and members of the agent's configured Unix
-    /// group are administrators through any node; all other users have read access.
+    /// group are administrators through any node; all other users see the members and their health.
     pub fn defaults() -> &'static [Self; 3] {
         &DEFAULTS
     }

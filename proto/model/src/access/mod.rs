@@ -20,11 +20,11 @@ mod events;
 mod grant;
 mod inheritance;
 mod names;
+mod narrowing;
 mod password;
 mod policy;
 mod pool;
 mod pool_membership;
-mod private;
 mod privilege;
 mod privilege_set;
 mod realm;
@@ -57,7 +57,6 @@ pub use password::{PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, PasswordError, check_
 pub use policy::{Host, Policy};
 pub use pool::{ExpectedVm, POOLS_MAX, Pool, PoolEntry, Pools};
 pub use pool_membership::{GuestPools, PoolChange};
-pub use private::private_cluster_permission_edits;
 pub use privilege::{ParsePrivilegeError, Privilege, PrivilegeArea, Requirement};
 pub use privilege_set::PrivilegeSet;
 pub use realm::{

@@ -38,11 +38,11 @@ privileges! {
     /// Changing the cluster as a whole.
     DataCenterModify: "dc.modify", DataCenter, Action, roles [Operator];
     /// Viewing a node's own state.
-    NodeAudit: "node.audit", Node, Audit, roles [Auditor, Operator];
+    NodeAudit: "node.audit", Node, Audit, roles [Auditor, Operator, StatusViewer];
     /// Changing a node's own state.
     NodeModify: "node.modify", Node, Action, roles [Operator];
     /// Viewing the members.
-    MemberAudit: "member.audit", Member, Audit, roles [Inviter, Auditor, Operator];
+    MemberAudit: "member.audit", Member, Audit, roles [Inviter, Auditor, Operator, StatusViewer];
     /// Renaming, accepting and removing members.
     MemberModify: "member.modify", Member, Action, roles [Operator];
     /// Inviting nodes to the cluster.

@@ -35,6 +35,8 @@ pub enum BuiltInRole {
     VmUser,
     /// Uses storages and networks for VMs, without changing them.
     ResourceUser,
+    /// Views the members and their health.
+    StatusViewer,
 }
 
 impl BuiltInRole {
@@ -49,6 +51,7 @@ impl BuiltInRole {
         Self::VmAdministrator,
         Self::VmUser,
         Self::ResourceUser,
+        Self::StatusViewer,
     ];
 
     /// Returns the name of the role.
@@ -63,6 +66,7 @@ impl BuiltInRole {
             Self::VmAdministrator => "VmAdministrator",
             Self::VmUser => "VmUser",
             Self::ResourceUser => "ResourceUser",
+            Self::StatusViewer => "StatusViewer",
         }
     }
 
@@ -87,6 +91,7 @@ impl BuiltInRole {
                 "uses storages and networks for disks, CDs, backups and network cards, without \
                  changing them or their images"
             }
+            Self::StatusViewer => "views the state of the nodes, but no settings, guests or users",
         }
     }
 }

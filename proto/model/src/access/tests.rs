@@ -953,8 +953,9 @@ impl Case {
             |rank| self.grants.iter().filter(on_all).any(|g| g.to == GeneratedGrantee::Local(rank));
         let by_default = match who {
             OracleCaller::Local(of) => Rank::ALL.into_iter().any(|rank| {
-                let may =
-                    rank != Rank::Others || BuiltInRole::Auditor.privileges().contains(privilege);
+                let sees_status = path.starts_with("/nodes")
+                    && BuiltInRole::StatusViewer.privileges().contains(privilege);
+                let may = rank != Rank::Others || sees_status;
                 of <= rank && !replaced(rank) && may
             }),
             _ => false,

@@ -6,7 +6,8 @@ use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
-    Access, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, Role, Subject,
+    Access, BuiltInRole, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, ResourcePath,
+    Role, Subject,
 };
 use peerage_types::id::GrantId;
 
@@ -170,8 +171,8 @@ impl Serve<RemoveGrant> for Agent {
                 Some(until_ms) => Grant::suspend_edit(touch, until_ms),
                 None => Grant::revoke_edit(touch),
             };
-            // A built-in default grant is not stored, so it cannot be deleted. An explicit grant
-            // overrides it, so store an explicit copy that is already revoked.
+            // A built-in default grant is not stored, so it cannot be deleted. An explicit grant on
+            // `/` overrides it, so store one that is already revoked, with a role that all releases know.
             if let Some(rank) = request.id.strip_prefix(DEFAULT_ID_PREFIX) {
                 if until_ms.is_some() {
                     let message = "a default permission cannot be suspended temporarily";
@@ -183,7 +184,9 @@ impl Serve<RemoveGrant> for Agent {
                 let is_it = |grant: &&Grant| matches!(grant.to, Grantee::Local(one, _) if one.as_str() == rank);
                 let default =
                     defaults.find(is_it).ok_or_else(|| not_found_error("grant", &request.id))?;
-                let mut edit = default.create_edit(touch);
+                let auditor = BuiltInRole::Auditor.reference();
+                let mut edit =
+                    Grant::new(default.to, auditor, ResourcePath::root()).create_edit(touch);
                 edit.set.extend(ending.set);
                 let path = Subject::Grant(GrantId(rand::random())).path();
                 return Ok((grant_to_api(default, policy), vec![(path, edit)]));

@@ -14,6 +14,7 @@ use peerage_types::id::GroupId;
 use peerage_types::time::Hlc;
 
 use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::revocation::wait_for_second_node;
 use crate::api::{Agent, ApiResult, authorize_operation};
 
 /// The state that an access-control transaction reads.
@@ -42,7 +43,8 @@ pub(super) async fn commit_access_edits<O: Operation, T: Send + 'static>(
     commit_access_edits_unchecked(agent, caller, checked).await
 }
 
-/// Commits the edits that `decide` returns, without checking the caller's privileges.
+/// Commits the edits that `decide` returns, without checking the caller's privileges. If they can take
+/// access away, it fails unless another node stores them in time.
 pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
     agent: &Agent,
     caller: &Caller,
@@ -58,22 +60,27 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
         Caller::Process(process) => policy.host.rank(process) == Rank::Root,
         _ => false,
     };
-    let transacted = membership.replica.transact(actor, false, move |replica, views| {
+    let wants_receipt = true;
+    let transacted = membership.replica.transact(actor, wants_receipt, move |replica, views| {
         let roster = views.roster.clone();
         let access = views.access.clone();
         let now = Policy { roster, access: access.clone(), ..policy };
         let tx = AccessTxContext { replica, access: &access, policy: &now, audit_stamp: &touch };
         let (answer, edits) = decide(&tx)?;
+        let after = access.with_edits(replica, &edits, Hlc::at(now.now_ms));
+        let is_revocation = after.may_be_narrowed_by(&edits);
         if !may_lock_out {
-            let after = access.with_edits(replica, &edits, Hlc::at(now.now_ms));
             check_no_lockout(&now, &Policy { access: Arc::new(after), ..now.clone() })?;
         }
-        Ok((answer, edits))
+        Ok(((answer, is_revocation), edits))
     });
-    let (answer, _) = transacted.await.map_err(|error| match error {
+    let ((answer, is_revocation), write) = transacted.await.map_err(|error| match error {
         TransactionError::Decided(error) => error,
         TransactionError::Failed(failure) => RequestError::from(write_error_to_api(failure)),
     })?;
+    if is_revocation {
+        wait_for_second_node(&membership, &write).await?;
+    }
     Ok((answer, agent.sign_in.rights().policy()))
 }
 

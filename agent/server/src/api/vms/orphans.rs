@@ -109,7 +109,7 @@ impl Agent {
         }
         problems.dedup();
         // The last record of each UUID stays in the map.
-        found.sort_by_key(|vm| vm.generation);
+        found.sort_by_key(|vm| (vm.generation, vm.revision));
         Ok((found.into_iter().map(|vm| (vm.id.clone(), vm)).collect(), problems))
     }
 }

@@ -9,8 +9,8 @@ use super::{
     user_caller,
 };
 use crate::access::{
-    Access, ApiToken, AuditStamp, AuthMethod, BuiltInRole, Caller, Grant, Grantee, Pool, Privilege,
-    Resource, Scope, Subject, Token, User, decide, reused_vmid_edits,
+    Access, ApiToken, AuditStamp, AuthMethod, BuiltInRole, Caller, Decision, Grant, Grantee, Pool,
+    Privilege, Resource, Scope, Subject, Token, User, decide, reused_vmid_edits,
 };
 use crate::guests::{Engine, Guest, GuestKey, Kind, State, vm_index};
 use crate::succession::replacement_edits;
@@ -231,5 +231,26 @@ fn new_guest_with_a_reused_vmid_is_not_in_the_pool() {
         let access = Access::of(&side.replica);
         side.write_all(reused_vmid_edits(&side.replica, &access, &[guest(machine)], &stamp));
         assert_eq!(Access::of(&side.replica).pools_of(node, Engine::Pve, "100").sure, expected);
+    }
+}
+
+#[test]
+fn hint_for_a_team_never_covers_other_guests() {
+    let (mut side, [_, target, _]) = cluster();
+    side.add_rule(BuiltInRole::VmAdministrator, "/pools/dev", false);
+    let policy = policy_of(&side);
+    let caller = user_caller(ALICE);
+    let node = target.to_string();
+
+    for requirement in [
+        Privilege::GuestMigrate.on(Resource::Node(&node)),
+        Privilege::GuestPower.on(Resource::Node(&node)),
+        Privilege::GuestBackup.on(Resource::Root),
+    ] {
+        let Decision::Refused(refusal) = decide(&policy, &caller, requirement) else {
+            panic!("allowed")
+        };
+        let hint = refusal.hint();
+        assert!(!hint.contains("grant add") || hint.contains("--no-propagate"), "{hint}");
     }
 }
