@@ -69,6 +69,7 @@ fn run_subprocess() -> Option<ExitCode> {
         peerage_helper::vms::OBSERVER => report(peerage_vms::observer_main()),
         peerage_vms::DISARM => report(peerage_vms::disarm_main()),
         peerage_vms::GUARD => report(peerage_vms::guard_main()),
+        peerage_helper::watchdog::CHOOSE => report(peerage_helper::watchdog::choose_main()),
         peerage_vms::SHUTDOWN => report(peerage_vms::shutdown_main()),
         peerage_vms::STARTUP => {
             let step = arguments.next().and_then(|step| step.into_string().ok());

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use peerage_base::atomic_file::Replacement;
+use peerage_base::transient_unit::installed_binary;
 
 use super::allowlist::FILE;
 use super::boot_volumes::is_supported;
@@ -12,6 +13,7 @@ use super::mount::UNIT_DIR;
 use super::program::{require_installed, run_with};
 use super::shutdown_unit::{self, systemctl, write_and_enable};
 use super::vms::{FAILOVER_MARKER, create_state_dir, state_dir};
+use super::watchdog;
 
 const GUARD: &str = "peerage-failover.service";
 const SANLOCK: &str = "sanlock.service";
@@ -35,10 +37,11 @@ ExecStart=/usr/sbin/sanlock daemon $sanlock_opts -w 1 -U root
 
 /// It replaces Debian's own step, which loads no driver, and fails if root has set `enabled=1`.
 const WDMD_DROP_IN: &str = "\
-# `peerage helper allow failover` writes this file. A host without a watchdog gets the kernel's.
+# `peerage helper allow failover` writes this file. wdmd gets a tested watchdog, or else the kernel's.
 [Service]
+EnvironmentFile=-/run/peerage-watchdog
 ExecStartPre=
-ExecStartPre=-/bin/sh -c 'test -e /dev/watchdog || modprobe softdog'
+ExecStartPre=-\"@BINARY@\" @choose-watchdog
 ";
 
 /// Makes sanlock use a watchdog, and starts the guard.
@@ -51,9 +54,10 @@ pub fn install(allowlist_path: &Path) -> io::Result<()> {
     }
     require_installed("sanlock").map_err(io::Error::other)?;
     shutdown_unit::install(allowlist_path)?;
-    write_drop_in(SANLOCK, SANLOCK_DROP_IN)?;
-    write_drop_in(WDMD, WDMD_DROP_IN)?;
-    systemctl(&["daemon-reload"])?;
+    write_drop_ins()?;
+    if watchdog::check(Path::new("/"), watchdog::DEFAULT_TIMEOUT).is_err() {
+        stop_idle_daemons()?;
+    }
 
     if let Err(error) = systemctl(&["enable", "--now", WDMD]) {
         return Err(io::Error::other(format!(
@@ -69,6 +73,41 @@ pub fn install(allowlist_path: &Path) -> io::Result<()> {
     fs::write(create_state_dir(allowlist_path)?.join(FAILOVER_MARKER), "")
 }
 
+/// Updates the options of sanlock and wdmd, for their next start.
+///
+/// # Errors
+/// A file cannot be written, or systemd refuses.
+pub fn write_drop_ins() -> io::Result<()> {
+    let mut is_changed = false;
+    for (unit, template) in [(SANLOCK, SANLOCK_DROP_IN), (WDMD, WDMD_DROP_IN)] {
+        let text = template.replace("@BINARY@", &installed_binary()?.to_string_lossy());
+        let directory = Path::new(UNIT_DIR).join(format!("{unit}.d"));
+        let file = directory.join("peerage.conf");
+        if fs::read_to_string(&file).ok().as_ref() != Some(&text) {
+            fs::create_dir_all(&directory)?;
+            Replacement::new(file).mode(0o644).write(text.as_bytes())?;
+            is_changed = true;
+        }
+    }
+    if is_changed { systemctl(&["daemon-reload"]) } else { Ok(()) }
+}
+
+/// Stops sanlock and wdmd, so that the next start chooses a watchdog again.
+fn stop_idle_daemons() -> io::Result<()> {
+    let status = run_with(&["sanlock", "client", "status"], "", &[]).unwrap_or_default();
+    if has_lockspace(&status) {
+        return Err(io::Error::other(
+            "sanlock uses a watchdog that fires too late, and cannot change it now: migrate the VMs \
+             with failover away, and reboot this host",
+        ));
+    }
+    systemctl(&["stop", SANLOCK, WDMD])
+}
+
+fn has_lockspace(status: &str) -> bool {
+    status.lines().any(|line| line.starts_with("s "))
+}
+
 /// Starts sanlock, or restarts it if it has other options.
 fn start_sanlock() -> io::Result<()> {
     systemctl(&["enable", "--now", SANLOCK])?;
@@ -76,7 +115,7 @@ fn start_sanlock() -> io::Result<()> {
     if status.contains(" use_watchdog=1\n") && status.contains(" uid=0\n") {
         return Ok(());
     }
-    if status.lines().any(|line| line.starts_with("s ")) {
+    if has_lockspace(&status) {
         return Err(io::Error::other(
             "another program uses sanlock with other options: end that use, or reboot this host",
         ));
@@ -96,12 +135,6 @@ fn wait_for_sanlock() -> io::Result<String> {
         thread::sleep(START_INTERVAL);
     }
     Err(io::Error::other("sanlock does not answer: see `systemctl status sanlock`"))
-}
-
-fn write_drop_in(unit: &str, text: &str) -> io::Result<()> {
-    let directory = Path::new(UNIT_DIR).join(format!("{unit}.d"));
-    fs::create_dir_all(&directory)?;
-    Replacement::new(directory.join("peerage.conf")).mode(0o644).write(text.as_bytes())
 }
 
 /// Returns why the VMs in a state directory would not be fenced, or not give their leases up when

@@ -55,6 +55,7 @@ mod updates;
 mod vm_policy;
 pub mod vms;
 mod volume;
+pub mod watchdog;
 mod webroot;
 mod write;
 

@@ -55,6 +55,10 @@ struct Guard {
 /// `/run` cannot be written.
 pub fn guard_main() -> Result<()> {
     log::begin(io::stderr);
+    // After an upgrade, the next boot must not use the options of the former release.
+    if let Err(error) = peerage_helper::failover_units::write_drop_ins() {
+        warn!(%error, "cannot update the units of sanlock and wdmd");
+    }
     let state = StateDir(state_dir(Path::new(FILE)));
     let mut guard = Guard { state, marks: Marks::create()?, answered_at: Instant::now() };
     let mut last_error = None;

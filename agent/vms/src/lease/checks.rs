@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
+use std::path::Path;
 
 use peerage_guest::vm::VmErrorKind;
 use peerage_guest::vm::failover::{FailoverHost, WatchdogState};
-use peerage_helper::failover_units;
 use peerage_helper::vms::{AllowedFailover, RECORD_EXTENSION, read_failover};
+use peerage_helper::{failover_units, watchdog};
 use peerage_vm::failover::sanlock::DaemonStatus;
 use peerage_vm::failover::{
     LockspaceState, Protection, Timeouts, check_file_system, lease_move_error, lease_storage,
@@ -41,7 +42,7 @@ fn require_policy(state: &StateDir) -> Result<AllowedFailover> {
 pub(crate) fn check_host(state: &StateDir) -> Result<Timeouts> {
     let policy = require_policy(state)?;
     let status = sanlock::status()?;
-    check_watchdog(&status)?;
+    check_watchdog_device(&status)?;
     if !status.is_root {
         fail!(Refused, "sanlock does not run as root, so it cannot open the leases: {REMEDY}");
     }
@@ -71,9 +72,18 @@ fn check_watchdog(status: &DaemonStatus) -> Result<()> {
     Ok(())
 }
 
+/// Also checks the device. A host that fails only this takes no further VMs, but still starts its own.
+fn check_watchdog_device(status: &DaemonStatus) -> Result<()> {
+    check_watchdog(status)?;
+    if let Err(why) = watchdog::check(Path::new("/"), status.watchdog_timeout.into()) {
+        fail!(Refused, "{why}: {REMEDY}");
+    }
+    Ok(())
+}
+
 pub(crate) fn describe_host(state: &StateDir) -> Result<FailoverHost> {
     let watchdog = match sanlock::status() {
-        Ok(status) if check_watchdog(&status).is_err() => WatchdogState::Missing,
+        Ok(status) if check_watchdog_device(&status).is_err() => WatchdogState::Missing,
         Ok(status) if has_pinned_lockspace(&status) => WatchdogState::Armed,
         Ok(_) => WatchdogState::Standby,
         Err(_) => WatchdogState::Unknown,
@@ -225,7 +235,7 @@ pub(crate) fn check_spec(
         fail!(
             Refused,
             "{name} would fail over without its UEFI variables or its TPM's state: use \
-             --store-secrets true, which keeps them on its storage, unencrypted"
+             --store-secrets true, which keeps them on its storage"
         );
     }
     Ok(())

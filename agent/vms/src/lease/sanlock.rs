@@ -83,7 +83,7 @@ pub(crate) fn status() -> Result<DaemonStatus> {
     }
 }
 
-/// Returns whether wdmd answers. It exits if it cannot use a watchdog.
+/// Returns whether wdmd answers.
 pub(crate) fn is_wdmd_running() -> bool {
     run(&["wdmd", "--dump"], QUERY_TIMEOUT).is_ok_and(|reply| reply.text.starts_with("wdmd "))
 }
