@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 use std::{env, fs, io, thread};
 
@@ -20,8 +20,9 @@ use crate::error::run;
 use crate::host_leases;
 use crate::hypervisor::Hypervisor as _;
 use crate::lease::marks::Marks;
-use crate::libvirt::Libvirt;
+use crate::libvirt::{Libvirt, SAVE_TIMEOUT};
 use crate::log;
+use crate::paused_vms;
 use crate::state::StateDir;
 
 /// The first argument that selects the shutdown.
@@ -81,28 +82,34 @@ fn shut_down_all(state: &StateDir) -> Result<()> {
         groups.entry(startup.rank()).or_default().push((id, timeout));
     }
     for group in groups.into_values().rev() {
-        shut_down_together(group);
+        shut_down_together(state, group);
     }
-    Ok(())
+    paused_vms::save_foreign(state)
 }
 
 /// Shuts VMs down at once, each within its timeout, and waits for all of them.
-fn shut_down_together(vms: Vec<(VmId, Duration)>) {
+fn shut_down_together(state: &StateDir, vms: Vec<(VmId, Duration)>) {
     let longest = vms.iter().map(|(_, timeout)| *timeout).max().unwrap_or_default();
-    let (running, all_ended) = mpsc::channel::<()>();
+    let mut deadline = Instant::now() + longest + DESTROY_TIMEOUT;
+    // A thread sends a later deadline if it needs one, and drops its sender at its end.
+    let (running, deadlines) = mpsc::channel();
     // Each VM has its own thread and connection, since a call blocks while its QEMU hangs.
     for (id, timeout) in vms {
         let running = running.clone();
+        let state = StateDir(state.0.clone());
         thread::spawn(move || {
-            if let Err(error) = shut_down(&id, timeout) {
+            if let Err(error) = shut_down(&state, &id, timeout, &running) {
                 warn!(vm = %id, %error, "cannot stop the VM");
             }
-            drop(running);
         });
     }
     drop(running);
-    if all_ended.recv_timeout(longest + DESTROY_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-        warn!("libvirt has not stopped all VMs");
+    loop {
+        match deadlines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            Ok(later) => deadline = deadline.max(later),
+            Err(RecvTimeoutError::Disconnected) => return,
+            Err(RecvTimeoutError::Timeout) => return warn!("libvirt has not stopped all VMs"),
+        }
     }
 }
 
@@ -137,7 +144,12 @@ fn read_timeout() -> Duration {
     }
 }
 
-fn shut_down(id: &VmId, timeout: Duration) -> Result<()> {
+fn shut_down(
+    state: &StateDir,
+    id: &VmId,
+    timeout: Duration,
+    deadlines: &Sender<Instant>,
+) -> Result<()> {
     let libvirt = Libvirt::new()?;
     let started = Instant::now();
     let mut next_request = started;
@@ -151,7 +163,6 @@ fn shut_down(id: &VmId, timeout: Duration) -> Result<()> {
                 }
                 next_request = Instant::now() + REQUEST_INTERVAL;
             }
-            // A paused VM is never resumed, because another host may own its disks by now.
             Ok(RunState::PausedByUser | RunState::PausedByMigration)
                 if started.elapsed() >= PAUSE_TIMEOUT =>
             {
@@ -161,6 +172,16 @@ fn shut_down(id: &VmId, timeout: Duration) -> Result<()> {
             Ok(_) | Err(_) => {}
         }
         thread::sleep(POLL_INTERVAL);
+    }
+
+    // A paused VM is never resumed, because another host may own its disks by now.
+    if let Ok(RunState::PausedByUser | RunState::PausedByMigration) = libvirt.run_state(id) {
+        // The receiver is gone only if it has stopped waiting.
+        let _ = deadlines.send(Instant::now() + SAVE_TIMEOUT);
+        match paused_vms::save(&libvirt, state, id) {
+            Ok(()) => return Ok(()),
+            Err(error) => warn!(vm = %id, %error, "cannot save the memory of the paused VM"),
+        }
     }
 
     // QEMU can still flush its disks now. Later, its storage and its network may be gone.

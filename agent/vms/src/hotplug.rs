@@ -67,6 +67,23 @@ pub(crate) fn finish(worker: &Worker, id: &VmId) -> Result<()> {
     worker.state.remove_file(id, HOTPLUG_INTENT).map_err(interrupted)
 }
 
+/// Plugs a detached disk of the committed `spec` into the running VM, which keeps it until it stops.
+pub(crate) fn plug_until_stop(
+    worker: &Worker,
+    spec: &VmSpec,
+    disk: &Disk,
+    qemu_user: QemuUser,
+) -> Result<()> {
+    let attached = Disk { is_detached: false, ..disk.clone() };
+    let mut spec = spec.clone();
+    spec.disks.retain(|other| other.index != disk.index);
+    spec.disks.push(attached.clone());
+    ownership::check_may_use(worker, &spec.id, &spec.disks)?;
+
+    let hotplug = Hotplug { worker, spec: &spec, qemu_user };
+    hotplug.change_disk(&hotplug.require_live()?, &attached)
+}
+
 /// For a dry run: takes the devices that would change at once out of `pending`, and returns a warning
 /// for each that would not.
 pub(crate) fn preview(

@@ -51,7 +51,8 @@ pub(crate) trait Hypervisor {
     /// Creates or replaces a definition.
     fn define(&self, xml: &str) -> Result<()>;
 
-    /// Removes a domain's definition and everything else that belongs to it, except for its disks.
+    /// Removes a domain's definition and everything else that belongs to it, except for its disks and
+    /// its UEFI variables.
     fn undefine(&self, id: &VmId) -> Result<()>;
 
     /// Renames a stopped domain.

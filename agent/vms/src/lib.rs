@@ -49,6 +49,7 @@ mod open_files;
 mod operations;
 mod ownership;
 mod passthrough;
+mod paused_vms;
 mod process;
 mod secure_boot;
 mod seed;

@@ -35,6 +35,8 @@ use crate::hypervisor::{
 
 /// The first start of a VM with a TPM generates keys, which can take a minute.
 const CALL_TIMEOUT: Duration = Duration::from_secs(180);
+/// systemd forces a shutdown after 30 minutes.
+pub(crate) const SAVE_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A backstop for libvirt's Perform phase, which the agent ends if it stalls.
@@ -62,6 +64,11 @@ impl Libvirt {
     /// Asks a domain's guest to shut down, and does not wait for that.
     pub(crate) fn request_shutdown(&self, id: &VmId) -> Result<()> {
         self.call(async |admin| admin.request_shutdown(id).await)
+    }
+
+    /// Writes a domain's memory to a file, from which its next start continues.
+    pub(crate) fn save(&self, id: &VmId) -> Result<()> {
+        self.call_within(SAVE_TIMEOUT, async |admin| admin.save(id).await)
     }
 
     /// Runs `call` on the connection, with the default timeout.

@@ -4,7 +4,8 @@
 //! switches the guest to the copy. From then on only the copy is current, so the pivot and the commit
 //! of the VM's [transaction](crate::transaction) must agree, and they cannot be one step. The guest
 //! is therefore paused from before the pivot until after the commit. Both volumes have the same data
-//! meanwhile, so a crash of the host loses nothing, whichever the record names.
+//! meanwhile, so a crash of the host loses nothing, whichever the record names. It stays paused until the
+//! owner records name the copy too.
 //!
 //! # What a crash leaves
 //!
@@ -112,6 +113,11 @@ pub(crate) fn copy_and_pivot(
     rbd_clients::record_open(&worker.state, id, &[destination])?;
     wait_until_ready(worker, id, target, destination)?;
 
+    // A failure after the pivot would keep the guest paused.
+    if let Some(Record { spec: Some(spec), other: Some(planned), .. }) = worker.state.read(id)? {
+        ownership::check_recordable(worker, &spec, &planned)?;
+    }
+
     journal.is_switching = true;
     journal.must_resume = worker.hypervisor.run_state(id)? == RunState::Running;
     worker.state.write_json(id, MIRROR, &journal)?;
@@ -199,14 +205,14 @@ pub(crate) fn resolve(worker: &Worker, id: &VmId) -> Result<()> {
         // The disks of a paused guest look idle, so another host may have recovered the VM.
         ownership::check_may_use(worker, id, spec.disks.iter().chain(&other.disks))?;
         if other.disk_with_source(&journal.destination).is_none() {
-            move_owner_record(worker, &other, &spec);
+            ownership::record_disks(worker, &spec, &other)?;
         } else if is_same_qemu {
             end_mirror(worker, id, &journal.target)?;
             if qemu_uses(worker, id, &journal.destination)? {
                 let record = Record::committed(qemu_user, Some(spec.clone()), other.clone());
                 worker.state.write(id, &record)?;
                 info!(vm = %id, "move committed");
-                move_owner_record(worker, &spec, &other);
+                ownership::record_disks(worker, &other, &spec)?;
             }
         } else if journal.is_switching {
             keep_both_volumes(worker, &journal, qemu_user, spec, other)?;
@@ -233,7 +239,9 @@ fn keep_both_volumes(
     let id = old.id.clone();
     let is_moved = is_defined_with(worker, &id, &journal.destination)?;
     if is_moved {
-        move_owner_record(worker, &old, &new);
+        ownership::record_disks(worker, &new, &old)?;
+    } else {
+        ownership::record_disks(worker, &old, &new)?;
     }
 
     let discarded = if is_moved { &mut old } else { &mut new };
@@ -247,15 +255,6 @@ fn keep_both_volumes(
         Record::begun(qemu_user, Some(old), new)
     };
     worker.state.write(&id, &record)
-}
-
-/// Makes the storages name the copy before the guest writes to it. With the former record, the recovery
-/// of a dead host would start the VM from the old volume. A failure must not keep the guest paused.
-fn move_owner_record(worker: &Worker, old: &VmSpec, new: &VmSpec) {
-    ownership::publish_or_warn(worker, new);
-    if let Err(error) = ownership::remove_stale(worker, old, Some(new)) {
-        worker.channel.warn_of_error(&new.id, &error);
-    }
 }
 
 /// After its restart, libvirt may no longer know why a guest is paused.

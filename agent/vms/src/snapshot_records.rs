@@ -131,3 +131,9 @@ pub(crate) fn is_rolling_back(state: &StateDir, id: &VmId) -> Result<bool> {
     let intent = state.read_json::<Intent>(id, SNAPSHOT_INTENT)?;
     Ok(intent.is_some_and(|intent| intent.action == Action::Rollback))
 }
+
+/// Returns the name of the snapshot that is being taken or removed.
+pub(crate) fn unfinished_snapshot(state: &StateDir, id: &VmId) -> Result<Option<String>> {
+    let intent = state.read_json::<Intent>(id, SNAPSHOT_INTENT)?;
+    Ok(intent.filter(|intent| intent.action == Action::Delete).map(|intent| intent.name))
+}

@@ -90,6 +90,7 @@ impl Sockets {
             memory_socket: self.path(DataChannel::Memory),
             disks_socket: self.path(DataChannel::Mirror),
             disks: mirrored_disks.map(|disk| disk.target()).collect(),
+            is_live: true,
         }
     }
 

@@ -42,6 +42,8 @@ pub(crate) const SNAPSHOT_INTENT: &str = "intent";
 pub(crate) const HOTPLUG_INTENT: &str = "hotplug";
 /// The journal of the move of a running VM's disk.
 pub(crate) const MIRROR: &str = "mirror";
+/// The ID of the boot whose shutdown has saved the memory of a paused VM.
+pub(crate) const SAVED_BOOT: &str = "saved-boot";
 /// The UEFI variables and TPM state that a restore writes after its commit.
 pub(crate) const STAGED_FIRMWARE: &str = "firmware";
 /// The records of snapshots that libvirt has yet to get, or to get back.
@@ -223,6 +225,7 @@ impl StateDir {
             SNAPSHOT_INTENT,
             STAGED_FIRMWARE,
             STAGED_SNAPSHOTS,
+            SAVED_BOOT,
             SAVED_PREFIX,
             OWNER,
         ];

@@ -12,6 +12,8 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 
 use data_encoding::BASE64;
+use peerage_guest::vm::VmId;
+use peerage_vm::domain::Domain;
 use peerage_vm::format::{Stored, lowest_format_of};
 use peerage_vm::image_header::check_qcow2;
 use peerage_vm::spec::{Disk, FileRef, FirmwareFile, StorageDir, VmSpec};
@@ -278,12 +280,39 @@ pub(crate) fn remove_unused_firmware(
     kept: &VmSpec,
 ) -> Result<()> {
     let kept_files = firmware_locations(worker, kept);
-    for (_, file) in firmware_locations(worker, discarded) {
+    for (kind, file) in firmware_locations(worker, discarded) {
         if kept_files.iter().all(|(_, other)| other.path() != file.path()) {
-            durable::unlink(&file.path())?;
+            remove_unless_shared(worker, &discarded.id, kind, &file.path())?;
         }
     }
     Ok(())
+}
+
+/// Deletes a file of the VM `id`, unless another domain has it as its UEFI variables. That happens when
+/// a definition is copied. The other files are named after their VM.
+pub(crate) fn remove_unless_shared(
+    worker: &Worker,
+    id: &VmId,
+    kind: Kind,
+    path: &str,
+) -> Result<()> {
+    if kind == Kind::Nvram
+        && let Some(file) = optional(fs::canonicalize(path).at(path))?
+    {
+        for (other, _) in worker.hypervisor.list()?.into_iter().filter(|(other, _)| other != id) {
+            // The domain may have been removed since it was listed.
+            let Some(state) = worker.hypervisor.state(&other)? else { continue };
+            for xml in state.live_xml.iter().chain([&state.xml]) {
+                if let Some(nvram) = Domain::parse(xml)?.platform.nvram
+                    && fs::canonicalize(nvram.path).is_ok_and(|used| used == file)
+                {
+                    worker.channel.report(format_args!("{path} stays, because another VM uses it"));
+                    return Ok(());
+                }
+            }
+        }
+    }
+    durable::unlink(path).map(drop)
 }
 
 /// Returns a file below a directory that is not a storage.
@@ -330,8 +359,8 @@ fn remove_files_and_tpm_dir(
     spec: &VmSpec,
     locations: &[(Kind, FileRef)],
 ) -> Result<()> {
-    for (_, file) in locations {
-        durable::unlink(&file.path())?;
+    for (kind, file) in locations {
+        remove_unless_shared(worker, &spec.id, *kind, &file.path())?;
     }
     let tpm_dir = format!("{}/{}", worker.system.tpm_dir(), spec.id);
     optional(fs::remove_dir_all(&tpm_dir).at(&tpm_dir))?;

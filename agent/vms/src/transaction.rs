@@ -34,8 +34,9 @@
 //! 2. The claims are written, the volumes are created, and the domain is defined. A crash leaves
 //!    some of these. The rollback restores the old definition, or undefines a new VM, and deletes
 //!    the new volumes.
-//! 3. The caller's last step runs. A crash is rolled back as in step 2, but a disk that has grown
-//!    stays larger. The new space of a thick logical volume is zeroed.
+//! 3. The owner records get the new disks, and the caller's last step runs. A crash is rolled back as
+//!    in step 2, the records first, but a disk that has grown stays larger. The new space of a thick
+//!    logical volume is zeroed. Another host that takes the VM over gets either spec, with whole disks.
 //! 4. The commit swaps the two specs in one atomic write. A crash after it leaves the new VM, and
 //!    the volumes of removed disks, which rolling forward deletes.
 //! 5. [`settle`] clears `other` or removes the record last, so it runs again after a crash.
@@ -43,7 +44,7 @@
 //! A recovery settles the record, as does the next operation that locks an existing VM. Until then,
 //! the hook refuses a start with a disk that would be deleted or zeroed.
 
-use peerage_guest::vm::{VmError, VmId};
+use peerage_guest::vm::{VmError, VmErrorKind, VmId};
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::Domain;
 use peerage_vm::passthrough::{Inventory, NamedInventory};
@@ -62,10 +63,10 @@ use crate::passthrough::sysfs::read_addresses;
 use crate::seed;
 use crate::staged_snapshots::record_staged;
 use crate::state::{Record, SEED};
-use crate::state_files;
+use crate::state_files::{self, Kind};
 use crate::storage::{dependents, rbd_settings, volumes};
 use crate::worker::Worker;
-use crate::{domain_name, durable, lease, mirror, moved_snapshots};
+use crate::{domain_name, lease, mirror, moved_snapshots};
 
 /// Writes the data of the new volumes of a spec, and updates their sizes.
 pub(crate) type VolumeFiller<'w> = Box<dyn FnOnce(&mut VmSpec) -> Result<()> + 'w>;
@@ -132,6 +133,9 @@ impl<'w> Transaction<'w> {
     ) -> Result<()> {
         self.prepare()?;
         info!(vm = %self.plan.spec.id, "transaction prepared");
+        if let Some(old) = &self.begun_record.spec {
+            ownership::record_disks(self.worker, &self.plan.spec, old)?;
+        }
         last_step(&mut self.plan.spec)?;
         // This write is the commit point.
         self.worker.state.write(&self.plan.spec.id, &self.committed_record())
@@ -272,6 +276,15 @@ fn apply_spec(
         return refuse_running(discarded);
     }
 
+    // The VM can start again once it is redefined, so the records come first. It cannot start while one
+    // of its storages is unavailable, and the user must be able to remove the disks on that.
+    match ownership::record_disks(worker, &spec, discarded) {
+        Err(error) if error.kind == VmErrorKind::Refused => {
+            worker.channel.warn_of_error(id, &error)
+        }
+        result => result?,
+    }
+
     // A restore from a backup leaves the firmware's files to be installed or discarded here.
     state_files::apply_staged(worker, &spec)?;
     // The definition changes before the deletion, so that it never names a deleted volume.
@@ -282,12 +295,6 @@ fn apply_spec(
         if let Some(new) = spec.successor_of(old) {
             moved_snapshots::follow_disk(worker, id, old, new)?;
         }
-    }
-    // So does the owner record. On a full storage, only the attempt after the deletion can succeed.
-    if !garbage.is_empty()
-        && let Err(error) = ownership::publish(worker, &spec)
-    {
-        warn!(vm = %id, %error, "cannot update the owner record yet");
     }
     delete_garbage(worker, discarded, Some(&spec))?;
     state_files::remove_unused_firmware(worker, discarded, &spec)?;
@@ -315,7 +322,7 @@ fn delete_vm(worker: &Worker, id: &VmId, discarded: &VmSpec) -> Result<()> {
     }
     delete_garbage(worker, discarded, None)?;
     if let Some(nvram) = &discarded.platform.nvram {
-        durable::unlink(&nvram.path)?;
+        state_files::remove_unless_shared(worker, id, Kind::Nvram, &nvram.path)?;
     }
     worker.state.remove(id)
 }

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::GuestError;
 use super::console::ConsoleAvailability;
-use super::vm::MigrationChecks;
 use super::vm::snapshot::{SnapshotChange, SnapshotList};
+use super::vm::{MigrationChecks, is_domain_name};
 
 /// Timeout for an operation that only reads.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
@@ -207,7 +207,10 @@ impl GuestOperation {
             }
             Self::Reset(guest) => guest.validate(),
             Self::ReadLog(query) => {
-                check_file_name(&query.name)?;
+                // libvirt allows wildcards and a leading dot, and its log is found without a unit.
+                if query.source.engine != Engine::Libvirt || !is_domain_name(&query.name) {
+                    check_file_name(&query.name)?;
+                }
                 check_file_name(&query.id)
             }
             Self::ListConsoles(guest) | Self::ListAddresses(guest) | Self::ListSnapshots(guest) => {

@@ -4,6 +4,9 @@
 //! token: the highest generation counts, so a late write by a former owner is harmless. A host also
 //! remembers the generation in which it got the VM, and so recognizes an outdated record.
 //!
+//! Within a generation, each change raises the *revision*, so the newest record can be told from one
+//! that a storage has missed.
+//!
 //! Release 0.3 has only the *spec copy*, which names a node but can be stale. Later versions keep
 //! writing it, with the same contents as the record.
 
@@ -40,6 +43,10 @@ pub struct OwnerRecord {
     pub owner: HostIdentity,
     /// The generation. A spec copy of 0.3 has 0.
     pub generation: u64,
+    /// The time of the last change in milliseconds, raised above that of the record before. It is 0 up
+    /// to release 0.4.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub revision: u64,
     /// Whether the owner has yet to replace the spec copy, which is therefore older.
     pub supersedes_copy: bool,
     /// Whether the owner took the VM without the consent of the former owner.
@@ -54,6 +61,13 @@ pub struct OwnerRecord {
     pub current_snapshot: Option<String>,
     /// Whether the disks may be from different points in time.
     pub is_rolling_back: bool,
+    /// The snapshot that is being taken or removed. A takeover deletes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unfinished_snapshot: Option<String>,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// The record that counts among those that were read.
@@ -113,6 +127,21 @@ impl OwnerRecord {
             && self.name_series() == record.name_series()
     }
 
+    /// Returns what orders the records of a VM by their age.
+    pub fn version(&self) -> (u64, u64) {
+        (self.generation, self.revision)
+    }
+
+    /// Returns whether this stored record need not be replaced by `draft`.
+    pub fn is_current(&self, draft: &Self) -> bool {
+        self.revision != 0 && Self { revision: draft.revision, ..self.clone() } == *draft
+    }
+
+    /// Returns whether a takeover from this record would give the VM the disks of `spec`.
+    pub fn has_disks_of(&self, spec: &VmSpec) -> bool {
+        VmSpec::deserialize(&self.spec).is_ok_and(|recorded| recorded.has_same_disks(spec))
+    }
+
     fn name_series(&self) -> Option<usize> {
         Some(VmSpec::deserialize(&self.spec).ok()?.name_series())
     }
@@ -120,6 +149,24 @@ impl OwnerRecord {
     /// Returns the owner's name in a form that is safe in a message.
     pub fn owner_name(&self) -> String {
         format!("{:.64}", self.owner.node).escape_debug().to_string()
+    }
+}
+
+impl VmSpec {
+    /// Returns whether both specs have the same volumes, and attach the same of them.
+    pub fn has_same_disks(&self, other: &Self) -> bool {
+        self.disks.len() == other.disks.len()
+            && self.disks.iter().all(|disk| {
+                other
+                    .disk_on(&disk.volume_id())
+                    .is_some_and(|same| same.is_detached == disk.is_detached)
+            })
+    }
+
+    /// Returns whether it attaches a volume that `former` does not.
+    pub fn gains_disk_over(&self, former: &Self) -> bool {
+        self.attached_disks()
+            .any(|disk| former.disk_on(&disk.volume_id()).is_none_or(|same| same.is_detached))
     }
 }
 

@@ -21,6 +21,7 @@ const IS_PERSISTENT: u32 = 151;
 const ATTACH_DEVICE: u32 = 160;
 const DETACH_DEVICE: u32 = 161;
 const UPDATE_DEVICE: u32 = 174;
+const MANAGED_SAVE: u32 = 182;
 const HAS_MANAGED_SAVE: u32 = 183;
 const COUNT_SNAPSHOTS: u32 = 187;
 const SET_MEMORY: u32 = 204;
@@ -42,9 +43,9 @@ const EXPAND_FEATURES: u32 = 1;
 /// `VIR_ERR_NO_DOMAIN`.
 const NO_DOMAIN: u32 = 42;
 
-/// The flags that also remove a managed save, the records of snapshots, the UEFI variables and the
-/// records of checkpoints.
-const UNDEFINE_ALL: u32 = 1 | 2 | 4 | 16;
+/// The flags that also remove a managed save, and the records of snapshots and of checkpoints. The
+/// flag 8 keeps the UEFI variables, which another domain may use.
+const UNDEFINE_ALL: u32 = 1 | 2 | 8 | 16;
 
 /// The flags that change the running domain, even if its guest has locked the tray.
 const UPDATE_LIVE_FORCED: u32 = 1 | 4;
@@ -157,7 +158,7 @@ impl LibvirtAdmin {
         self.call(DEFINE, XdrWriter::default().put_string(xml).put_u32(0)).await.map(drop)
     }
 
-    /// Removes a definition, with everything of it but its disks.
+    /// Removes a definition, with everything of it but its disks and its UEFI variables.
     pub async fn undefine(&mut self, id: &VmId) -> Result<()> {
         self.call(UNDEFINE, domain(id).put_u32(UNDEFINE_ALL)).await.map(drop)
     }
@@ -180,6 +181,11 @@ impl LibvirtAdmin {
     /// Pauses a running domain.
     pub async fn pause(&mut self, id: &VmId) -> Result<()> {
         self.call(SUSPEND, domain(id)).await.map(drop)
+    }
+
+    /// Writes a domain's memory to a file and ends its QEMU. Its next start continues from there.
+    pub async fn save(&mut self, id: &VmId) -> Result<()> {
+        self.call(MANAGED_SAVE, domain(id).put_u32(0)).await.map(drop)
     }
 
     /// Renames a stopped domain.

@@ -33,8 +33,7 @@ const MIGRATE_AUTO_CONVERGE: u32 = 1 << 13;
 
 /// The flags of every migration. They include "unsafe", because libvirt only guesses from the type
 /// of a file system whether it is shared. The caller has tested whether it really is.
-const FLAGS: u32 = MIGRATE_LIVE
-    | MIGRATE_PAUSED
+const FLAGS: u32 = MIGRATE_PAUSED
     | MIGRATE_CHANGE_PROTECTION
     | MIGRATE_UNSAFE
     | MIGRATE_ABORT_ON_ERROR
@@ -69,6 +68,8 @@ pub struct MigrationParameters {
     pub disks_socket: String,
     /// The disks to copy, such as `vda`.
     pub disks: Vec<String>,
+    /// Whether the guest runs while its memory is copied. It always runs while its disks are.
+    pub is_live: bool,
 }
 
 /// Whether a domain executes.
@@ -88,7 +89,8 @@ pub enum RunState {
 
 impl MigrationParameters {
     fn flags(&self) -> u32 {
-        if self.disks.is_empty() { FLAGS } else { FLAGS | COPY_FLAG }
+        let flags = if self.is_live { FLAGS | MIGRATE_LIVE } else { FLAGS };
+        if self.disks.is_empty() { flags } else { flags | COPY_FLAG }
     }
 
     /// Appends the typed parameters, the cookie and the flags. Only Begin has no cookie argument.

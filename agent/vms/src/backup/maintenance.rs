@@ -13,8 +13,8 @@ use crate::worker::now_ms;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Verifies those of a job's backups that are due. Unless that finds new damage, it then deletes
-/// the expired backups.
+/// Verifies those of a job's backups that are due, and the new backup's chain if any has expired. Unless
+/// that finds new damage, it then deletes the expired backups.
 pub(super) fn verify_and_prune(
     repository: &mut Repository,
     job: &JobOrder,
@@ -22,16 +22,22 @@ pub(super) fn verify_and_prune(
 ) -> Result<()> {
     let mut catalog = repository.catalog()?;
     let cluster = &catalog.check(new_backup)?.origin.cluster;
-    let due = due_for_verification(&catalog, cluster, job);
+    let mut due = due_for_verification(&catalog, cluster, job);
+    let is_deferred = catalog.defers_pruning(job, new_backup);
+    let expired = if is_deferred { Vec::new() } else { catalog.expired(job, new_backup) };
+    if !expired.is_empty() {
+        // An earlier verdict does not show that the files are still intact.
+        due.extend(catalog.lineage(new_backup).cloned());
+    }
     let catalog_before = catalog.clone();
     repository.verify(&mut catalog, &due)?;
     check_no_new_damage(&catalog_before, &catalog, &due)?;
 
-    if catalog.defers_pruning(job, new_backup) {
+    if is_deferred {
         repository.channel.report(
             "this run is over a week late, so the next one prunes, in case the clock is wrong",
         );
-    } else {
+    } else if !expired.is_empty() {
         prune(repository, job, new_backup)?;
     }
     // An unreadable manifest keeps all older backups from being pruned, so warn the user.

@@ -70,13 +70,25 @@ pub(super) fn restore_disk(
     let result = Transaction::begin(worker, Some(&vm.spec), plan, host.capabilities.qemu_user)
         .and_then(|transaction| transaction.run(|_| Ok(())));
     let new = hotplug::discard_on_failure(worker, id, result)?;
-    for disk in new.disks.iter().filter(|disk| intent.disks.contains(&disk.index)) {
-        worker.channel.report(format_args!(
-            "{} of the backup is now {}",
-            request.name,
-            disk.name()
-        ));
-    }
     hotplug::finish(worker, id)?;
+    for copy in new.disks.iter().filter(|disk| intent.disks.contains(&disk.index)) {
+        let name = copy.name();
+        worker.channel.report(format_args!("{} of the backup is now {name}", request.name));
+        if !copy.is_detached {
+            continue;
+        }
+        let vm_name = &new.name;
+        match hotplug::plug_until_stop(worker, &new, copy, host.capabilities.qemu_user) {
+            Ok(()) => worker.channel.report(format_args!(
+                "{name} is detached when the VM stops: to delete it, run `peerage guest set {vm_name} \
+                 --remove-disk {name}`"
+            )),
+            Err(why) => worker.channel.warn(format_args!(
+                "{name} stays detached, so that the VM does not boot with it beside its original \
+                 ({why}): restore it to another VM with --to, or run `peerage guest set {vm_name} \
+                 --attach-disk {name}`"
+            )),
+        }
+    }
     Vm::load(worker, id)?.details(worker)
 }

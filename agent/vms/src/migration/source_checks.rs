@@ -8,6 +8,7 @@ use peerage_guest::vm::{CheckKind, MigrationCheck, VmErrorKind, VmId};
 use peerage_vm::render::{comparable_xml, incoming_xml};
 use peerage_vm::spec::{VmSpec, Volume};
 use peerage_vm::{Result, fail};
+use serde_json::json;
 
 use crate::libvirt::qemu_pid;
 use crate::ownership;
@@ -16,6 +17,10 @@ use crate::state::SEED;
 use crate::storage::{dependents, snapshots};
 use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
+
+/// The oldest QEMU with correct dirty page tracking for emulated guests ("physmem: Fix migration dirty
+/// bitmap coherency with TCG memory access").
+const TCG_DIRTY_TRACKING_MAJOR_MIN: u64 = 9;
 
 /// Returns the checks that need nothing of the target.
 pub(super) fn check_vm(worker: &Worker, vm: &Vm) -> Vec<MigrationCheck> {
@@ -87,7 +92,7 @@ fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
         );
     }
 
-    let check = check_run_state(worker, vm)?;
+    let check = check_run_state(worker, vm, &running_spec)?;
     // libvirt refuses a VM with snapshots, so for that it checks only once the migration has begun.
     if !vm.has_snapshots {
         check_with_libvirt(worker, vm, &running_spec)?;
@@ -121,9 +126,23 @@ pub(super) fn xml_for_source(worker: &Worker, id: &VmId, xml: &str) -> Result<St
     }
 }
 
-fn check_run_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
+/// Returns whether a running VM's QEMU notices each write to memory that it has already sent. The
+/// process is asked, because it can be older than the installed program.
+pub(super) fn tracks_memory_writes(worker: &Worker, running_spec: &VmSpec) -> Result<bool> {
+    if running_spec.platform.kvm {
+        return Ok(true);
+    }
+    let version = worker.hypervisor.run_qmp(&running_spec.id, "query-version", json!({}))?;
+    Ok(version["qemu"]["major"].as_u64() >= Some(TCG_DIRTY_TRACKING_MAJOR_MIN))
+}
+
+fn check_run_state(worker: &Worker, vm: &Vm, running_spec: &VmSpec) -> Result<MigrationCheck> {
     let name = &vm.spec.name;
     match worker.hypervisor.run_state(&vm.spec.id)? {
+        RunState::Running if !tracks_memory_writes(worker, running_spec)? => Ok(CheckKind::State.ok(
+            "the VM is running without KVM under QEMU before 9.0, so it is paused while its memory is \
+             copied",
+        )),
         RunState::Running => Ok(CheckKind::State.ok("the VM is running, and is migrated live")),
         RunState::PausedByUser | RunState::PausedByMigration => {
             check_disks_are_active(vm)?;

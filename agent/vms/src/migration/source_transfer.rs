@@ -20,7 +20,7 @@ use super::link::{Link, Message};
 use super::monitor::{self, GuestState};
 use super::side::Side;
 use super::snapshots;
-use super::source_checks::xml_for_source;
+use super::source_checks::{tracks_memory_writes, xml_for_source};
 use crate::error::AtPath as _;
 use crate::host::Host;
 use crate::sockets::Sockets;
@@ -85,6 +85,7 @@ impl Transfer<'_> {
             let mut parameters =
                 self.sockets.migration_parameters(&self.worker.state, running_spec, &disks_to_copy);
             parameters.xml = xml_for_source(self.worker, &spec.id, &parameters.xml)?;
+            parameters.is_live = tracks_memory_writes(self.worker, running_spec)?;
             self.listen_for_qemu()?;
             // An abort gives them back.
             staged_snapshots::withdraw(self.worker, &spec.id)?;
@@ -136,6 +137,10 @@ impl Transfer<'_> {
             message => return Err(message.into_error()),
         };
 
+        if !parameters.is_live {
+            channel
+                .report("the VM is paused while its memory is copied, because it runs without KVM");
+        }
         if parameters.disks.is_empty() {
             channel.report("sending the memory of the running VM");
         } else {

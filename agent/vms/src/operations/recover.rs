@@ -17,6 +17,7 @@ use crate::backup_export;
 use crate::container;
 use crate::freeze;
 use crate::migration_journal;
+use crate::paused_vms;
 use crate::state::{LOCK, LockMode, Record, TOMBSTONE, UPLOAD};
 use crate::storage::direct_io;
 use crate::vm_lock::{finish_interrupted, has_intent};
@@ -42,11 +43,12 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
         problems.push(error.message);
     }
     for id in ids {
-        // All three steps run even if one fails.
+        // All steps run even if one fails.
         let results = [
             freeze::recover(worker, &id),
             backup_export::recover(worker, &id, Duration::ZERO),
             recover_vm_or_upload(worker, &id),
+            paused_vms::restore(worker, &id),
         ];
         for error in results.into_iter().filter_map(Result::err) {
             if error.kind == VmErrorKind::Busy {

@@ -18,11 +18,11 @@ use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use crate::disk_metadata::DiskEditor;
+use crate::error::interrupted;
 use crate::freeze::while_frozen;
 use crate::host::Host;
 use crate::lease::checks::check_spec;
-use crate::ownership::publish_or_warn;
-use crate::ownership::rbd_clients;
+use crate::ownership::{publish, publish_or_warn, rbd_clients};
 use crate::snapshot_records::{Action, Intent, SavedVm, libvirt_snapshots, read_snapshot};
 use crate::snapshots::list::list;
 use crate::snapshots::{intent, later};
@@ -71,9 +71,6 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
         }
         SnapshotChange::Remove(_) => remove(worker, &vm.spec, name)?,
     }
-    if !worker.context.is_dry_run {
-        publish_or_warn(worker, &vm.spec);
-    }
     Vm::load(worker, id)?.details(worker)
 }
 
@@ -87,7 +84,11 @@ fn remove(worker: &Worker, spec: &VmSpec, name: &str) -> Result<()> {
         return Ok(());
     }
     intent::begin(worker, id, &Intent::new(Action::Delete, name))?;
-    intent::finish(worker, id)
+    // A full storage must not keep a snapshot from being removed.
+    publish_or_warn(worker, spec);
+    intent::finish(worker, id)?;
+    publish_or_warn(worker, spec);
+    Ok(())
 }
 
 fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
@@ -122,6 +123,7 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
     if let Err(cause) = take_and_commit(worker, vm, &spec, &editor, snapshot) {
         warn!(vm = %id, snapshot = name, error = %cause, "snapshot failed");
         let deletion = intent::finish(worker, id);
+        publish_or_warn(worker, &vm.spec);
         if let Err(why) = deletion {
             return Err(VmErrorKind::Interrupted.error(format_args!(
                 "{cause}; undoing the operation has failed too, and will be retried: {why}"
@@ -173,6 +175,8 @@ fn take_and_commit(
     let id = &vm.spec.id;
     let name = &snapshot.name;
     info!(vm = %id, snapshot = name, "taking the snapshot");
+    // The owner record has the intent too, for a host that takes the VM over.
+    publish(worker, &vm.spec)?;
     // The disks that QEMU does not have open come first. With memory, libvirt then does the rest.
     // Without it, peerage takes the snapshot of the open disks, and only registers it with libvirt.
     editor.snapshot_closed(&spec.disks, name)?;
@@ -192,6 +196,11 @@ fn take_and_commit(
 
     save_spec_and_firmware(worker, spec, name)?;
     worker.state.remove_file(id, SNAPSHOT_INTENT)?;
+    if let Err(error) = publish(worker, &vm.spec) {
+        // A takeover would still delete the snapshot.
+        intent::begin(worker, id, &Intent::new(Action::Delete, name))?;
+        return Err(error);
+    }
     info!(vm = %id, snapshot = name, "snapshot committed");
     Ok(())
 }
@@ -307,7 +316,11 @@ fn roll_back(
     let (discard, foreign) = destroyed.into_iter().partition(is_own);
     intent::begin(worker, id, &Intent { discard, foreign, ..Intent::new(Action::Rollback, name) })?;
     // The owner record shows a takeover whether the disks may be from different times.
-    publish_or_warn(worker, &vm.spec);
+    if let Err(error) = publish(worker, &vm.spec) {
+        worker.state.remove_file(id, SNAPSHOT_INTENT).map_err(interrupted)?;
+        publish_or_warn(worker, &vm.spec);
+        return Err(error);
+    }
     intent::finish(worker, id)?;
     publish_or_warn(worker, &new_spec);
 

@@ -10,11 +10,11 @@ use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
-use super::local::{self, LocalIdentity, OVERRIDE};
-use super::rbd_clients;
+use super::local::{self, LocalIdentity, LocalOwnership, OVERRIDE};
 use super::reading::{Records, has_only_rbd_records};
 use super::stamps::Stamps;
 use super::writing::{Authority, acquire, has_all_volumes, refresh};
+use super::{loss_marks, rbd_clients};
 use crate::error::AtPath as _;
 use crate::migration_journal::find_lock;
 use crate::state::{LockMode, Record, SNAPSHOT_INTENT};
@@ -135,6 +135,9 @@ fn check_vm(
             // An unavailable storage has notices of its own.
             Some(error) if error.kind == VmErrorKind::Refused => return Ok(None),
             Some(error) => return Err(error),
+            None if loss_marks::is_lost(worker, spec)? => {
+                return freeze_or_give_up(worker, spec, "another node").map(report);
+            }
             None => {}
         },
         _ if (is_overridden || is_stale_copy) && has_all_volumes(worker, spec)? => {
@@ -227,7 +230,7 @@ fn mark_as_frozen(worker: &Worker, id: &VmId) -> Result<()> {
     Ok(())
 }
 
-/// Forgets a VM with its unfinished work, and touches no storage.
+/// Forgets a VM with its unfinished work, and touches no volume.
 pub(crate) fn delete_definition(worker: &Worker, spec: &VmSpec) -> Result<()> {
     let state = &worker.state;
     let id = &spec.id;
@@ -247,7 +250,10 @@ pub(crate) fn delete_definition(worker: &Worker, spec: &VmSpec) -> Result<()> {
         worker.hypervisor.undefine(id)?;
     }
     state_files::remove(worker, spec)?;
-    state.remove(id)
+    let generation = LocalOwnership::read(state, id)?.generation;
+    state.remove(id)?;
+    loss_marks::remove(worker, spec, generation);
+    Ok(())
 }
 
 fn finding(spec: &VmSpec, kind: OwnerFindingKind, message: String) -> OwnerFinding {

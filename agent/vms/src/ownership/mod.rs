@@ -22,8 +22,10 @@
 
 pub(crate) mod check;
 mod cleanup;
+mod disk_changes;
 pub(crate) mod encryption;
 pub(crate) mod local;
+pub(crate) mod loss_marks;
 pub(crate) mod parts;
 pub(crate) mod rbd_clients;
 pub(crate) mod reading;
@@ -31,6 +33,7 @@ mod stamps;
 mod writing;
 
 pub(crate) use self::cleanup::{release, remove_stale};
+pub(crate) use self::disk_changes::{check_recordable, record_disks};
 use self::reading::has_only_rbd_records;
 pub(crate) use self::reading::{check_may_delete, check_may_use, check_not_lost};
 pub(crate) use self::writing::{

@@ -29,11 +29,11 @@ pub(crate) struct Location {
 impl Location {
     /// Orders the locations by the age of their records. A spec copy of 0.3 has no generation, but
     /// is newer than the last one in its location.
-    fn rank(&self) -> (u64, bool) {
-        let generation = self.latest.as_ref().map(|latest| latest.contents().generation);
-        match (generation, self.parts.last()) {
-            (Some(0), Some(last)) => (last.generation, true),
-            _ => (generation.unwrap_or(0), false),
+    fn rank(&self) -> (u64, u64) {
+        let version = self.latest.as_ref().map(|latest| latest.contents().version());
+        match (version, self.parts.last()) {
+            (Some((0, _)), Some(last)) => (last.generation, u64::MAX),
+            _ => version.unwrap_or_default(),
         }
     }
 
@@ -144,6 +144,16 @@ impl Records {
              as root"
         ))
     }
+}
+
+/// Returns the record that counts in the location of a volume.
+pub(crate) fn read_at(worker: &Worker, id: &VmId, volume: &Volume) -> Result<Option<OwnerRecord>> {
+    if let Some(location) = Location::read(worker.drivers.as_ref(), id, volume)? {
+        return Ok(location.latest.map(|latest| latest.contents().clone()));
+    }
+    let Some(copy) = worker.driver(volume).read_spec_copy(id)? else { return Ok(None) };
+    // A location without records has no secrets either.
+    Ok(serde_json::from_value(copy).ok().map(|copy| OwnerRecord { secrets: None, ..copy }))
 }
 
 /// Refuses to work on disks that another host is seen to own. An unavailable storage is no reason,

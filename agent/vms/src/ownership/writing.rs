@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use peerage_guest::vm::{VmErrorKind, VmId};
 use peerage_vm::format::Stored as _;
 use peerage_vm::ownership::{LatestRecord, OwnerRecord, Ownership};
-use peerage_vm::spec::VmSpec;
+use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use serde_json::json;
 use tracing::info;
@@ -14,10 +14,11 @@ use super::encryption::PartKey;
 use super::local::{self, LocalIdentity, LocalOwnership};
 use super::parts;
 use super::reading::{Location, Records, volumes_by_location};
-use crate::snapshot_records::{SavedVm, is_rolling_back, libvirt_snapshots};
+use crate::snapshot_records::{SavedVm, is_rolling_back, libvirt_snapshots, unfinished_snapshot};
 use crate::state::SAVED_PREFIX;
+use crate::storage::space;
 use crate::storage_driver::{IfExists, PartName};
-use crate::worker::Worker;
+use crate::worker::{Worker, now_ms};
 
 /// Why this host may replace another as the owner.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -75,17 +76,34 @@ pub(crate) fn claim_generation(id: &VmId, records: &Records, record: &OwnerRecor
 
 /// Updates the records and the spec copies after an operation. Fails unless this host is the owner.
 pub(crate) fn publish(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    publish_beside(worker, spec, &spec.disks, Rewrite::Outdated)
+}
+
+/// Which of the records are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rewrite {
+    Outdated,
+    All,
+}
+
+/// Like [`publish`], in the locations of `disks`.
+pub(super) fn publish_beside(
+    worker: &Worker,
+    spec: &VmSpec,
+    disks: &[Disk],
+    rewrite: Rewrite,
+) -> Result<()> {
     let id = &spec.id;
     let _lock = local::lock(&worker.state, id)?;
-    let records = Records::read(worker.drivers.as_ref(), id, &spec.disks).complete()?;
+    let records = Records::read(worker.drivers.as_ref(), id, disks).complete()?;
     if records.ownership(worker, id)? != Ownership::Owned {
         return Err(records.not_owner_error(&worker.state, id));
     }
 
-    let mut draft = Draft::new(worker, spec, &records)?;
+    let mut draft = Draft { rewrite, ..Draft::new(worker, spec, &records)? };
     draft.read_snapshots()?;
     draft.write(&records)?;
-    for volume in volumes_by_location(&spec.disks).into_values() {
+    for volume in volumes_by_location(disks).into_values() {
         let driver = worker.driver(volume);
         if driver.owner_records(id).is_none() {
             driver.write_spec_copy(id, &json!(draft.record))?;
@@ -138,6 +156,7 @@ struct Draft<'a> {
     secrets: Vec<u8>,
     /// The key that encrypts the parts with secrets.
     key: Option<PartKey>,
+    rewrite: Rewrite,
 }
 
 impl<'a> Draft<'a> {
@@ -149,9 +168,12 @@ impl<'a> Draft<'a> {
             owner: LocalIdentity::refresh(worker)?.current,
             spec: json!(spec.without_secrets()),
             is_rolling_back: is_rolling_back(&worker.state, id)?,
+            unfinished_snapshot: unfinished_snapshot(&worker.state, id)?,
+            revision: now_ms(),
             ..OwnerRecord::default()
         };
         if let Some(LatestRecord::Record(stored)) = records.latest() {
+            record.revision = record.revision.max(stored.revision.saturating_add(1));
             record.snapshots.clone_from(&stored.snapshots);
             record.current_snapshot.clone_from(&stored.current_snapshot);
         }
@@ -163,7 +185,7 @@ impl<'a> Draft<'a> {
             key = PartKey::for_vm(worker, spec);
             record.secrets = Some(parts::secrets_label(&secrets, key.as_ref()));
         }
-        Ok(Self { worker, id, local, record, secrets, key })
+        Ok(Self { worker, id, local, record, secrets, key, rewrite: Rewrite::Outdated })
     }
 
     fn read_snapshots(&mut self) -> Result<()> {
@@ -208,7 +230,10 @@ impl<'a> Draft<'a> {
         }
         self.remember_generation()?;
 
-        for location in &records.locations {
+        // A new location comes last, so that it has no record yet if one of the others fails.
+        let mut locations: Vec<&Location> = records.locations.iter().collect();
+        locations.sort_by_key(|location| location.latest.is_none());
+        for location in locations {
             self.write_location(location)?;
         }
         Ok(())
@@ -217,12 +242,12 @@ impl<'a> Draft<'a> {
     fn write_location(&self, location: &Location) -> Result<()> {
         let record = &self.record;
         let mut current_parts = self.write_parts(location)?;
-        if location.copy.as_ref() != Some(record) {
-            self.worker.driver(&location.volume).write_spec_copy(self.id, &json!(record))?;
-        }
         let name = PartName::new(record.generation, parts::RECORD);
-        if !matches!(&location.latest, Some(LatestRecord::Record(stored)) if stored == record) {
-            location.store.write(&name, &encode(record), IfExists::Replace)?;
+        let is_current = self.rewrite == Rewrite::Outdated
+            && location.copy.as_ref().is_some_and(|copy| copy.is_current(record))
+            && matches!(&location.latest, Some(LatestRecord::Record(stored)) if stored.is_current(record));
+        if !is_current {
+            self.replace_record(location, &name)?;
         }
         current_parts.push(name);
 
@@ -232,6 +257,24 @@ impl<'a> Draft<'a> {
             }
         }
         Ok(())
+    }
+
+    fn replace_record(&self, location: &Location, name: &PartName) -> Result<()> {
+        let driver = self.worker.driver(&location.volume);
+        let copy = json!(self.record);
+        let bytes = encode(&self.record);
+        let replaced = driver
+            .write_spec_copy(self.id, &copy)
+            .and_then(|()| location.store.write(name, &bytes, IfExists::Replace));
+        let has_record = matches!(location.latest, Some(LatestRecord::Record(_)));
+        if replaced.is_ok() || !has_record || !space::is_full(self.worker, &location.volume) {
+            return replaced;
+        }
+
+        // The way out of a full storage is to move or remove a disk, so the copy makes room for that.
+        driver.remove_spec_copy(self.id)?;
+        location.store.write(name, &bytes, IfExists::Replace)?;
+        driver.write_spec_copy(self.id, &copy)
     }
 
     /// Writes those parts of the record that a location lacks. Returns the names of all.

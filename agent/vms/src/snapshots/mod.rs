@@ -37,7 +37,8 @@
 //!    case the deletion is retried later.
 //! 2. libvirt gets its record, then the saved file is written. A crash leaves a snapshot that is
 //!    listed, but is deleted all the same.
-//! 3. The intent is removed. This is the commit.
+//! 3. The intent is removed. This is the commit. The owner record has it from before step 1 until now,
+//!    so a host that takes the VM over undoes the snapshot too.
 //!
 //! **Removing** a snapshot is completed. After the intent `Delete`, libvirt's record goes first,
 //! then the snapshot in each disk, then the saved file. A crash in between leaves data that is no

@@ -116,3 +116,8 @@ fn initial_bytes(worker: &Worker, plan: &Plan, disk: &Disk, growth: u64) -> Resu
     }
     Ok(EMPTY_DISK_SPACE.0)
 }
+
+/// Returns whether the storage of a volume is seen to have no room even for a small file.
+pub(crate) fn is_full(worker: &Worker, volume: &Volume) -> bool {
+    worker.driver(volume).free_bytes().is_ok_and(|free| free < ByteSize::mib(1).0)
+}

@@ -8,7 +8,7 @@ use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
 use crate::operations::adopt::has_permit;
-use crate::ownership::reading::{Location, Records};
+use crate::ownership::reading::{Location, Records, read_at};
 use crate::storage::{dependents, direct_io, locations};
 use crate::worker::Worker;
 
@@ -98,16 +98,6 @@ impl FoundDisks {
         }
         Ok(())
     }
-}
-
-/// Returns the record that counts in the location of a volume.
-pub(super) fn read_at(worker: &Worker, id: &VmId, volume: &Volume) -> Result<Option<OwnerRecord>> {
-    if let Some(location) = Location::read(worker.drivers.as_ref(), id, volume)? {
-        return Ok(location.latest.map(|latest| latest.contents().clone()));
-    }
-    let Some(copy) = worker.driver(volume).read_spec_copy(id)? else { return Ok(None) };
-    // A location without records has no secrets either.
-    Ok(serde_json::from_value(copy).ok().map(|copy| OwnerRecord { secrets: None, ..copy }))
 }
 
 /// Returns whether `recorded` has one of the names that peerage gives the volume `usual`.

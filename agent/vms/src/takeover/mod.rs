@@ -17,12 +17,12 @@ mod disks;
 pub(crate) mod scan;
 mod snapshots;
 
-use peerage_guest::vm::{Takeover, VmDetails, VmError, VmId};
+use peerage_guest::vm::{SnapshotName, Takeover, VmDetails, VmError, VmId};
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::failover::check_same_lease_storage;
 use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::migration::{Offer, plan_takeover};
-use peerage_vm::ownership::OwnerRecord;
+use peerage_vm::ownership::{LatestRecord, OwnerRecord};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use serde::Deserialize as _;
@@ -41,8 +41,10 @@ use crate::ownership::claim_generation;
 use crate::ownership::encryption::{PartKey, decrypt};
 use crate::ownership::local::{LocalIdentity, LocalOwnership};
 use crate::ownership::parts::{SECRETS_PREFIX, Secrets, key_id};
-use crate::ownership::rbd_clients;
 use crate::ownership::reading::Records;
+use crate::ownership::{loss_marks, rbd_clients};
+use crate::snapshot_records::{Action, Intent};
+use crate::snapshots::intent;
 use crate::state::{LOCK_TIMEOUT, LockMode, Record, TOMBSTONE};
 use crate::state_files::StateFiles;
 use crate::transaction::settle;
@@ -117,15 +119,22 @@ pub(crate) fn wait_for_disks(worker: &Worker, plan: &Plan) -> Result<()> {
 
 pub(crate) fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
     let id = &order.vm.id;
-    let record = scan::read_unchanged(worker, &order.vm)?;
-    let mut recorded = parse_spec(&record, id)?;
-    check_permit(worker, order, &record)?;
-
-    let disks = FoundDisks::find(worker, &recorded, &record, &order.vm.storage)?;
-    let records = disks.read_records(worker, id)?;
-    if records.latest().is_some_and(|latest| latest.contents().generation > record.generation) {
-        fail!(Refused, "another node has just taken the VM: see `peerage guest list`");
-    }
+    let mut record = scan::read_unchanged(worker, &order.vm)?;
+    // The storage of one of its disks may have a later record, with other disks.
+    let (mut recorded, disks, records) = loop {
+        let recorded = parse_spec(&record, id)?;
+        check_permit(worker, order, &record)?;
+        let disks = FoundDisks::find(worker, &recorded, &record, &order.vm.storage)?;
+        let records = disks.read_records(worker, id)?;
+        let latest = records.latest().map(LatestRecord::contents);
+        let Some(later) = latest.filter(|latest| latest.version() > record.version()) else {
+            break (recorded, disks, records);
+        };
+        if later.generation > record.generation || !later.names(&record.owner) {
+            fail!(Refused, "another node has just taken the VM: see `peerage guest list`");
+        }
+        record = later.clone();
+    };
     if !order.options.skip_missing {
         check_key(worker, &record)?;
     }
@@ -284,6 +293,8 @@ pub(crate) fn commit(
     let local = LocalOwnership { generation, stores_secrets: record.secrets.is_some() };
     let owner = LocalIdentity::refresh(worker)?.current;
     let former_owner = record.owner.clone();
+    let unfinished_snapshot = record.unfinished_snapshot.clone();
+    loss_marks::write(worker, id, record.generation, &disks.before_renaming(&spec))?;
     let claim = OwnerRecord { owner, generation, is_takeover: true, ..record };
     claim_generation(id, &records, &claim)?;
     if !spec.template {
@@ -298,13 +309,16 @@ pub(crate) fn commit(
     state.remove_file(id, TOMBSTONE)?;
     firmware.write_firmware(worker, &spec)?;
     snapshots.stage(worker, &spec)?;
+    if let Some(name) = unfinished_snapshot.filter(|name| name.parse::<SnapshotName>().is_ok()) {
+        intent::begin(worker, id, &Intent::new(Action::Delete, &name))?;
+    }
     // With the same spec as the old and the new one, `settle` deletes nothing.
     let committed = Record::committed(qemu_user, Some(spec.clone()), spec.clone());
     state.write(id, &committed).map_err(interrupted)?;
     drop(names_lock);
     info!(vm = %id, generation, "takeover committed");
 
-    if let Err(why) = settle(worker, id) {
+    if let Err(why) = settle(worker, id).and_then(|()| intent::finish(worker, id)) {
         fail!(
             Interrupted,
             "the change is made, but its cleanup has failed and will be retried: {why}"

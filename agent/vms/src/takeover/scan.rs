@@ -8,8 +8,9 @@ use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::warn;
 
-use super::disks::{has_usual_name, read_at};
+use super::disks::has_usual_name;
 use super::parse_spec;
+use crate::ownership::reading::read_at;
 use crate::storage::locations;
 use crate::worker::Worker;
 
@@ -67,7 +68,7 @@ fn read_all(
                 OwnerRecord::default()
             }
         };
-        if records.get(&id).is_none_or(|other| other.generation < record.generation) {
+        if records.get(&id).is_none_or(|other| other.version() < record.version()) {
             records.insert(id, record);
         }
     }
@@ -92,6 +93,7 @@ fn describe(worker: &Worker, storage: &str, id: VmId, record: &OwnerRecord) -> S
         name: shorten(record.spec["name"].as_str().unwrap_or(id.as_str())),
         storage: storage.to_owned(),
         generation: record.generation,
+        revision: record.revision,
         node: record.owner_name(),
         node_id: record.owner.node_id.as_deref().map(shorten),
         cluster: record.owner.cluster.as_deref().map(shorten),

@@ -38,6 +38,9 @@ impl PlannedSnapshots {
         let mut planned = Self { snapshots: Vec::new(), files: Vec::new(), current };
         for snapshot in record.snapshots.iter().take(SNAPSHOTS_MAX) {
             let Ok(name) = snapshot.name.parse::<SnapshotName>() else { continue };
+            if record.unfinished_snapshot.as_ref() == Some(&snapshot.name) {
+                continue;
+            }
             let part_name = snapshot_name(record, snapshot);
             let saved = read_part(worker, &spec.id, records, |part| part == part_name)?;
             match saved.and_then(|saved| localize(host, snapshot, saved, spec)) {

@@ -177,6 +177,21 @@ fn restore_of_one_disk_is_atomic() {
     let options = json!({"disk": {"name": "disk1", "to": id}});
     sweep(&host, &json!({"backup": {"restore": [backup, options]}}));
     assert_eq!(host.read_as_guest("web"), ["later 0", "later 1", "web 1"]);
-    assert_eq!(details(&host, &id).pending, []);
     assert_eq!(details(&host, &id).boot, ["disk0", "cdrom"]);
+
+    let copy = host.spec("web").disks[2].path();
+    let domain = &host.machine.save().domains[&id];
+    assert!(domain.live_xml.as_ref().unwrap().contains(&copy));
+    assert!(!domain.xml.contains(&copy), "the VM would boot with the copy");
+}
+
+#[test]
+fn restored_disk_stays_attached_to_another_vm() {
+    let host = TestHost::new();
+    host.create("web", "linux", &["dir"]);
+    let id = host.create("rescue", "linux", &["dir"]);
+
+    let options = json!({"disk": {"name": "disk0", "to": id}});
+    host.request(&json!({"backup": {"restore": [host.write_backup("web"), options]}})).unwrap();
+    assert_eq!(host.spec("rescue").attached_disks().count(), 2);
 }

@@ -18,7 +18,7 @@ use crate::ownership::{Authority, acquire, check};
 use crate::state::{OWNER, Record};
 use crate::takeover::scan;
 
-/// Returns a host whose storage `dir` is on the machine with this root, or else on its own.
+/// Returns a host whose storages `dir` and `other` are on the machine with this root, or else on its own.
 fn member(name: &str, storage_root: Option<&str>) -> TestHost {
     let mut host = TestHost::new();
     let root = storage_root.unwrap_or(&host.machine.root).to_owned();
@@ -29,6 +29,9 @@ fn member(name: &str, storage_root: Option<&str>) -> TestHost {
     let fields =
         json!({"type": "dir", "path": format!("{root}/dir"), "content": ["images", "backup"]});
     context.storages[0] = peerage_guest::vm::VmStorage::from_fields("dir", &fields);
+    let other = json!({"type": "dir", "path": format!("{root}/other"), "content": ["images"]});
+    context.storages.push(peerage_guest::vm::VmStorage::from_fields("other", &other));
+    fs::create_dir_all(format!("{root}/other")).unwrap();
     host.worker.policy.folders = vec![root.into()];
     host
 }
@@ -42,13 +45,15 @@ pub(crate) fn pair(os: &str, storages: &[&str]) -> (TestHost, TestHost, VmId) {
     (owner, target, id)
 }
 
-fn findings(host: &TestHost, confirmed: &[VmId]) -> Vec<OwnerFindingKind> {
+pub(super) fn findings(host: &TestHost, confirmed: &[VmId]) -> Vec<OwnerFindingKind> {
     let report = check::check(&host.worker, "dir", confirmed).unwrap();
     report.findings.into_iter().map(|finding| finding.kind).collect()
 }
 
 fn listed(host: &TestHost) -> StoredVm {
-    scan::list(&host.worker, "dir").unwrap().into_iter().find(|vm| vm.name == "web").unwrap()
+    let mut stored =
+        ["dir", "other"].into_iter().flat_map(|id| scan::list(&host.worker, id).unwrap());
+    stored.find(|vm| vm.name == "web").unwrap()
 }
 
 fn take_listed(host: &TestHost, vm: &StoredVm, options: &Value) -> Result<VmOutcome> {

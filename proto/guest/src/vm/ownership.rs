@@ -62,6 +62,9 @@ pub struct StoredVm {
     pub storage: String,
     /// The record's generation, which is 0 if release 0.3 wrote it.
     pub generation: u64,
+    /// Orders the records of one generation.
+    #[serde(default)]
+    pub revision: u64,
     /// The name of its owner.
     pub node: String,
     /// The ID of its owner.

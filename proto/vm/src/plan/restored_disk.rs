@@ -2,6 +2,9 @@
 //!
 //! Only the data comes from the backup. The copy has neither the serial number of its original nor a
 //! place in the boot order, so the VM does not take it for that disk.
+//!
+//! It does have the file system UUIDs and volume groups of its original, so a guest that boots with both
+//! may mount the wrong one. Beside its original, the copy is therefore detached in the spec.
 
 use peerage_guest::vm::hardware::HardwareSettings;
 use peerage_guest::vm::{DiskOptions, DiskRestore};
@@ -55,10 +58,10 @@ pub fn plan_disk_restore(
     let mut draft = Draft::new(host, target.clone());
     draft.add_disk(&options, DiskContent::CopyOf(chain))?;
     draft.place_built_in_devices(Some(target), &HardwareSettings::default())?;
-    draft.warnings.push(
-        "the copy has the file system UUIDs and volume groups of its original, so a guest that has \
-         both may mount the wrong one at its next boot: remove the copy before that"
-            .to_owned(),
-    );
+    let has_original = target.id == source.spec.id
+        && target.attached_disks().any(|disk| disk.name() == request.name);
+    for disk in &mut draft.spec.disks {
+        disk.is_detached |= has_original && target.disk_on(&disk.volume_id()).is_none();
+    }
     draft.finish()
 }

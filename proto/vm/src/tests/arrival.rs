@@ -266,24 +266,6 @@ fn target_must_have_the_same_machine_type_and_cpu_model() {
     );
 }
 
-#[test]
-fn live_migration_of_an_emulated_vm_from_an_old_qemu_has_a_warning() {
-    let is_warned = |offer: &Offer| {
-        let checks = plan_arrival(&Target::new(), offer).checks;
-        assert_eq!(checks.failure(), None);
-        checks.checks.iter().any(|check| check.message.contains("can corrupt the memory"))
-    };
-    let emulated = json!({"hardware": {"kvm": false}});
-    let offer = running(emulated.clone());
-    Target::new().assert_check(&offer, CheckKind::Versions, CheckResult::Warning, "QEMU 7.2.0 can");
-    assert!(is_warned(&Offer { qemu_version: 8_002_002, ..offer.clone() }));
-
-    assert!(!is_warned(&Offer { qemu_version: 9_000_000, ..offer.clone() }));
-    assert!(!is_warned(&Offer { is_paused: true, ..offer }));
-    assert!(!is_warned(&stopped(emulated)));
-    assert!(!is_warned(&running(json!({}))));
-}
-
 fn processor(vendor: &str, signature: &str, flags: &str) -> Processor {
     let flags = flags.split(' ').map(str::to_owned).collect();
     Processor { vendor: vendor.to_owned(), signature: signature.to_owned(), flags }

@@ -11,7 +11,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::binary::{LATEST_RELEASE, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, old_version_binary};
+use peerage_tests::binary::{
+    LATEST_RELEASE, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, old_version_binary,
+};
 use peerage_tests::fleet::DATA_CENTER;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Client, Fleet, StateReports, fail_missing_dependency};

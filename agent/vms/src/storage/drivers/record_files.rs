@@ -94,14 +94,18 @@ pub(super) fn find_spec_copies(usual_disk: &FileRef) -> Result<Vec<(VmId, Volume
     let mut found = Vec::new();
     for subdir in subdirs {
         // This fails for each name that is not a directory.
-        let Ok(names) = files::list(dir, &subdir) else { continue };
+        let Ok(mut names) = files::list(dir, &subdir) else { continue };
+        names.sort();
         for name in names {
-            if let Some(stem) = name.strip_suffix(".json")
+            // A full storage may have only the record.
+            if let Some((stem, extension)) = name.split_once('.')
+                && (extension == "json" || extension.ends_with(".owner.json"))
                 && let Ok(id) = stem.parse()
             {
-                found.push((id, Volume::File(dir.file(join(&subdir, &name)))));
+                found.push((id, Volume::File(dir.file(join(&subdir, &format!("{stem}.json"))))));
             }
         }
     }
+    found.dedup();
     Ok(found)
 }

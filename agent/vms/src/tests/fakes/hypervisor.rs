@@ -87,7 +87,7 @@ impl Hypervisor for FakeHypervisor {
 
     fn state(&self, id: &VmId) -> Result<Option<DomainState>> {
         self.on_all("state", |domains| {
-            let FakeDomain { xml, mut live_xml, autostart, snapshots, mirror, .. } =
+            let FakeDomain { xml, mut live_xml, autostart, snapshots, mirror, is_saved, .. } =
                 domains.get(id)?.clone();
             if let (Some(live_xml), Some((from, to))) = (&mut live_xml, mirror) {
                 let source = format!("<source file='{from}'");
@@ -103,7 +103,7 @@ impl Hypervisor for FakeHypervisor {
                 autostart,
                 snapshots,
                 is_persistent: true,
-                is_saved: false,
+                is_saved,
             })
         })
     }
@@ -194,6 +194,9 @@ impl Hypervisor for FakeHypervisor {
     }
 
     fn run_qmp(&self, id: &VmId, command: &str, _: Value) -> Result<Value> {
+        if command == "query-version" {
+            return self.on_domain("run_qmp", id, |_| json!({"qemu": {"major": 9}}));
+        }
         if command == "query-block" {
             return self.on_domain("run_qmp", id, |domain| {
                 let live = Domain::parse(domain.live_xml.as_ref().unwrap()).unwrap();

@@ -24,6 +24,7 @@ pub(crate) struct FakeDomain {
     pub(crate) live_xml: Option<String>,
     pub(crate) is_paused_by_migration: bool,
     pub(crate) is_paused: bool,
+    pub(crate) is_saved: bool,
     /// The path of a disk that is mirrored, and that of its copy.
     pub(crate) mirror: Option<(String, String)>,
     pub(crate) is_frozen: bool,

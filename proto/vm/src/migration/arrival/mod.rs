@@ -26,10 +26,6 @@ pub use self::takeover::plan_takeover;
 use crate::format::NEWEST_FORMAT;
 use crate::spec::{Disk, VmSpec};
 
-/// The oldest QEMU version with correct dirty page tracking for emulated guests
-/// ("physmem: Fix migration dirty bitmap coherency with TCG memory access").
-const TCG_DIRTY_TRACKING_QEMU_MIN: u64 = 9_000_000;
-
 /// What a VM becomes on the target. It is valid only if no check has failed.
 #[derive(Debug, Clone)]
 pub struct Arrival {
@@ -47,7 +43,6 @@ pub struct Arrival {
 pub fn plan_arrival(host: &dyn ArrivalHost, offer: &Offer) -> Arrival {
     let mut checks = Checklist::default();
     checks.push(check_versions(host, offer));
-    check_dirty_tracking(offer, &mut checks);
 
     let mut spec = offer.spec.clone();
     let copied = place_disks(host, offer, &mut spec.disks, &mut checks);
@@ -113,18 +108,6 @@ fn check_versions(host: &dyn ArrivalHost, offer: &Offer) -> MigrationCheck {
         ))
     } else {
         CheckKind::Versions.ok(format!("the source has QEMU {source}, and the target has {target}"))
-    }
-}
-
-/// Warns if the source's QEMU could send stale memory.
-fn check_dirty_tracking(offer: &Offer, checks: &mut Checklist) {
-    let is_emulated = offer.running.as_ref().is_some_and(|running| !running.platform.kvm);
-    if is_emulated && !offer.is_paused && offer.qemu_version < TCG_DIRTY_TRACKING_QEMU_MIN {
-        let source = format_version(offer.qemu_version);
-        checks.push(CheckKind::Versions.warning(format!(
-            "the source's QEMU {source} can corrupt the memory of a VM without KVM during a live \
-             migration: shut the VM down first, or restart it under QEMU 9.0 or later"
-        )));
     }
 }
 

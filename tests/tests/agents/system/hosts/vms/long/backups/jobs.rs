@@ -58,3 +58,33 @@ fn job_prunes_only_its_own_and_follows_a_migration() {
     wait_for(second, states, "uncovered ok ok");
     prints(first, "peerage guest backup verify san/a", "is intact");
 }
+
+#[test]
+fn retention_reads_the_chain_that_stays_before_it_deletes_another() {
+    let Some(site) = backup_site(1) else { return };
+    let host = &site[0];
+    run(host, &format!(
+        "peerage guest create pve-1/a {}
+        peerage guest backup-job add nightly --storage san --target name:a --schedule 2-29 --retention keep-last=9",
+        TWO_DISKS.replace("nas1", "san")
+    ));
+    let run_job = "peerage guest backup-job run nightly";
+    let count = "peerage guest backup list --json | grep -c '\"consistency\"'";
+    run(host, run_job);
+    wait_for(host, count, "1");
+    // A larger disk begins a new chain.
+    wait_for(host, "peerage guest set pve-1/a --grow-disk disk1=8M", "changed");
+    run(host, run_job);
+    wait_for(host, count, "2");
+
+    let [newer, older] = [0, 1].map(|position| directory(&backups(host, "a")[position]));
+    run(
+        host,
+        &format!(
+            "printf damage | dd of={newer}/disk0.qcow2 bs=1 seek=2000 conv=notrunc
+        peerage guest backup-job set nightly --retention keep-last=1; {run_job}"
+        ),
+    );
+    wait_for(host, "peerage guest backup status", "its checksum differs");
+    run(host, &format!("test -e {older}/disk0.qcow2"));
+}
