@@ -28,6 +28,7 @@ fn add_container_engine(missing: &mut MissingSoftware) -> Result<(), ApiError> {
     let root = Path::new(ROOT);
     let package = packages::missing_container_engine(root).map_err(to_api_error)?;
     missing.packages.extend(package.map(str::to_owned));
+    missing.packages.extend(packages::missing_btrfs_tools(root).map(str::to_owned));
     missing.is_container_engine_stopped =
         package.is_some() || packages::stopped_container_engine(root).is_some();
     Ok(())

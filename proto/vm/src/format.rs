@@ -31,8 +31,11 @@ pub const VOLUMES_FORMAT: u32 = 5;
 /// The format that adds containers.
 pub const CONTAINER_FORMAT: u32 = 6;
 
+/// The format that adds containers with high IDs, and the changes of a login that only the boothook makes.
+pub const OWNERS_FORMAT: u32 = 7;
+
 /// The newest format that this version reads.
-pub const NEWEST_FORMAT: u32 = 6;
+pub const NEWEST_FORMAT: u32 = 7;
 
 /// A value that is stored with a format number.
 pub trait Stored {
@@ -42,6 +45,9 @@ pub trait Stored {
 
 impl Stored for VmSpec {
     fn lowest_format(&self) -> u32 {
+        if lowest_format_of(&self.cloud_init) == OWNERS_FORMAT {
+            return OWNERS_FORMAT;
+        }
         if lowest_format_of(&self.disks) == VOLUMES_FORMAT {
             return VOLUMES_FORMAT;
         }
@@ -72,6 +78,9 @@ impl VmSpec {
 
 impl Stored for CloudInit {
     fn lowest_format(&self) -> u32 {
+        if self.has_boothook_login_change() {
+            return OWNERS_FORMAT;
+        }
         if self.has_history() { CLOUD_INIT_HISTORY_FORMAT } else { FIRST_FORMAT }
     }
 }

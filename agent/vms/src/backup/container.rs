@@ -7,7 +7,7 @@ use peerage_vm::Result;
 use peerage_vm::backup::{
     BackupFile, Catalog, Manifest, ROOTFS_FILE, SavedContainer, SavedGuest, backup_name,
 };
-use peerage_vm::format::CONTAINER_FORMAT;
+use peerage_vm::format::Stored as _;
 use rustix::fs::OFlags;
 use tracing::{info, warn};
 
@@ -59,7 +59,7 @@ pub(super) fn back_up(
 
     let committed = written.and_then(|file| {
         let manifest = Manifest {
-            format: CONTAINER_FORMAT,
+            format: spec.lowest_format(),
             origin,
             run_ms: order.job.as_ref().map(|job| job.run_ms),
             sequence: Some(catalog.next_sequence()),

@@ -13,7 +13,7 @@ use peerage_guest::vm::{
     BackupRef, DataChannel, MigrationInput, RestoreOptions, VmDetails, VmErrorKind, VmEvent,
 };
 use peerage_vm::backup::{ROOTFS_FILE, SavedContainer, SavedGuest};
-use peerage_vm::container::{ContainerSpec, Startability, plan_restore};
+use peerage_vm::container::{ContainerSpec, Startability, plan_restore, setup};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
@@ -132,7 +132,8 @@ fn restore_with(
         if has_instance && check_files(&record.spec).is_ok() {
             containers.configure(&record.spec, Startability::Locked)?;
         }
-        let root = fill(&plan.spec)?;
+        let mut root = fill(&plan.spec)?;
+        setup::keep_login(&mut root, &saved.spec, &plan.spec)?;
         *record = Record::new(plan.spec);
         containers.commit_staging(record, root)
     })?;

@@ -22,6 +22,12 @@ impl Containers<'_> {
         }
         let mut plan = plan_change(self, &old, changes)?;
         let is_running = !instance.is_stopped();
+        if !old.has_own_ids() && plan.spec.has_own_ids() {
+            self.fit_ids(
+                &mut plan.spec,
+                &self.open_root(&old.root.location, &old.instance_name())?,
+            )?;
+        }
         let moves = plan.spec.root.location != old.root.location;
         let would_damage_acls = is_running
             && changes_ids(&old, &plan.spec)
@@ -58,10 +64,12 @@ impl Containers<'_> {
             return Ok(VmDetails { running: is_running, pending, ..self.plan_details(&plan)? });
         }
 
-        let Plan { spec, warnings } = plan;
+        let Plan { mut spec, warnings } = plan;
         self.warn_of(&warnings);
         if moves {
             self.move_disk(&mut record, spec.root.clone())?;
+            spec.root = record.spec.root.clone();
+            spec.has_high_ids |= record.spec.has_high_ids;
         }
         self.transact(&mut record, Work::prepare(), |record| self.commit_change(record, spec))?;
         self.details(&self.load(id)?)
@@ -86,10 +94,18 @@ impl Containers<'_> {
         self.worker.channel.report(format_args!("copying the container to {}", disk.storage));
         self.transact(record, Work::prepare(), |record| {
             self.configure(&record.spec, Startability::Locked)?;
+            let old = record.spec.clone();
             record.spec.root = disk;
             let spec = &record.spec;
-            let staging = staging_name(&spec.id);
-            let root = self.copy_instance(&spec.instance_name(), &staging, spec, CopyKind::Move)?;
+            let name = spec.instance_name();
+            // Only the engine can copy snapshots.
+            let root = if self.engine.snapshots(&name)?.is_empty() {
+                let root = self.stage_empty(spec)?;
+                self.copy_files(&old, &root)?;
+                root
+            } else {
+                self.copy_instance(&name, &staging_name(&spec.id), spec, CopyKind::Move)?
+            };
             self.commit_staging(record, root)
         })
     }
@@ -97,5 +113,5 @@ impl Containers<'_> {
 
 /// Returns whether the container gets another range of IDs.
 fn changes_ids(old: &ContainerSpec, new: &ContainerSpec) -> bool {
-    old.mounts.is_empty() != new.mounts.is_empty()
+    old.has_own_ids() != new.has_own_ids()
 }

@@ -6,7 +6,7 @@ use peerage_vm::container::{Location, plan_clone, plan_create};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
-use super::record::staging_name;
+use super::record::{Work, staging_name};
 use super::staging::CopyKind;
 use super::{Containers, image};
 use crate::new_guest::FinalState;
@@ -48,8 +48,12 @@ impl Containers<'_> {
         name: &VmName,
         options: &CloneOptions,
     ) -> Result<VmDetails> {
-        let (record, _lock) = self.lock(id, LockMode::Shared)?;
-        let source = &record.spec;
+        // A source that is held still gets that into its record.
+        let unlocked = self.load(id)?.spec;
+        let is_held = !unlocked.template && !unlocked.root.location.is_copy_on_write();
+        let mode = if is_held { LockMode::Exclusive } else { LockMode::Shared };
+        let (mut record, _lock) = self.lock(id, mode)?;
+        let source = &record.spec.clone();
         let mut plan = plan_clone(self, source, name, options)?;
         let location = &source.root.location;
         let is_linked = options.linked.unwrap_or(source.template);
@@ -64,7 +68,17 @@ impl Containers<'_> {
 
         self.build(plan, FinalState::started_if(options.start), |spec| {
             let staging = staging_name(&spec.id);
-            let mut root = self.copy_instance(&source.instance_name(), &staging, spec, kind)?;
+            let mut root = if is_held {
+                self.transact(&mut record, Work::prepare(), |record| {
+                    self.copy_held_still(record, &staging, spec)
+                })?
+            } else if source.template && *location != spec.root.location {
+                let root = self.stage_empty(spec)?;
+                self.copy_files(source, &root)?;
+                root
+            } else {
+                self.copy_instance(&source.instance_name(), &staging, spec, kind)?
+            };
             self.warn_of(&setup::set_up_clone(&mut root, source, spec, &entropy())?);
             Ok(root)
         })

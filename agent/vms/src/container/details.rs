@@ -9,11 +9,11 @@ use peerage_vm::container::{
 };
 use peerage_vm::{Result, fail};
 
-use super::Containers;
 use super::engine::Instance;
 use super::pool_directory::check_files;
 use super::pools::enforces_size;
 use super::record::Record;
+use super::{Containers, pool_image};
 use crate::guest_ports::GuestPorts;
 use crate::migration_journal;
 
@@ -32,8 +32,9 @@ impl Containers<'_> {
         if !size_enforced {
             details.warnings.push(format!(
                 "the storage {storage} does not enforce the size of the disk, so the container can \
-                 fill it: see `peerage guide containers`",
-                storage = spec.root.storage
+                 fill it: {remedy}",
+                storage = spec.root.storage,
+                remedy = size_remedy(spec)
             ));
         }
         for (controller, option) in [("memory", "memory"), ("cpuset", "cores")] {
@@ -114,6 +115,16 @@ fn check_unedited(spec: &ContainerSpec, instance: &Instance) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns how a container in a plain directory gets a disk whose size is enforced.
+pub(super) fn size_remedy(spec: &ContainerSpec) -> String {
+    if !pool_image::is_supported() {
+        return "the host needs btrfs-progs and loop devices; see `peerage guide containers`"
+            .to_owned();
+    }
+    let ContainerSpec { name, root, .. } = spec;
+    format!("stop it, and run `peerage guest set {name} --move-disk disk0={}`", root.storage)
 }
 
 fn has_controller(name: &str) -> bool {

@@ -3,13 +3,15 @@
 use std::path::Path;
 
 use peerage_guest::vm::container::ContainerOffer;
-use peerage_guest::vm::{StorageBackend, StorageUse, VmHost};
+use peerage_guest::vm::{StorageBackend, StorageUse, VmHost, VmId};
+use peerage_helper::vms::CONTAINER_EXTENSION;
 use peerage_vm::capabilities::Limits;
 use peerage_vm::container::{ContainerHost, Location};
 use peerage_vm::plan::Bridge;
 use peerage_vm::{Result, fail};
 
-use super::Containers;
+use super::pools::enforces_size;
+use super::{Containers, pool_image};
 use crate::host::{allowed_bridges, find_bridge, limits};
 use crate::memory::free_memory;
 use crate::storage::locations;
@@ -67,7 +69,12 @@ impl ContainerHost for Containers<'_> {
             _ if storage.type_name == "btrfs" => {
                 Location::Btrfs(locations::root_dir(self.worker, storage)?)
             }
-            _ => Location::Directory(locations::root_dir(self.worker, storage)?),
+            _ => {
+                let dir = locations::root_dir(self.worker, storage)?;
+                let in_image = Location::in_image(&dir);
+                let plain = Location::Directory(dir);
+                if !enforces_size(&plain)? && pool_image::is_supported() { in_image } else { plain }
+            }
         })
     }
 
@@ -103,6 +110,10 @@ impl ContainerHost for Containers<'_> {
             fail!(NotFound, "{node} has no directory {path}: create it first");
         }
         Ok(())
+    }
+
+    fn has_container(&self, id: &VmId) -> bool {
+        self.worker.state.has(id, CONTAINER_EXTENSION) != Ok(false)
     }
 
     fn may_pass_directories(&self) -> bool {

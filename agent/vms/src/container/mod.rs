@@ -18,12 +18,14 @@
 //! A container's lock, then that of a clone, then `names` or the project's lock for a moment.
 
 mod change;
+mod copy;
 mod create;
 mod details;
 mod engine;
 mod host;
 pub(crate) mod image;
 mod pool_directory;
+mod pool_image;
 mod pools;
 pub(crate) mod record;
 mod remove;

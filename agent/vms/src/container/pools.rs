@@ -19,13 +19,13 @@ use rustix::fs::{fstat, fstatfs};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Containers;
 use super::pool_directory::{check_mount, pool_name, set_leftovers_aside};
 use super::record::read_all;
+use super::{Containers, pool_image};
 use crate::error::AtPath as _;
 use crate::state::LockMode;
 use crate::storage::files::{self, IfMissing};
-use crate::storage::space;
+use crate::storage::{locations, space};
 
 const PROJECT_LOCK: &str = "container-project";
 /// A rollback holds this lock, shared, while it needs fewer restrictions.
@@ -145,10 +145,17 @@ impl Containers<'_> {
 
     /// Returns the name of the pool for a disk, which this creates if it is missing.
     pub(super) fn provide_pool(&self, disk: &RootDisk) -> Result<String> {
+        let lock = self.worker.state.lock(PROJECT_LOCK, LockMode::Exclusive, LOCK_TIMEOUT)?;
+        if disk.location.image_dir().is_some() {
+            // Only the storage knows whether its directory must be a mount point.
+            let storage = locations::find_any(self.worker, &disk.storage)?;
+            let dir = locations::root_dir(self.worker, storage)?;
+            check_only_root_writes(&dir)?;
+            pool_image::provide(&dir)?;
+        }
         if let Some(dir) = disk.location.dir() {
             check_only_root_writes(dir)?;
         }
-        let lock = self.worker.state.lock(PROJECT_LOCK, LockMode::Exclusive, LOCK_TIMEOUT)?;
         let Some(name) = self.find_pool(&disk.location)? else { return self.create_pool(disk) };
         drop(lock);
 
@@ -234,7 +241,7 @@ impl Containers<'_> {
     /// Returns the free bytes for a disk. That is unknown for a volume group or a dataset that has
     /// no pool yet.
     pub(super) fn free_bytes(&self, location: &Location) -> Result<Option<u64>> {
-        if let Some(dir) = location.dir() {
+        if let Some(dir) = location.image_dir().as_ref().or(location.dir()) {
             return space::free_bytes(dir).map(Some);
         }
         let Some(pool) = self.find_pool(location)? else { return Ok(None) };

@@ -7,7 +7,7 @@ use peerage_guest::vm::container::INSTANCE_PREFIX;
 use peerage_guest::vm::{PendingChange, VmId};
 use peerage_helper::vms::CONTAINER_EXTENSION;
 use peerage_vm::container::{Card, ContainerSpec, SavedSnapshot};
-use peerage_vm::format::{CONTAINER_FORMAT, Stored};
+use peerage_vm::format::Stored;
 use peerage_vm::{Result, fail, fail_at};
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +68,8 @@ pub(crate) enum Work {
 
 impl Stored for Record {
     fn lowest_format(&self) -> u32 {
-        CONTAINER_FORMAT
+        let snapshots = self.snapshots.iter().map(|saved| saved.spec.lowest_format());
+        snapshots.fold(self.spec.lowest_format(), u32::max)
     }
 }
 
@@ -234,10 +235,13 @@ mod tests {
     use crate::state::WithFormat;
 
     #[test]
-    fn record_of_format_6_is_read_whole() {
-        let golden: serde_json::Value =
-            serde_json::from_str(include_str!("../golden/container-6.json")).unwrap();
-        let record = Record::deserialize(&golden).unwrap();
-        assert_eq!(serde_json::to_value(WithFormat::new(&record)).unwrap(), golden);
+    fn record_of_each_format_is_read_whole() {
+        for text in
+            [include_str!("../golden/container-6.json"), include_str!("../golden/container-7.json")]
+        {
+            let golden: serde_json::Value = serde_json::from_str(text).unwrap();
+            let record = Record::deserialize(&golden).unwrap();
+            assert_eq!(serde_json::to_value(WithFormat::new(&record)).unwrap(), golden);
+        }
     }
 }

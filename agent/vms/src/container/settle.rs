@@ -180,8 +180,16 @@ impl Containers<'_> {
         self.configure(&record.spec.detached(), Startability::Locked)?;
         drop(relaxation);
 
+        let restored = restored.and_then(|()| {
+            let mut root = self.open_root(&spec.root.location, &name)?;
+            if let Some(saved) =
+                record.snapshots.iter().find(|saved| saved.name.as_str() == snapshot)
+            {
+                setup::keep_login(&mut root, &saved.spec, &spec)?;
+            }
+            root.sync()
+        });
         if restored.is_ok() {
-            self.open_root(&spec.root.location, &name)?.sync()?;
             record.spec = spec;
             record.current_snapshot = Some(snapshot);
         }

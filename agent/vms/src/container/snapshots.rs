@@ -1,11 +1,12 @@
 //! The snapshots of a container. The engine keeps the files, and the record the spec of each.
 
 use peerage_guest::vm::snapshot::{SNAPSHOTS_MAX, Snapshot, SnapshotChange, SnapshotList};
-use peerage_guest::vm::{SnapshotName, VmDetails, VmId, printable};
-use peerage_vm::container::{Location, SavedSnapshot, plan_rollback};
+use peerage_guest::vm::{ByteSize, SnapshotName, VmDetails, VmId, printable};
+use peerage_vm::container::{ContainerSpec, Location, SavedSnapshot, plan_rollback};
 use peerage_vm::{Result, fail};
 
 use super::Containers;
+use super::details::size_remedy;
 use super::record::{Record, Work};
 use crate::state::LockMode;
 use crate::worker::now_ms;
@@ -82,6 +83,7 @@ impl Containers<'_> {
         if !spec.root.location.is_copy_on_write() {
             self.check_space(&spec.root, self.used_bytes(&spec)?)?;
         }
+        self.check_pause_is_short(&spec)?;
         if self.worker.context.is_dry_run {
             return Ok(());
         }
@@ -107,6 +109,26 @@ impl Containers<'_> {
             });
             record.store(&self.worker.state, None)
         })
+    }
+
+    /// In a plain directory, the engine freezes a container while rsync reads its files with their holes.
+    fn check_pause_is_short(&self, spec: &ContainerSpec) -> Result<()> {
+        const HOLES_MAX: ByteSize = ByteSize::mib(2048);
+        let location = &spec.root.location;
+        let name = spec.instance_name();
+        if !matches!(location, Location::Directory(_)) || self.engine.require(&name)?.is_stopped() {
+            return Ok(());
+        }
+        if self.open_root(location, &name)?.hole_bytes()? > HOLES_MAX.0 {
+            fail!(
+                Refused,
+                "{name} has sparse files with more than {HOLES_MAX} of holes, so a snapshot in a plain \
+                 directory would pause it for long. Stop it first. For snapshots without a pause, {remedy}",
+                name = spec.name,
+                remedy = size_remedy(spec)
+            );
+        }
+        Ok(())
     }
 
     fn delete_snapshots(&self, record: &mut Record, names: &[String]) -> Result<()> {

@@ -3,11 +3,14 @@
 //! It has no cards and no directories of the host, and cannot start.
 
 use std::io::{self, Write as _};
+use std::time::Duration;
 
 use peerage_guest::vm::container::PROJECT;
 use peerage_guest::vm::{ByteSize, VmDetails};
 use peerage_vm::container::tar::{Entry, EntryKind, Extent, TarWriter};
-use peerage_vm::container::{ContainerSpec, InstanceConfig, Location, Plan, Startability};
+use peerage_vm::container::{
+    ContainerSpec, InstanceConfig, Location, Plan, RootDisk, Startability,
+};
 use peerage_vm::{Result, fail};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
@@ -72,10 +75,27 @@ impl Containers<'_> {
 
     /// Makes the staging instance durable, and commits that it takes the container's place.
     pub(crate) fn commit_staging(&self, record: &mut Record, root: Root) -> Result<()> {
+        self.fit_ids(&mut record.spec, &root)?;
+        if record.spec.root.location.image_dir().is_some() {
+            let used_bytes = root.used_bytes(&self.worker.channel, Duration::MAX)?;
+            self.warn_of(self.enlarge(&mut record.spec.root, used_bytes)?.as_slice());
+        }
         root.sync()?;
         drop(root);
         self.worker.channel.check_cancelled()?;
         record.store(&self.worker.state, Some(Work::Replace))
+    }
+
+    /// Gives a container the engine's whole range of IDs if its files need that. In a range of its own,
+    /// the engine would give them to nobody, or to another account.
+    pub(super) fn fit_ids(&self, spec: &mut ContainerSpec, root: &Root) -> Result<()> {
+        if spec.has_own_ids() && root.has_high_ids()? {
+            spec.has_high_ids = true;
+            self.worker.channel.report(
+                "some files have an owner above 65535, so the container shares the engine's whole range of IDs",
+            );
+        }
+        Ok(())
     }
 
     /// Enlarges a planned disk that would be too small for its data, because its former storage did
@@ -88,31 +108,51 @@ impl Containers<'_> {
         snapshots: usize,
     ) -> Result<()> {
         let disk = &mut plan.spec.root;
+        plan.warnings.extend(self.enlarge(disk, used_bytes)?);
+        self.check_space(disk, used_bytes.saturating_mul(snapshots as u64 + 1))
+    }
+
+    /// Makes a disk large enough for its data, and returns a warning if it was not.
+    fn enlarge(&self, disk: &mut RootDisk, used_bytes: u64) -> Result<Option<String>> {
         // A new file system needs some of its space itself.
         let needed = ByteSize(used_bytes.saturating_add(used_bytes / 8)).aligned();
-        if needed > disk.size && enforces_size(&disk.location)? {
-            disk.size = needed.min(self.worker.max_disk());
-            let size = disk.size;
-            plan.warnings.push(format!("the disk grows to {size}, so that its files fit"));
+        if needed <= disk.size || !enforces_size(&disk.location)? {
+            return Ok(None);
         }
-        self.check_space(disk, used_bytes.saturating_mul(snapshots as u64 + 1))
+        disk.size = needed.min(self.worker.max_disk());
+        let size = disk.size;
+        Ok(Some(format!("the disk grows to {size}, so that its files fit")))
     }
 
     /// Creates an empty staging instance, and opens it.
     pub(crate) fn stage_empty(&self, spec: &ContainerSpec) -> Result<Root> {
-        let settings = self.staging_settings(spec)?;
+        self.create_empty(&staging_name(&spec.id), spec)
+    }
+
+    /// Creates an empty instance on the storage of `spec`, and opens it.
+    pub(super) fn create_empty(&self, name: &str, spec: &ContainerSpec) -> Result<Root> {
+        let mut spec = spec.clone();
+        // The size of an archive's files is unknown, so the disk gets its size at the commit.
+        if spec.root.location.image_dir().is_some() {
+            spec.root.size = self.worker.max_disk();
+        }
+        let settings = self.staging_settings(&spec)?;
         let source = match spec.root.location.dir() {
             Some(_) => json!({"type": "none"}),
             None => json!({"type": "image", "fingerprint": self.provide_empty_image()?}),
         };
-        self.engine.create(&staging_name(&spec.id), &settings, &source)?;
-        self.open_staging(spec)
+        self.engine.create(name, &settings, &source)?;
+        self.open_for_filling(&spec.root.location, name)
     }
 
     pub(crate) fn open_staging(&self, spec: &ContainerSpec) -> Result<Root> {
-        let location = &spec.root.location;
-        let mut root = self.open_root(location, &staging_name(&spec.id))?;
-        if location.dir().is_none() && location.is_copy_on_write() {
+        self.open_for_filling(&spec.root.location, &staging_name(&spec.id))
+    }
+
+    fn open_for_filling(&self, location: &Location, name: &str) -> Result<Root> {
+        let mut root = self.open_root(location, name)?;
+        let is_thin = location.dir().is_none() && location.is_copy_on_write();
+        if is_thin || location.image_dir().is_some() {
             root.pool_free_bytes = self.free_bytes(location)?;
         }
         Ok(root)

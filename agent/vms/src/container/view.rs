@@ -6,10 +6,9 @@ use peerage_guest::vm::Consistency;
 use peerage_vm::Result;
 use peerage_vm::container::{ContainerSpec, Startability};
 
-use super::record::{Record, Work, temporary_name};
+use super::record::{Record, temporary_name};
 use super::staging::CopyKind;
-use super::{Containers, Power, Root};
-use crate::migration_journal::boot_id;
+use super::{Containers, Root};
 
 /// How long a check counts a container's files. After that, it uses the count so far.
 const MEASURE_TIME_MAX: Duration = Duration::from_secs(4);
@@ -22,7 +21,7 @@ impl Containers<'_> {
         root.used_bytes(&self.worker.channel, limit)
     }
 
-    /// Opens the files for a backup. The caller has stored [`Work::Prepare`], and settles that
+    /// Opens the files for a backup. The caller has stored `Work::Prepare`, and settles that
     /// after it has dropped the root.
     ///
     /// A running container is read from a temporary copy, so that a slow or hung backup storage
@@ -41,13 +40,14 @@ impl Containers<'_> {
             return Ok((self.open_root(location, &name)?, Consistency::Stopped));
         }
 
-        if location.is_copy_on_write() || self.check_space(&spec.root, used_bytes).is_ok() {
-            if !location.is_copy_on_write() {
-                self.worker.channel.report("the container is paused while it is copied");
-            }
-            let root =
-                self.copy_instance(&name, &temporary_name(&spec.id), &spec, CopyKind::Linked)?;
+        let temporary = temporary_name(&spec.id);
+        if location.is_copy_on_write() {
+            let root = self.copy_instance(&name, &temporary, &spec, CopyKind::Linked)?;
             return Ok((root, Consistency::Crash));
+        }
+        if self.check_space(&spec.root, used_bytes).is_ok() {
+            self.worker.channel.report("the container is paused while it is copied");
+            return Ok((self.copy_held_still(record, &temporary, &spec)?, Consistency::Crash));
         }
 
         self.worker.channel.warn(format_args!(
@@ -56,11 +56,7 @@ impl Containers<'_> {
             spec.root.storage
         ));
         let root = self.open_root(location, &name)?;
-        if !instance.is_frozen() {
-            let work = Work::Prepare { is_frozen: true, boot: boot_id() };
-            record.store(&self.worker.state, Some(work))?;
-            self.engine.power(&name, Power::Freeze)?;
-        }
+        self.hold_still(record)?;
         Ok((root, Consistency::Crash))
     }
 

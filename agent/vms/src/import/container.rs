@@ -3,9 +3,9 @@
 use std::io::{self, Cursor, Read};
 
 use data_encoding::HEXLOWER;
-use peerage_guest::vm::VmDetails;
 use peerage_guest::vm::import::{HEAD_BYTES, ImportOptions, ImportOrder};
 use peerage_guest::vm::pve_config::CONFIG_BYTES_MAX;
+use peerage_guest::vm::{VmDetails, VmErrorKind};
 use peerage_vm::container::tar::{EntryKind, TarReader};
 use peerage_vm::container::{ForeignContainer, PCT_CONFIG, PCT_FIREWALL, setup};
 use peerage_vm::{Result, fail};
@@ -88,7 +88,13 @@ fn read_description(mut archive: TarReader<impl Read>) -> io::Result<Option<(Str
         return Ok(None);
     }
     let mut config = Vec::new();
-    archive.by_ref().take(CONFIG_BYTES_MAX as u64).read_to_end(&mut config)?;
+    archive.by_ref().take(CONFIG_BYTES_MAX as u64 + 1).read_to_end(&mut config)?;
+    if config.len() > CONFIG_BYTES_MAX {
+        return Err(io::Error::other(VmErrorKind::Invalid.error(format_args!(
+            "the container's configuration exceeds the limit of {CONFIG_BYTES_MAX} bytes: shorten its \
+             notes, and run vzdump again"
+        ))));
+    }
     let has_firewall = archive.next_entry()?.is_some_and(|entry| {
         entry.has_path(PCT_FIREWALL) && !matches!(entry.kind, EntryKind::File { size: 0, .. })
     });

@@ -37,7 +37,15 @@ pub(crate) fn list(worker: &Worker) -> Result<Vec<VmUsage>> {
 
 fn container_usage(worker: &Worker, spec: &ContainerSpec, bridges: &[HostBridge]) -> VmUsage {
     let mut usage = VmUsage::from(spec.to_details());
-    if let Some(dir) = spec.root.location.dir() {
+    let location = &spec.root.location;
+    if let Some(dir) = location.image_dir() {
+        // The spec does not have the mount point of the image's storage.
+        let current = locations::find_any(worker, &spec.root.storage)
+            .and_then(|storage| locations::root_dir(worker, storage));
+        let dir = current.ok().filter(|current| current.root == dir.root).unwrap_or(dir);
+        let volume = file_usage(worker, &dir.file(Location::IMAGE_MOUNT));
+        usage.volumes = vec![VolumeUsage { size: Some(spec.root.size), ..volume }];
+    } else if let Some(dir) = location.dir() {
         let volume = file_usage(worker, &dir.file(Location::SUBDIRECTORY));
         usage.volumes = vec![VolumeUsage { size: Some(spec.root.size), ..volume }];
     }

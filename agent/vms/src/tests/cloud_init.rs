@@ -128,6 +128,7 @@ impl FakeGuest {
             let script = script.replace("\nroot=''\n", &format!("\nroot='{}'\n", root.display()));
             // The fake host has no bridges, so its VMs have no network cards.
             let script = script.replace("\ncard=''\n", "\ncard=eth0\n");
+            let script = format!("usermod() {{ echo \"$*\" >>\"$root/usermod.log\"; }}\n{script}");
             let output = Command::new("sh").arg("-c").arg(script).output().unwrap();
             assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
         }
@@ -242,4 +243,49 @@ fn revoked_key_can_be_added_again_inside_the_guest() {
         guest.boot(&host, &id);
         assert_eq!(guest.read(path).contains(OLD_KEY), is_added_again);
     }
+}
+
+#[test]
+fn first_key_ends_password_logins_and_keeps_the_password() {
+    const SSHD_CONFIG: &str = "etc/ssh/sshd_config";
+    let host = TestHost::new();
+    let options =
+        json!({"disks": [{"storage": "dir", "size": MIB}], "cloud_init": {"password": "x"}});
+    host.request(&json!({"create": ["web", options]})).unwrap();
+    let id = host.spec("web").id;
+    let guest = FakeGuest::new();
+    guest.boot(&host, &id);
+    let config =
+        "Port 22\nPasswordAuthentication yes\nMatch User ada\nPasswordAuthentication yes\n";
+    guest.write(SSHD_CONFIG, config);
+
+    host.request(&set(&id, &json!({"ssh_keys": [NEW_KEY]}))).unwrap();
+    assert_eq!(guest.boot(&host, &id), "ssh");
+    assert_eq!(guest.read(SSHD_CONFIG), config.replacen("yes", "no", 1));
+
+    guest.write(SSHD_CONFIG, config);
+    host.request(&set(&id, &json!({"ssh_keys": [OLD_KEY]}))).unwrap();
+    guest.boot(&host, &id);
+    assert_eq!(guest.read(SSHD_CONFIG), config, "an edit inside the guest lasts");
+}
+
+#[test]
+fn clone_with_a_key_of_its_own_revokes_the_login_of_its_source() {
+    let host = TestHost::new();
+    let id = create(&host);
+    let guest = FakeGuest::new();
+    guest.boot(&host, &id);
+    guest.write("etc/sudoers.d/90-cloud-init-users", "# User rules for debian\n");
+
+    host.request(&json!({"clone": [id, "copy", {"cloud_init": {"ssh_keys": [NEW_KEY]}}]})).unwrap();
+    let clone = host.spec("copy");
+    assert!(!clone.to_details().cloud_init.unwrap().has_password);
+    for _ in 0..2 {
+        guest.boot(&host, &clone.id);
+    }
+    assert_eq!(guest.read("home/debian/.ssh/authorized_keys"), "ssh-rsa own\n");
+    host.request(&json!({"backup": {"restore": [host.write_backup("copy"), {"name": "back"}]}}))
+        .unwrap();
+    guest.boot(&host, &host.spec("back").id);
+    assert_eq!(guest.read("usermod.log"), "-p * debian\n");
 }

@@ -2,10 +2,40 @@
 //! PuTTYgen saves. No error quotes a line, which may be a secret.
 
 use data_encoding::BASE64;
+use ssh_key::public::KeyData;
+use ssh_key::{Algorithm, PublicKey};
 
 const BEGIN_MARKER: &str = "BEGIN SSH2 PUBLIC KEY";
 const END_MARKER: &str = "END SSH2 PUBLIC KEY";
 const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// sshd refuses shorter RSA keys (`SSH_RSA_MINIMUM_MODULUS_SIZE`).
+const RSA_BITS_MIN: u32 = 1024;
+/// The options of authorized_keys that take no value. See sshd(8), "AUTHORIZED_KEYS FILE FORMAT".
+const FLAG_OPTIONS: [&str; 2] = ["cert-authority", "restrict"];
+/// The same, which also exist with the prefix `no-`.
+const NEGATABLE_OPTIONS: [&str; 7] = [
+    "agent-forwarding",
+    "port-forwarding",
+    "pty",
+    "touch-required",
+    "user-rc",
+    "verify-required",
+    "x11-forwarding",
+];
+/// The options that take a value in double quotes.
+const VALUE_OPTIONS: [&str; 8] = [
+    "command",
+    "environment",
+    "expiry-time",
+    "from",
+    "permitlisten",
+    "permitopen",
+    "principals",
+    "tunnel",
+];
+/// What separates the fields of a line for sshd.
+const BLANKS: [char; 2] = [' ', '\t'];
 
 /// Why a file yields no public keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +54,7 @@ pub fn starts_private_key(line: &str) -> bool {
 }
 
 /// Returns the entries of a file as lines for authorized_keys. Lines that are not in the format of
-/// RFC 4716 are returned unchecked, except for blank lines and comments.
+/// RFC 4716 are not checked; see [`is_accepted_by_sshd`]. Blank lines and comments are dropped.
 ///
 /// # Errors
 /// The file has a private key, or a key that cannot be converted.
@@ -45,8 +75,11 @@ pub fn to_authorized_keys(file: &str) -> Result<Vec<String>, KeyFileError> {
         }
         if is_marker(line, BEGIN_MARKER) {
             keys.push(read_ssh2_key(&mut lines).ok_or(KeyFileError::Incomplete)?);
-        } else {
+        } else if is_accepted_by_sshd(line) {
             keys.push(line.to_owned());
+        } else {
+            // A key that is copied from a web page or a mail often has no-break spaces.
+            keys.push(line.replace(char::is_whitespace, " "));
         }
     }
     Ok(keys)
@@ -99,28 +132,58 @@ pub fn key_in_line(line: &str) -> Option<&str> {
     Some(pair[1])
 }
 
-/// Returns the type of a complete key, which is its first field (RFC 4253, 6.6).
-fn key_type(base64: &str) -> Option<String> {
-    let blob = BASE64.decode(base64.as_bytes()).ok()?;
-    let fields = split_key_fields(&blob)?;
-    let [name, _, ..] = fields[..] else { return None };
-    if !name.iter().all(u8::is_ascii_graphic) {
-        return None;
-    }
-    String::from_utf8(name.to_vec()).ok()
+/// Returns whether sshd can log a user in with this line of authorized_keys.
+pub fn is_accepted_by_sshd(line: &str) -> bool {
+    starts_with_usable_key(line) || skip_options(line).is_some_and(starts_with_usable_key)
 }
 
-/// Splits a key into its length-prefixed fields. Returns `None` if the last field is cut off.
-fn split_key_fields(blob: &[u8]) -> Option<Vec<&[u8]>> {
-    let mut rest = blob;
-    let mut fields = Vec::new();
-    while !rest.is_empty() {
-        let (length, tail) = rest.split_first_chunk()?;
-        let (field, tail) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-        fields.push(field);
-        rest = tail;
+fn starts_with_usable_key(text: &str) -> bool {
+    let mut words = text.split(BLANKS).filter(|word| !word.is_empty());
+    let (Some(name), Some(key)) = (words.next(), words.next().and_then(decode_key)) else {
+        return false;
+    };
+    let is_usable = match key.key_data() {
+        KeyData::Rsa(rsa) => rsa.key_size() >= RSA_BITS_MIN,
+        // OpenSSH turned DSA off in 7.0. A certificate is presented by the client, and never listed.
+        KeyData::Dsa(_) | KeyData::Certificate(_) => false,
+        _ => !matches!(key.algorithm(), Algorithm::Other(_)),
+    };
+    is_usable && key.algorithm().as_str() == name
+}
+
+/// Returns what follows the options at the start of a line, or `None` if they are invalid. The
+/// parser of `ssh_key` takes any word for an option, and no blank within quotes.
+fn skip_options(line: &str) -> Option<&str> {
+    let mut rest = line;
+    loop {
+        let (name, tail) = rest.split_at(rest.find(['=', ',', ' ', '\t'])?);
+        let name = name.to_ascii_lowercase();
+        let is_flag = FLAG_OPTIONS.contains(&name.as_str())
+            || NEGATABLE_OPTIONS.contains(&name.strip_prefix("no-").unwrap_or(&name));
+        rest = if is_flag {
+            tail
+        } else if VALUE_OPTIONS.contains(&name.as_str()) {
+            let value = tail.strip_prefix("=\"")?;
+            let (end, _) =
+                value.match_indices('"').find(|(at, _)| !value[..*at].ends_with('\\'))?;
+            &value[end + 1..]
+        } else {
+            return None;
+        };
+        match rest.strip_prefix(',') {
+            Some(next) => rest = next,
+            None => return rest.strip_prefix(BLANKS),
+        }
     }
-    Some(fields)
+}
+
+/// Returns the type of a complete key.
+fn key_type(base64: &str) -> Option<String> {
+    Some(decode_key(base64)?.algorithm().as_str().to_owned())
+}
+
+fn decode_key(base64: &str) -> Option<PublicKey> {
+    PublicKey::from_bytes(&BASE64.decode(base64.as_bytes()).ok()?).ok()
 }
 
 #[cfg(test)]
@@ -162,6 +225,42 @@ mod tests {
         let keys = to_authorized_keys(&file).unwrap();
         assert_eq!(keys, [line.clone(), format!("ssh-ed25519 {BASE64_KEY}"), line]);
         assert!(keys.iter().all(|key| key_in_line(key) == Some(BASE64_KEY)));
+    }
+
+    /// OpenSSH 9.2 took the first lines, and denied the login with the others.
+    #[test]
+    fn line_is_accepted_only_if_sshd_takes_it() {
+        let key = format!("ssh-ed25519 {BASE64_KEY}");
+        for options in [
+            "",
+            "restrict\t",
+            "no-X11-forwarding,pty  ",
+            r#"from="10.0.0.0/8",command="echo \"a b\", c",no-pty "#,
+        ] {
+            assert!(is_accepted_by_sshd(&format!("{options}{key} a\u{a0}b")), "{options}");
+        }
+        for start in
+            ["- ", "> ", "Public key: ", "no-ptty ", "from=a ", "pty=\"a\" ", "from=\"a ", "\""]
+        {
+            assert!(!is_accepted_by_sshd(&format!("{start}{key}")), "{start}");
+        }
+
+        let short_rsa = [&b"\0\0\0\x07ssh-rsa\0\0\0\x01\x03\0\0\0\x40"[..], &[0x55; 64]].concat();
+        let short_ed25519 = b"\0\0\0\x0bssh-ed25519\0\0\0\x01a";
+        for line in [
+            format!("ssh-rsa {BASE64_KEY}"),
+            format!("ssh-rsa {}", BASE64.encode(&short_rsa)),
+            format!("ssh-ed25519 {}", BASE64.encode(short_ed25519)),
+            format!("a@b.c {}", BASE64.encode(b"\0\0\0\x05a@b.c\0\0\0\x01a")),
+        ] {
+            assert!(!is_accepted_by_sshd(&line), "{line}");
+        }
+    }
+
+    #[test]
+    fn no_break_spaces_between_fields_are_repaired() {
+        let line = format!("ssh-ed25519 {BASE64_KEY} me");
+        assert_eq!(to_authorized_keys(&line.replace(' ', "\u{a0}")), Ok(vec![line]));
     }
 
     #[test]

@@ -26,6 +26,10 @@ impl CloudInit {
         let revoked_keys =
             history.revoked_keys.iter().map(|key| format!("{}:{}", key.revision, key.base64));
         let card = macs.first().map(|(index, _)| card_name(*index));
+        let ssh_passwords = match self.accepts_ssh_password() {
+            Some(true) => "yes",
+            _ => "no",
+        };
         let variables = [
             // A prefix for all paths, which only tests set.
             ("root", String::new()),
@@ -37,6 +41,10 @@ impl CloudInit {
             ("password_revision", history.password.to_string()),
             ("user_data_revision", history.user_data.to_string()),
             ("revoked_keys", to_words(revoked_keys)),
+            ("ssh_password_revision", history.ssh_password.to_string()),
+            ("ssh_passwords", ssh_passwords.to_owned()),
+            ("replaces_login", self.replaces_login_of_source().to_string()),
+            ("source_user", history.source_user.clone().unwrap_or_default()),
             ("group", self.user.clone().unwrap_or_default()),
             ("card", card.unwrap_or_default()),
             ("on_link_gateways", on_link_gateways),
@@ -55,6 +63,6 @@ fn to_words(items: impl Iterator<Item = impl ToString>) -> String {
     words.join(" ")
 }
 
-pub(super) fn shell_quote(text: &str) -> String {
+pub(crate) fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -60,7 +60,24 @@ remove_revoked_keys() {
             fi
         done
     done
-    : >"$current/peerage-revoked"
+}
+
+# The module that sets this option would also reset a password that was changed inside the guest.
+set_ssh_passwords() {
+    for file in "$root/etc/ssh/sshd_config" "$root"/etc/ssh/sshd_config.d/*cloud-init.conf; do
+        if grep -qs '^PasswordAuthentication ' "$file"; then
+            changed=$(sed "1,/^Match /s/^PasswordAuthentication .*/PasswordAuthentication $ssh_passwords/" "$file")
+            printf '%s\n' "$changed" >"$file"
+        fi
+    done
+}
+
+# A clone has the accounts that cloud-init has made for its source. The modules then set the clone's own password.
+remove_passwords_of_source() {
+    accounts=$(sed -n 's/^# User rules for //p' "$root/etc/sudoers.d/90-cloud-init-users" 2>/dev/null)
+    for account in $source_user $accounts; do
+        usermod -p '*' "$account" 2>/dev/null || pw usermod "$account" -h - 2>/dev/null
+    done
 }
 
 # On BSD, cloud-init does not create a user's primary group. Its key `groups` warns if the group exists.
@@ -101,7 +118,16 @@ resume_earlier_instances
 if [ "$keeps_host_keys" = true ] && [ ! -e "$current/sem/config_ssh" ]; then
     keep_host_keys
 fi
-[ -e "$current/peerage-revoked" ] || remove_revoked_keys
+if [ ! -e "$current/peerage-revoked" ]; then
+    remove_revoked_keys
+    if [ "$ssh_password_revision" -gt 0 ] && [ "$ssh_password_revision" -gt "$revoked_until" ]; then
+        set_ssh_passwords
+    fi
+    if [ "$replaces_login" = true ] && [ "$revoked_until" -lt 0 ]; then
+        remove_passwords_of_source
+    fi
+    : >"$current/peerage-revoked"
+fi
 if [ -n "$group" ] && [ ! -e "$current/sem/config_users_groups" ]; then
     add_primary_group
 fi

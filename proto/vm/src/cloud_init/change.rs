@@ -111,9 +111,8 @@ impl CloudInit {
         let has_lost_user_data = old.user_data.is_some() && self.user_data.is_none();
         let changes_user = self.user != old.user || may_lack_user || has_lost_user_data;
         let clears_password = cleared.contains(&CloudInitSetting::Password);
-        let changes_password = clears_password
-            || self.password_hash != old.password_hash
-            || self.accepts_ssh_password() != old.accepts_ssh_password();
+        let changes_password = clears_password || self.password_hash != old.password_hash;
+        let changes_ssh_password = self.accepts_ssh_password() != old.accepts_ssh_password();
 
         let history = &mut self.history;
         history.revision = revision;
@@ -125,6 +124,8 @@ impl CloudInit {
         }
         if changes_user || changes_password {
             history.password = revision;
+        } else if changes_ssh_password {
+            history.ssh_password = revision;
         }
         if self.user_data.is_none() {
             history.user_data = 0;
@@ -158,15 +159,6 @@ impl CloudInit {
             warnings.push(
                 "the account of the previous user stays as it is: remove it inside the guest if \
                  nobody needs it"
-                    .to_owned(),
-            );
-        } else if self.history.password == self.history.revision
-            && self.password_hash.is_some()
-            && self.password_hash == old.password_hash
-        {
-            warnings.push(
-                "this changes whether SSH accepts the password, which also resets a password that \
-                 was changed inside the guest: add --password to choose it, or --clear password"
                     .to_owned(),
             );
         }

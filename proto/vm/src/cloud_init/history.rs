@@ -25,6 +25,12 @@ pub(super) struct History {
     pub(super) ssh_keys: u32,
     pub(super) password: u32,
     pub(super) user_data: u32,
+    /// When the keys have changed whether SSH accepts an unchanged password.
+    #[serde(skip_serializing_if = "is_first_revision")]
+    pub(super) ssh_password: u32,
+    /// In a clone with a login of its own: the user of its source, which is empty for the image's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) source_user: Option<String>,
     /// Whether the password was removed, so that SSH must stop accepting passwords.
     pub(super) is_password_cleared: bool,
     /// The keys that were removed, oldest first. cloud-init itself only adds keys.
@@ -40,6 +46,10 @@ pub(super) struct RevokedKey {
     pub(super) base64: String,
 }
 
+fn is_first_revision(revision: &u32) -> bool {
+    *revision == 0
+}
+
 impl History {
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -53,13 +63,13 @@ impl History {
     }
 
     /// Returns the history of a clone with the keys `kept`. The clone is a new instance, but its
-    /// disk may still have the keys that its source has revoked.
-    pub(super) fn of_clone(&self, kept: &[String]) -> Self {
+    /// disk has the keys of its source, and may still have those that the source has revoked.
+    pub(super) fn of_clone(&self, source_keys: &[String], kept: &[String]) -> Self {
         let mut history = Self::default();
         for key in &self.revoked_keys {
             history.revoked_keys.push(RevokedKey { revision: 0, ..key.clone() });
         }
-        history.revoke_keys(&[], kept);
+        history.revoke_keys(source_keys, kept);
         history
     }
 

@@ -10,4 +10,5 @@ mod settings;
 mod user_data;
 mod validation;
 
+pub(crate) use self::boothook::shell_quote;
 pub use settings::CloudInit;

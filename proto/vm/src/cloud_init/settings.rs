@@ -36,23 +36,26 @@ pub struct CloudInit {
 impl CloudInit {
     /// Returns the settings of the new VM `name`. For a clone, `source` has the settings of the VM
     /// that is cloned. The clone inherits their DNS servers, gateways and login as defaults, but
-    /// not the login if `options` has another user or a user-data file.
+    /// no key or password if `options` has a login of its own. It then revokes those of its source.
     pub(crate) fn new(
         name: &VmName,
         options: &CloudInitOptions,
         source: Option<&Self>,
         salt: u128,
     ) -> Result<Self> {
+        let is_clone = source.is_some();
         let source = source.cloned().unwrap_or_default();
         check_login_conflicts(options, &source)?;
 
         let is_other_user = options.user.is_some() && options.user != source.user;
-        let replaces_login = options.user_data.is_some() || is_other_user;
+        let has_own_secret = !options.ssh_keys.is_empty() || options.password.is_some();
+        let replaces_login = options.user_data.is_some() || is_other_user || has_own_secret;
         let inherited_login = if replaces_login { Self::default() } else { source.clone() };
 
         let user = match &options.user {
             Some(user) => Some(parse_user(user)?),
-            None => inherited_login.user,
+            None if options.user_data.is_some() => None,
+            None => source.user.clone(),
         };
         let ssh_keys = if options.ssh_keys.is_empty() {
             inherited_login.ssh_keys
@@ -67,10 +70,15 @@ impl CloudInit {
             Some(text) => Some(parse_user_data(text, options.raw_user_data)?),
             None => inherited_login.user_data,
         };
+        let mut history = source.history.of_clone(&source.ssh_keys, &ssh_keys);
+        if is_clone && replaces_login {
+            history.source_user = Some(source.user.clone().unwrap_or_default());
+            history.is_password_cleared = password_hash.is_none() && source.password_hash.is_some();
+        }
         let mut settings = Self {
             hostname: options.hostname.as_ref().unwrap_or(name).to_string(),
             user,
-            history: source.history.of_clone(&ssh_keys),
+            history,
             ssh_keys,
             password_hash,
             user_data,
@@ -89,10 +97,33 @@ impl CloudInit {
     /// overwrite the restored data. `saved_id` is the UUID of the VM that was backed up.
     pub(crate) fn restored(mut self, saved_id: &VmId) -> Self {
         self.history.add_earlier_id(saved_id);
+        // The guest would take this for its first boot as a clone, and lose its password.
+        self.history.source_user = None;
         if self.user_data.is_some() {
             self.history.forget_login_changes();
         }
         Self { is_restored: true, ..self }
+    }
+
+    /// Returns these settings with the login of `current`, for a container that goes back in time.
+    pub(crate) fn with_login_of(&self, current: &Self) -> Self {
+        Self {
+            ssh_keys: current.ssh_keys.clone(),
+            password_hash: current.password_hash.clone(),
+            history: current.history.clone(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the Base64 of the keys that were revoked after the revision of `old`.
+    pub(crate) fn keys_revoked_since(&self, old: &Self) -> Vec<&str> {
+        let keys = self.history.revoked_keys.iter();
+        keys.filter(|key| key.revision > old.history.revision).map(|key| &*key.base64).collect()
+    }
+
+    /// Returns whether these are the settings of a clone that has a login of its own.
+    pub(crate) fn replaces_login_of_source(&self) -> bool {
+        self.history.source_user.is_some()
     }
 
     /// Sets the password, if `hash` has the form of crypt(3).
@@ -106,6 +137,14 @@ impl CloudInit {
         }
         self.password_hash = Some(hash.to_owned());
         Some(())
+    }
+
+    /// Returns whether the guest's login has a change that cloud-init's modules do not make. They do lock
+    /// the password of the user that a clone shares with its source.
+    pub(crate) fn has_boothook_login_change(&self) -> bool {
+        let own_user = self.user.as_deref().unwrap_or_default();
+        self.history.ssh_password > 0
+            || self.history.source_user.as_ref().is_some_and(|user| user != own_user)
     }
 
     pub(crate) fn has_history(&self) -> bool {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use peerage_guest::vm::CloudInitOptions;
-use peerage_guest::vm::ssh_keys::{key_in_line, to_authorized_keys};
+use peerage_guest::vm::ssh_keys::{is_accepted_by_sshd, to_authorized_keys};
 use sha_crypt::{PasswordHasher as _, ShaCrypt};
 
 use crate::{Result, fail, fail_at};
@@ -77,7 +77,7 @@ pub(super) fn parse_keys(files: &[String]) -> Result<Vec<String>> {
     let first_invalid = if keys.is_empty() {
         Some(0)
     } else {
-        keys.iter().position(|key| key_in_line(key).is_none())
+        keys.iter().position(|key| !is_accepted_by_sshd(key))
     };
     if let Some(index) = first_invalid {
         fail_at!(

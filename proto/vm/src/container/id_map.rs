@@ -12,6 +12,9 @@ use super::tar::{ACL_ACCESS, ACL_DEFAULT, CAPABILITY, Entry};
 const ACL_USER: u16 = 0x02;
 const ACL_GROUP: u16 = 0x08;
 
+/// The number of IDs that a container with its own range has.
+const OWN_ID_COUNT: u32 = 65536;
+
 /// The length of `vfs_ns_cap_data`, whose last field is the ID of the namespace's root, and that of
 /// `vfs_cap_data`, which lacks it (`capability.h` of Linux).
 const CAPABILITY_V3_BYTES: usize = 24;
@@ -60,6 +63,21 @@ impl IdMap {
         }
     }
 
+    /// Returns whether the owner or the group of a file on the storage is beyond a container's own range.
+    pub fn is_high_owner(&self, uid: u32, gid: u32) -> bool {
+        unshift(self.users(), uid).max(unshift(self.groups(), gid)) >= OWN_ID_COUNT
+    }
+
+    /// Returns whether an ACL on the storage names such an ID.
+    pub fn has_high_id(&self, acl: &mut [u8]) -> bool {
+        let mut is_found = false;
+        self.map_acl(acl, |ranges, id| {
+            is_found |= unshift(ranges.iter().copied(), id) >= OWN_ID_COUNT;
+            id
+        });
+        is_found
+    }
+
     /// Shifts those entries of an ACL that still have the container's own IDs.
     pub fn complete_acl_shift(&self, acl: &mut [u8]) {
         self.map_acl(acl, |ranges, id| {
@@ -70,16 +88,16 @@ impl IdMap {
 
     /// Returns whether an ACL names several users, or several groups.
     pub fn has_several_ids(acl: &[u8]) -> bool {
-        let entries = || acl.get(4..).unwrap_or_default().chunks_exact(8);
+        let entries = || acl.get(4..).unwrap_or_default().as_chunks::<8>().0.iter();
         let count = |tag: u16| entries().filter(|entry| entry[..2] == tag.to_le_bytes()).count();
         count(ACL_USER) > 1 || count(ACL_GROUP) > 1
     }
 
     /// An ACL is a version of 4 bytes, and then entries of a tag, permissions and an ID.
-    fn map_acl(&self, acl: &mut [u8], map: impl Fn(&[&Range], u32) -> u32) {
+    fn map_acl(&self, acl: &mut [u8], mut map: impl FnMut(&[&Range], u32) -> u32) {
         let users = Vec::from_iter(self.users());
         let groups = Vec::from_iter(self.groups());
-        for entry in acl.get_mut(4..).unwrap_or_default().chunks_exact_mut(8) {
+        for entry in acl.get_mut(4..).unwrap_or_default().as_chunks_mut::<8>().0 {
             let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
             let id = match u16::from_le_bytes([entry[0], entry[1]]) {
                 ACL_USER => map(&users, id),

@@ -115,8 +115,7 @@ fn options(spec: &ContainerSpec, startability: Startability) -> Table {
     set(NAME_KEY, &spec.name);
     set("limits.memory", &spec.memory.0);
     set("limits.cpu", &spec.cores);
-    // Containers share the files of a host's directory only if they share their range of IDs.
-    set("security.idmap.isolated", &spec.mounts.is_empty());
+    set("security.idmap.isolated", &spec.has_own_ids());
     set("security.nesting", &spec.nesting);
     // Without this key, the engine would start whatever ran before the boot.
     set("boot.autostart", &(spec.onboot && startability == Startability::Normal));

@@ -12,6 +12,7 @@ use peerage_model::guests::mac as parse_mac;
 use super::plan::{ContainerHost, Draft, Plan};
 use super::plan_copy::parse_name;
 use super::spec::Card;
+use crate::cloud_init::shell_quote;
 use crate::import::ForeignVm;
 use crate::spec::NICS_MAX;
 use crate::{Result, fail};
@@ -61,14 +62,18 @@ impl ForeignContainer {
         let keys: Vec<&str> = config.settings.keys().map(String::as_str).collect();
         common.note_dropped(dropped, &keys)?;
         config.settings.retain(|key, _| !dropped.contains(key));
-        let ForeignVm { mut summary, notes, differences, .. } = common;
+        let ForeignVm { mut summary, notes, mut differences, .. } = common;
 
         summary.proxmox = true;
         summary.container = true;
         summary.vmid = vmid;
         let tags = config.settings.remove("tags").unwrap_or_default().to_lowercase();
-        let tags = tags.split([';', ',', ' ']).filter(|tag| !tag.is_empty());
-        summary.tags = tags.take(TAGS_MAX).map(printable).collect();
+        let mut tags = tags.split([';', ',', ' ']).filter(|tag| !tag.is_empty());
+        summary.tags = tags.by_ref().take(TAGS_MAX).map(printable).collect();
+        if let Some(tag) = tags.next() {
+            let effect = format!("only the first {TAGS_MAX} tags are imported");
+            differences.push(Difference::visible("tags", tag, effect));
+        }
         for (_, key) in config.numbered("net") {
             let mut card = Properties::parse(&config.settings[&key], "name");
             summary.nets.push(SourceNic {
@@ -206,15 +211,29 @@ impl Translation<'_> {
             let source = volume.take_volume();
             let path = printable(volume.take("mp").unwrap_or_default());
             let difference = if source.starts_with('/') {
-                let source = printable(source);
+                let access = if volume.take_flag("ro") == Some(true) { ":ro" } else { "" };
+                let mut mount = format!("{}:{path}{access}", printable(source));
+                if !mount.chars().all(|c| c.is_alphanumeric() || "/:._-".contains(c)) {
+                    mount = shell_quote(&mount);
+                }
                 let effect = format!(
                     "the archive lacks this directory of the host: add it with `peerage guest set \
-                     --add-mount {source}:{path}`"
+                     --add-mount {mount}`"
                 );
                 Difference::visible(&key, &text, effect)
             } else if volume.take_flag("backup") == Some(true) {
                 bytes = bytes.saturating_add(size_of(&mut volume));
-                Difference::minor(&key, &text, "its files become part of the container's one disk")
+                if volume.take_flag("ro") == Some(true) {
+                    let effect =
+                        "its files become part of the container's one disk, which is writable";
+                    Difference::visible(&key, &text, effect)
+                } else {
+                    Difference::minor(
+                        &key,
+                        &text,
+                        "its files become part of the container's one disk",
+                    )
+                }
             } else {
                 let effect =
                     "the archive lacks this volume: set backup=1 on it, and run vzdump again";

@@ -48,6 +48,8 @@ pub trait ContainerHost {
     fn check_directory(&self, path: &str) -> Result<()>;
     /// Returns whether the user may give directories of the host to the container.
     fn may_pass_directories(&self) -> bool;
+    /// Returns whether the host has this container.
+    fn has_container(&self, id: &VmId) -> bool;
 }
 
 /// A container as it will be.
@@ -156,6 +158,7 @@ impl<'h> Draft<'h> {
             cards: Vec::new(),
             nesting: false,
             mounts: Vec::new(),
+            has_high_ids: false,
             settings: CloudInit::for_existing_guest(name.as_str()),
             onboot: false,
             startup: Startup::default(),

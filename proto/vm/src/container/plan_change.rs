@@ -54,7 +54,8 @@ pub fn plan_change(
     draft.finish()
 }
 
-/// Plans the container as it was at a snapshot. It keeps its name, its disk and its options.
+/// Plans the container as it was at a snapshot. It keeps its name, its disk, its login and its
+/// options.
 ///
 /// # Errors
 /// The host lacks a network of that time, or no longer allows that much memory.
@@ -70,7 +71,9 @@ pub fn plan_rollback(
     draft.inherit_resources(saved)?;
     draft.inherit_cards(saved, None, NewMacs::No)?;
     draft.inherit_host_access(saved, Some(current));
-    draft.spec.settings = saved.settings.clone();
+    draft.spec.settings = saved.settings.with_login_of(&current.settings);
+    // The snapshot's files are unknown, and may need the range of IDs that they had.
+    draft.spec.has_high_ids |= !saved.has_own_ids() && draft.spec.mounts.is_empty();
     draft.finish()
 }
 

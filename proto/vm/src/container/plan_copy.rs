@@ -33,6 +33,7 @@ pub fn plan_clone(
     let mut draft = Draft::copy_of(host, source, id, name, storage)?;
     draft.inherit_cards(source, None, NewMacs::Yes)?;
     draft.inherit_host_access(source, None);
+    draft.make_mounts_read_only();
     draft.spec.onboot = source.onboot;
 
     let mut rest = options.cloud_init.clone();
@@ -84,10 +85,14 @@ pub fn plan_restore(
     let new_macs = if current.is_some() { NewMacs::No } else { NewMacs::Yes };
     draft.inherit_cards(saved, options.network.as_deref(), new_macs)?;
     draft.inherit_host_access(saved, current);
+    if current.is_none() && host.has_container(&saved.id) {
+        draft.make_mounts_read_only();
+    }
     draft.spec.template = saved.template;
     if let Some(current) = current {
         draft.spec.onboot = current.onboot && !saved.template;
         draft.spec.startup = current.startup;
+        draft.spec.settings = saved.settings.with_login_of(&current.settings);
     } else if saved.settings.has_fixed_address() {
         draft.warnings.push(
             "the container keeps the fixed address of its original, so do not run both".to_owned(),
@@ -154,6 +159,7 @@ impl<'h> Draft<'h> {
         draft.spec.notes = normalize_notes(other.notes.as_deref().unwrap_or_default())?;
         draft.spec.image = other.image.as_ref().map(printable);
         draft.spec.settings = other.settings.clone();
+        draft.spec.has_high_ids = other.has_high_ids;
         Ok(draft)
     }
 
@@ -193,6 +199,19 @@ impl<'h> Draft<'h> {
             self.connect(Card { mac, ..card.clone() }, &options)?;
         }
         Ok(())
+    }
+
+    /// Keeps a copy from writing to the data of its source.
+    fn make_mounts_read_only(&mut self) {
+        for mount in self.spec.mounts.iter_mut().filter(|mount| !mount.read_only) {
+            self.warnings.push(format!(
+                "the copy can only read {path}, which its source writes to: to share it, run `peerage \
+                 guest set {name} --add-mount {mount}`",
+                path = mount.path,
+                name = self.spec.name
+            ));
+            mount.read_only = true;
+        }
     }
 
     /// Takes the nesting and the directories of `other`, as far as they are allowed, and warns of

@@ -8,7 +8,7 @@ use peerage_guest::vm::{
 use serde::{Deserialize, Serialize};
 
 use crate::cloud_init::CloudInit;
-use crate::format::{CONTAINER_FORMAT, Stored};
+use crate::format::{CONTAINER_FORMAT, OWNERS_FORMAT, Stored};
 use crate::spec::StorageDir;
 
 /// The name of a container's only disk.
@@ -37,6 +37,10 @@ pub struct ContainerSpec {
     pub nesting: bool,
     /// The directories of the host that it sees.
     pub mounts: Vec<HostMount>,
+    /// Whether its files have owners beyond the 65,536 IDs of a range of its own. It then shares the
+    /// engine's whole range.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_high_ids: bool,
     /// Its host name, root's login, and the addresses of its first card.
     pub settings: CloudInit,
     /// Whether it starts when its host boots.
@@ -113,6 +117,22 @@ impl Location {
     /// The name of the directory or dataset that the engine has to itself.
     pub const SUBDIRECTORY: &str = "peerage-containers";
 
+    /// The mount point of the Btrfs image file in a storage's directory.
+    pub const IMAGE_MOUNT: &str = "peerage-btrfs";
+
+    /// Returns the location in the image file of a storage.
+    pub fn in_image(storage: &StorageDir) -> Self {
+        let root = storage.file(Self::IMAGE_MOUNT).path();
+        Self::Btrfs(StorageDir { mount_point: Some(root.clone()), root, ..storage.clone() })
+    }
+
+    /// Returns the directory of the image file, if the volumes are in one.
+    pub fn image_dir(&self) -> Option<StorageDir> {
+        let Self::Btrfs(dir) = self else { return None };
+        let root = dir.root.strip_suffix(Self::IMAGE_MOUNT)?.strip_suffix('/')?;
+        Some(StorageDir { storage: dir.storage.clone(), root: root.to_owned(), mount_point: None })
+    }
+
     /// Returns the storage's directory, if the volumes are in one.
     pub fn dir(&self) -> Option<&StorageDir> {
         match self {
@@ -155,6 +175,12 @@ impl ContainerSpec {
     #[must_use]
     pub fn detached(&self) -> Self {
         Self { cards: Vec::new(), mounts: Vec::new(), nesting: false, ..self.clone() }
+    }
+
+    /// Returns whether it has a range of IDs to itself. Containers share the files of a host's
+    /// directory only if they share their range.
+    pub fn has_own_ids(&self) -> bool {
+        self.mounts.is_empty() && !self.has_high_ids
     }
 
     /// Returns the paths at which it has directories of the host.
@@ -242,6 +268,6 @@ fn card_details(card: &Card) -> NicDetails {
 
 impl Stored for ContainerSpec {
     fn lowest_format(&self) -> u32 {
-        CONTAINER_FORMAT
+        if self.has_high_ids { OWNERS_FORMAT } else { CONTAINER_FORMAT }
     }
 }

@@ -190,8 +190,6 @@ fn first_key_ends_password_logins_over_ssh() {
     changes["clear_cloud_init"] = json!(["password"]);
     let without_password = host.change(&old, false, changes).unwrap();
 
-    assert!(has_warning(&with_password, "resets a password"));
-    assert!(!has_warning(&without_password, "resets a password"));
     for plan in [with_password, without_password] {
         assert_eq!(seed_json(&plan.spec, "user-data")["ssh_pwauth"], false);
     }

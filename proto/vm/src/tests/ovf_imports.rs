@@ -77,6 +77,9 @@ fn hostile_descriptor_is_refused() {
     for level in ["<a>", "<a b='/>'>", "<a><!--></a>-->", "<a><![CDATA[</a>]]>"] {
         assert_refused(import(&level.repeat(50_000)), "levels");
     }
+    assert_refused(import(&"<a xmlns:z='z'/>".repeat(5000)), "namespaces");
+    let attributes: String = (0..5000).map(|number| format!(" a{number}='='")).collect();
+    assert_refused(import(&format!("<a{attributes}/>")), "attributes");
     assert_refused(import(&OVF.replace("2^20\"", "2^64\"")), "invalid size");
     assert_refused(import(&OVF.replace("2^20\"", "2^63\"")), "size of a disk");
     assert_refused(import(&OVF.replace("ovf:/disk/system", "/dev/sda")), "--drop disk0");

@@ -32,6 +32,20 @@ impl Root {
         Ok(self.id_map != IdMap::default() && self.has_long_acl()?)
     }
 
+    /// Returns whether an owner, a group or an ACL has an ID beyond the range that a container has to itself.
+    pub(in crate::container) fn has_high_ids(&self) -> Result<bool> {
+        let mut is_found = false;
+        self.walk(|node| {
+            is_found = self.id_map.is_high_owner(node.status.st_uid, node.status.st_gid);
+            Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        self.visit_acls(|_, _, acl| {
+            is_found |= self.id_map.has_high_id(&mut acl.to_vec());
+            Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(is_found)
+    }
+
     /// Shifts the entries that the engine has skipped. This can be repeated.
     pub(in crate::container) fn complete_acl_shift(&self) -> Result<()> {
         self.visit_acls(|file, name, acl| {

@@ -13,7 +13,7 @@ use rustix::fs::{FileType, fgetxattr, readlinkat};
 use rustix::io::Errno;
 
 use super::extents::extents_of;
-use super::walk::{ATTRIBUTE_BYTES_MAX, Node, attribute_names, shown};
+use super::walk::{ATTRIBUTE_BYTES_MAX, Node, attribute_names, check_depth, shown};
 use crate::container::Root;
 use crate::error::AtPath as _;
 
@@ -55,6 +55,8 @@ impl Root {
 impl<W: Write> Packer<'_, W> {
     fn add(&mut self, node: &Node<'_>) -> Result<()> {
         (self.on_progress)(0)?;
+        // Otherwise the archive could not be restored.
+        check_depth(node.path)?;
         let mut file = None;
         if matches!(node.file_type(), FileType::RegularFile | FileType::Directory) {
             let Some(opened) = node.open()? else { return Ok(()) };

@@ -159,3 +159,12 @@ fn settings_follow_links_only_within_the_container() {
     let contents = shell(work.path(), "cat etc/hosts root/etc/shadow root/real/new/file");
     assert_eq!(contents, b"host\nguest\nguest\n");
 }
+
+#[test]
+fn too_deep_path_is_refused_before_any_directory_is_made() {
+    let dir = tempdir().unwrap();
+    let archive = archive_of(&[(&("d/".repeat(25_000) + "file"), EMPTY_FILE)]);
+    let error = unpack(dir.path(), &archive, Layout::Plain).unwrap_err();
+    assert!(error.message.contains("levels of directories"), "{error}");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}

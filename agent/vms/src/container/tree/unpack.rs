@@ -23,7 +23,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::walk::shown;
+use super::walk::{check_depth, shown};
 use crate::channel::Channel;
 use crate::container::Root;
 use crate::error::{AtPath as _, damaged};
@@ -37,9 +37,6 @@ const BLOCKS_MAX: usize = 8;
 /// The free space is checked after this many bytes. An entry counts as one block of a file system.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
 const ENTRY_BYTES: u64 = 4096;
-
-/// The number of IDs that a container with its own range has.
-const ID_COUNT: u32 = 65536;
 
 const DIR_FLAGS: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
@@ -75,7 +72,6 @@ struct Unpacker<'u> {
     unchecked_bytes: u64,
     written_bytes: u64,
     skipped_devices: u64,
-    unmapped_files: u64,
 }
 
 impl Root {
@@ -116,7 +112,6 @@ impl Root {
             unchecked_bytes: 0,
             written_bytes: 0,
             skipped_devices: 0,
-            unmapped_files: 0,
         };
         let mut archive = TarReader::new(input, look_up_account);
         while let Some(entry) =
@@ -182,13 +177,13 @@ fn look_up_account(kind: AccountKind, name: &str) -> Option<u32> {
 impl Unpacker<'_> {
     fn add(&mut self, entry: &Entry, data: &mut impl Read) -> Result<()> {
         self.account_for(ENTRY_BYTES)?;
+        check_depth(&entry.path)?;
         let Some(names) = self.locate(&entry.path)? else { return Ok(()) };
         if entry.kind == EntryKind::Device {
             // The engine mounts its own /dev over that of the image.
             self.skipped_devices += u64::from(names.first() != Some(&&b"dev"[..]));
             return Ok(());
         }
-        self.unmapped_files += u64::from(entry.uid.max(entry.gid) >= ID_COUNT);
 
         if entry.kind == EntryKind::Directory {
             self.enter(&names, &entry.path)?;
@@ -370,12 +365,6 @@ impl Unpacker<'_> {
             self.channel.report(format_args!(
                 "device files are left out, because a container cannot have them: {}",
                 self.skipped_devices
-            ));
-        }
-        if self.unmapped_files > 0 {
-            self.channel.warn(format_args!(
-                "files whose owner or group is above 65535 belong to nobody in the container: {}",
-                self.unmapped_files
             ));
         }
     }

@@ -6,8 +6,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use peerage_guest::vm::printable;
-use peerage_vm::Result;
 use peerage_vm::container::tar::is_kept_attribute;
+use peerage_vm::{Result, fail};
 use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, Stat, flistxattr, fremovexattr, openat, statat, syncfs,
     unlinkat,
@@ -23,6 +23,10 @@ use crate::error::AtPath as _;
 pub(super) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
 const BLOCK_BYTES: u64 = 512;
+
+/// Maximum number of levels of directories in an archive. The engine needs a descriptor for each to
+/// delete them.
+const DEPTH_MAX: usize = 2048;
 
 /// A file that is being visited.
 pub(super) struct Node<'n> {
@@ -74,6 +78,18 @@ impl Node<'_> {
 pub(super) fn shown(path: &[u8]) -> String {
     let path = String::from_utf8_lossy(path);
     format!("the container's /{}", printable(path.trim_start_matches(['.', '/'])))
+}
+
+/// Refuses a path that lies too deep.
+pub(super) fn check_depth(path: &[u8]) -> Result<()> {
+    if path.iter().filter(|byte| **byte == b'/').count() > DEPTH_MAX {
+        fail!(
+            Invalid,
+            "{path:.100} has more than {DEPTH_MAX} levels of directories: remove them",
+            path = shown(path)
+        );
+    }
+    Ok(())
 }
 
 /// Returns the names of the extended attributes of an open file.
@@ -139,6 +155,17 @@ impl Root {
             } else {
                 ControlFlow::Continue(())
             })
+        })?;
+        Ok(bytes)
+    }
+
+    /// Returns the total length of the holes in its files.
+    pub(in crate::container) fn hole_bytes(&self) -> Result<u64> {
+        let mut bytes = 0_u64;
+        self.walk(|node| {
+            let allocated = node.status.st_blocks as u64 * BLOCK_BYTES;
+            bytes = bytes.saturating_add((node.status.st_size as u64).saturating_sub(allocated));
+            Ok(ControlFlow::Continue(()))
         })?;
         Ok(bytes)
     }

@@ -8,7 +8,11 @@ use super::{GuestFiles, Lines, PUBLIC};
 use crate::{Result, fail};
 
 /// The address that Debian gives a host's own name.
-const OWN_ADDRESS: &str = "127.0.1.1";
+pub(super) const OWN_ADDRESS: &str = "127.0.1.1";
+
+pub(super) const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
+const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key";
+const ALGORITHM: &[u8] = b"ssh-ed25519";
 
 const LEASE_DIRS: [&str; 2] = ["/var/lib/dhcp", "/var/lib/dhcpcd"];
 
@@ -33,13 +37,8 @@ pub(super) fn set_hostname(files: &mut dyn GuestFiles, hostname: &str) -> Result
     let short = hostname.split('.').next().unwrap_or(hostname);
     files.write("/etc/hostname", format!("{short}\n").as_bytes(), PUBLIC)?;
 
-    // Proxmox VE lists the former name with the container's fixed address.
-    let names_former = |line: &str| {
-        let names: Vec<&str> = line.split_whitespace().skip(1).collect();
-        !line.starts_with('#') && names.contains(&former.as_str()) && !names.contains(&"localhost")
-    };
     let mut hosts = Lines::read(files, "/etc/hosts")?;
-    hosts.retain(|line| line.split_whitespace().next() != Some(OWN_ADDRESS) && !names_former(line));
+    hosts.filter_map(|line| without_host_name(line, &former));
     if !hosts.any(|line| line.starts_with("127.0.0.1")) {
         hosts.push("127.0.0.1 localhost");
         hosts.push("::1 localhost ip6-localhost ip6-loopback");
@@ -50,6 +49,20 @@ pub(super) fn set_hostname(files: &mut dyn GuestFiles, hostname: &str) -> Result
         hosts.push(&format!("{OWN_ADDRESS} {hostname} {short}"));
     }
     hosts.write(files, "/etc/hosts", PUBLIC)
+}
+
+/// Returns a line of hosts(5) without a host's short and qualified names, unless it has no others.
+/// Proxmox VE lists them with the container's fixed address.
+fn without_host_name(line: &str, short_name: &str) -> Option<String> {
+    let words = Vec::from_iter(line.split('#').next().unwrap_or_default().split_whitespace());
+    let Some((address, names)) = words.split_first() else { return Some(line.to_owned()) };
+    if !names.contains(&short_name) || names.contains(&"localhost") {
+        // An image has a placeholder there.
+        return (*address != OWN_ADDRESS).then(|| line.to_owned());
+    }
+    let mut others = names.to_vec();
+    others.retain(|name| name.split('.').next() != Some(short_name));
+    (!others.is_empty()).then(|| format!("{address} {}", others.join(" ")))
 }
 
 pub(super) fn renew(files: &mut dyn GuestFiles, entropy: &Entropy) -> Result<()> {
@@ -69,25 +82,71 @@ pub(super) fn renew(files: &mut dyn GuestFiles, entropy: &Entropy) -> Result<()>
         }
     }
 
+    renew_host_keys(files, &entropy.host_key)
+}
+
+fn renew_host_keys(files: &mut dyn GuestFiles, seed: &[u8; 32]) -> Result<()> {
+    let Ok(pair) = Ed25519KeyPair::from_seed_unchecked(seed) else {
+        fail!(Failed, "the SSH host key cannot be made");
+    };
+    let public_key = pair.public_key().as_ref();
+
     for name in files.list("/etc/ssh")?.iter().filter(|name| name.starts_with("ssh_host_")) {
         files.remove(&format!("/etc/ssh/{name}"))?;
     }
     // Debian makes host keys only when its package is installed.
-    if files.exists("/etc/ssh/sshd_config") {
-        write_host_key(files, &entropy.host_key)?;
+    if files.exists(SSHD_CONFIG) {
+        remove_configured_keys(files)?;
+        write_host_key(files, seed, public_key)?;
+    }
+
+    let mut dropbear_keys = files.list("/etc/dropbear")?;
+    dropbear_keys.retain(|name| name.contains("_host_key"));
+    for name in &dropbear_keys {
+        files.remove(&format!("/etc/dropbear/{name}"))?;
+    }
+    if !dropbear_keys.is_empty() {
+        let key = ssh_strings(&[ALGORITHM, &[seed, public_key].concat()]);
+        files.write("/etc/dropbear/dropbear_ed25519_host_key", &key, 0o600)?;
+    }
+    Ok(())
+}
+
+/// Deletes the keys that sshd's configuration names. If it names any, sshd loads no others, so the new
+/// key is added there.
+fn remove_configured_keys(files: &mut dyn GuestFiles) -> Result<()> {
+    let mut configs = vec![SSHD_CONFIG.to_owned()];
+    for name in files.list(&format!("{SSHD_CONFIG}.d"))? {
+        configs.push(format!("{SSHD_CONFIG}.d/{name}"));
+    }
+    for config in configs {
+        let mut lines = Lines::read(files, &config)?;
+        let mut keys = Vec::new();
+        for (position, line) in lines.texts().enumerate() {
+            if let Some((keyword, value)) = line.trim().split_once([' ', '\t', '='])
+                && keyword.eq_ignore_ascii_case("HostKey")
+            {
+                keys.push((position, value.trim_matches([' ', '\t', '=', '"']).to_owned()));
+            }
+        }
+
+        for (_, path) in keys.iter().filter(|(_, path)| path.starts_with('/')) {
+            files.remove(path)?;
+            files.remove(&format!("{path}.pub"))?;
+        }
+        if let Some((position, _)) = keys.first()
+            && keys.iter().all(|(_, path)| path != HOST_KEY)
+        {
+            lines.0.insert(*position, format!("HostKey {HOST_KEY}").into_bytes());
+            lines.write(files, &config, PUBLIC)?;
+        }
     }
     Ok(())
 }
 
 /// Writes an unencrypted Ed25519 key in the format of OpenSSH's PROTOCOL.key.
-fn write_host_key(files: &mut dyn GuestFiles, seed: &[u8; 32]) -> Result<()> {
-    const PATH: &str = "/etc/ssh/ssh_host_ed25519_key";
-    const ALGORITHM: &[u8] = b"ssh-ed25519";
+fn write_host_key(files: &mut dyn GuestFiles, seed: &[u8], key: &[u8]) -> Result<()> {
     const LINE_CHARS: usize = 70;
-    let Ok(pair) = Ed25519KeyPair::from_seed_unchecked(seed) else {
-        fail!(Failed, "the SSH host key cannot be made");
-    };
-    let key = pair.public_key().as_ref();
     let public = ssh_strings(&[ALGORITHM, key]);
 
     // Two equal check numbers, the key without a comment, and padding that counts up.
@@ -103,9 +162,9 @@ fn write_host_key(files: &mut dyn GuestFiles, seed: &[u8; 32]) -> Result<()> {
     lines.push("-----BEGIN OPENSSH PRIVATE KEY-----");
     lines.0.extend(BASE64.encode(&file).as_bytes().chunks(LINE_CHARS).map(<[u8]>::to_vec));
     lines.push("-----END OPENSSH PRIVATE KEY-----");
-    lines.write(files, PATH, 0o600)?;
+    lines.write(files, HOST_KEY, 0o600)?;
     let line = format!("ssh-ed25519 {}\n", BASE64.encode(&public));
-    files.write(&format!("{PATH}.pub"), line.as_bytes(), PUBLIC)
+    files.write(&format!("{HOST_KEY}.pub"), line.as_bytes(), PUBLIC)
 }
 
 /// Encodes strings as RFC 4251 does, each after its length.

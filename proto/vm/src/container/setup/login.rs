@@ -1,5 +1,7 @@
 //! Root's SSH keys and password.
 
+use peerage_guest::vm::ssh_keys::key_in_line;
+
 use super::{GuestFiles, Lines};
 use crate::cloud_init::CloudInit;
 use crate::{Result, fail};
@@ -20,8 +22,10 @@ pub(super) fn apply(
 ) -> Result<()> {
     let keys = settings.to_details().public_keys;
     let old_keys = old.map(|old| old.to_details().public_keys).unwrap_or_default();
-    if old.is_none_or(|old| settings.renews_keys(old)) && keys.len() + old_keys.len() > 0 {
-        replace_keys(files, &old_keys, &keys)?;
+    let mut removed = old.map(|old| settings.keys_revoked_since(old)).unwrap_or_default();
+    removed.extend(old_keys.iter().chain(&keys).filter_map(|line| key_in_line(line)));
+    if old.is_none_or(|old| settings.renews_keys(old)) && !removed.is_empty() {
+        replace_keys(files, &removed, &keys)?;
         if !keys.is_empty() && !SSH_SERVERS.iter().any(|path| files.exists(path)) {
             warnings.push(
                 "the image has no SSH server, so the keys take effect once you install one from \
@@ -42,10 +46,11 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// Keeps the keys that were added inside the container.
-fn replace_keys(files: &mut dyn GuestFiles, old: &[String], new: &[String]) -> Result<()> {
+/// Keeps the keys that were added inside the container. `removed` has the Base64 of each key, so it also
+/// finds one whose options or comment were edited.
+fn replace_keys(files: &mut dyn GuestFiles, removed: &[&str], new: &[String]) -> Result<()> {
     let mut lines = Lines::read(files, AUTHORIZED_KEYS)?;
-    lines.retain(|line| old.iter().chain(new).all(|key| key != line.trim()));
+    lines.retain(|line| key_in_line(line).is_none_or(|key| !removed.contains(&key)));
     for key in new {
         lines.push(key);
     }

@@ -10,6 +10,11 @@ mod init;
 mod interface;
 mod login;
 mod network;
+mod networkd;
+mod renumbering;
+mod resolver;
+
+use std::borrow::Cow;
 
 pub use self::identity::Entropy;
 pub(super) use self::interface::{adds_addresses, describe_addresses};
@@ -65,7 +70,26 @@ pub fn set_up_clone(
     entropy: &Entropy,
 ) -> Result<Vec<String>> {
     identity::renew(files, entropy)?;
-    apply(files, Some(source), spec)
+    let mut warnings = apply(files, Some(source), spec)?;
+    if spec.settings.replaces_login_of_source() {
+        // This also replaces a password that was set inside the source.
+        login::apply(files, None, &spec.settings, &mut Vec::new())?;
+    }
+    network::drop_other_addresses(files, spec, &mut warnings)?;
+    Ok(warnings)
+}
+
+/// Gives the files of a snapshot or a backup, which has the spec `saved`, the login of `spec`.
+///
+/// # Errors
+/// A file cannot be written.
+pub fn keep_login(
+    files: &mut dyn GuestFiles,
+    saved: &ContainerSpec,
+    spec: &ContainerSpec,
+) -> Result<()> {
+    // Its only warning was given when the keys were set.
+    login::apply(files, Some(&saved.settings), &spec.settings, &mut Vec::new())
 }
 
 /// Prepares a container of Proxmox VE, which keeps its settings and its identity.
@@ -112,6 +136,7 @@ fn check_bootable(files: &dyn GuestFiles) -> Result<()> {
 }
 
 /// The lines of a file. Those that stay keep their bytes, which need not be UTF-8.
+#[derive(Default)]
 struct Lines(Vec<Vec<u8>>);
 
 impl Lines {
@@ -123,11 +148,49 @@ impl Lines {
     }
 
     fn any(&self, matches: impl Fn(&str) -> bool) -> bool {
-        self.0.iter().any(|line| matches(&String::from_utf8_lossy(line)))
+        self.texts().any(|line| matches(&line))
     }
 
     fn retain(&mut self, mut keeps: impl FnMut(&str) -> bool) {
         self.0.retain(|line| keeps(&String::from_utf8_lossy(line)));
+    }
+
+    /// Rewrites a file, if `edit` changes anything.
+    fn edit(files: &mut dyn GuestFiles, path: &str, edit: impl FnOnce(&mut Self)) -> Result<()> {
+        let mut lines = Self::read(files, path)?;
+        let before = lines.0.clone();
+        edit(&mut lines);
+        if lines.0 == before { Ok(()) } else { lines.write(files, path, PUBLIC) }
+    }
+
+    /// Replaces each line with what `map` returns for it, and drops it for `None`.
+    fn filter_map(&mut self, mut map: impl FnMut(&str) -> Option<String>) {
+        self.0.retain_mut(|line| {
+            let text = String::from_utf8_lossy(line);
+            let Some(mapped) = map(&text) else { return false };
+            if mapped != text {
+                *line = mapped.into_bytes();
+            }
+            true
+        });
+    }
+
+    /// Splits the lines before each one that `is_header` matches. The first part has no header.
+    fn into_sections(self, is_header: impl Fn(&str) -> bool) -> Vec<Self> {
+        let mut sections = Vec::new();
+        let mut current = Self(Vec::new());
+        for line in self.0 {
+            if is_header(&String::from_utf8_lossy(&line)) {
+                sections.push(std::mem::take(&mut current));
+            }
+            current.0.push(line);
+        }
+        sections.push(current);
+        sections
+    }
+
+    fn texts(&self) -> impl Iterator<Item = Cow<'_, str>> {
+        self.0.iter().map(|line| String::from_utf8_lossy(line))
     }
 
     fn push(&mut self, line: &str) {

@@ -57,3 +57,14 @@ fn other_architecture_is_refused_until_it_is_dropped() {
     assert_refused(import(&config, &[]), "--drop arch");
     import(&config, &["arch".to_owned()]).unwrap();
 }
+
+#[test]
+fn advice_for_a_directory_keeps_it_read_only_and_in_one_word() {
+    let config = "hostname: a\nmp0: /srv/my photos,mp=/photos,ro=1\nmp1: /srv/a,mp=/a\n";
+    let foreign = ForeignContainer::parse("a.tar", config, &[]).unwrap();
+    let options = from_value(json!({"storage": "local"})).unwrap();
+    let (_, differences) = foreign.plan(&STRICT, &VmId::for_container(1), &options).unwrap();
+    let text = json!(differences).to_string();
+    assert!(text.contains("--add-mount '/srv/my photos:/photos:ro'`"), "{text}");
+    assert!(text.contains("--add-mount /srv/a:/a`"), "{text}");
+}

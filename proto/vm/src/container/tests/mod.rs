@@ -2,6 +2,7 @@
 
 mod import;
 mod plans;
+mod renumbering;
 mod setup;
 mod tar;
 
@@ -86,6 +87,10 @@ impl ContainerHost for TestHost {
             fail!(NotAllowed, "{path} is not listed");
         }
         Ok(())
+    }
+
+    fn has_container(&self, _: &peerage_guest::vm::VmId) -> bool {
+        true
     }
 
     fn may_pass_directories(&self) -> bool {

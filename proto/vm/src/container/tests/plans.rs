@@ -139,3 +139,26 @@ fn manifest_of_format_6_is_read_whole() {
     let golden: Value = serde_json::from_str(include_str!("../../backup/manifest-6.json")).unwrap();
     assert_eq!(json!(from_value::<Manifest>(golden.clone()).unwrap()), golden);
 }
+
+#[test]
+fn copy_beside_its_source_only_reads_its_directories() {
+    let source =
+        GENEROUS.spec(json!({"container": {"mounts": [{"source": "/srv/media", "path": "/m"}]}}));
+    let name = "copy".parse().unwrap();
+    let clone = plan_clone(&GENEROUS, &source, &name, &Default::default()).unwrap();
+    let restored = plan_restore(&GENEROUS, &source, None, &Default::default()).unwrap();
+    for plan in [clone, restored] {
+        assert!(plan.spec.mounts[0].read_only);
+        assert!(plan.warnings.concat().contains("--add-mount /srv/media:/m`"));
+    }
+    let in_place = plan_restore(&GENEROUS, &source, Some(&source), &Default::default()).unwrap();
+    assert_eq!(in_place.spec.mounts, source.mounts);
+}
+
+#[test]
+fn rollback_without_the_directories_keeps_the_range_of_ids() {
+    let saved = with_host_access();
+    let current = change(&saved, json!({"remove_mounts": ["/media"], "nesting": false})).unwrap();
+    assert!(current.has_own_ids());
+    assert!(!plan_rollback(&STRICT, &current, &saved).unwrap().spec.has_own_ids());
+}

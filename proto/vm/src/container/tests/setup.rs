@@ -8,17 +8,20 @@ use serde_json::{Value, from_value, json};
 
 use super::{STRICT, assert_refused};
 use crate::Result;
-use crate::container::setup::{Entropy, GuestFiles, apply, set_up_clone, set_up_new};
-use crate::container::{ContainerSpec, plan_change, plan_clone};
+use crate::container::setup::{Entropy, GuestFiles, apply, keep_login, set_up_clone, set_up_new};
+use crate::container::{ContainerSpec, plan_change, plan_clone, plan_restore, plan_rollback};
 
 const KEY: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBERERERERERERERERERERERERERERERERERERERERER a";
+const OTHER_KEY: &str =
+    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
+const AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys";
 const INTERFACES: &str = "/etc/network/interfaces";
 const NETWORKD_FILE: &str = "/etc/systemd/network/05-peerage-eth0.network";
 
 /// Files by their paths. A link is the text `-> TARGET`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Files(BTreeMap<String, String>);
+pub(super) struct Files(pub(super) BTreeMap<String, String>);
 
 impl GuestFiles for Files {
     fn exists(&self, path: &str) -> bool {
@@ -35,7 +38,7 @@ impl GuestFiles for Files {
     }
 
     fn write(&mut self, path: &str, contents: &[u8], _mode: u32) -> Result<()> {
-        self.0.insert(path.to_owned(), String::from_utf8(contents.to_vec()).unwrap());
+        self.0.insert(path.to_owned(), String::from_utf8_lossy(contents).into_owned());
         Ok(())
     }
 
@@ -50,7 +53,7 @@ impl GuestFiles for Files {
 }
 
 impl Files {
-    fn image(own: &[(&str, &str)]) -> Self {
+    pub(super) fn image(own: &[(&str, &str)]) -> Self {
         let common = [
             ("/sbin/init", ""),
             ("/etc/hostname", "LXC_NAME\n"),
@@ -62,7 +65,7 @@ impl Files {
         Self(all.map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect())
     }
 
-    fn text(&self, path: &str) -> &str {
+    pub(super) fn text(&self, path: &str) -> &str {
         &self.0[path]
     }
 
@@ -105,7 +108,7 @@ fn alpine() -> Files {
     ])
 }
 
-fn entropy() -> Entropy {
+pub(super) fn entropy() -> Entropy {
     Entropy { machine_id: rand::random(), host_key: rand::random() }
 }
 
@@ -221,4 +224,60 @@ fn clone_keeps_nothing_that_identifies_its_source() {
         assert_ne!(files.text(path), source_files.text(path));
     }
     assert!(!files.mentions("10.0.0.5\n") && !files.exists("/var/lib/dhcp"));
+}
+
+fn clone_of(files: &Files, source: &ContainerSpec, settings: Value) -> Files {
+    let options = from_value(json!({"cloud_init": settings})).unwrap();
+    let spec = plan_clone(&STRICT, source, &"copy".parse().unwrap(), &options).unwrap().spec;
+    let mut files = files.clone();
+    set_up_clone(&mut files, source, &spec, &entropy()).unwrap();
+    files
+}
+
+#[test]
+fn clone_with_a_login_of_its_own_admits_nothing_of_its_source() {
+    let (files, source) = set_up(proxmox_debian(), json!({"ssh_keys": [KEY], "password": "a"}));
+    let with_key = clone_of(&files, &source, json!({"ssh_keys": [OTHER_KEY]}));
+    assert_eq!(with_key.text(AUTHORIZED_KEYS).trim(), OTHER_KEY);
+    assert!(with_key.text("/etc/shadow").starts_with("root:*:"));
+    assert_eq!(clone_of(&files, &source, json!({"password": "b"})).text(AUTHORIZED_KEYS), "");
+
+    let plain = clone_of(&files, &source, json!({}));
+    for path in [AUTHORIZED_KEYS, "/etc/shadow"] {
+        assert_eq!(plain.text(path), files.text(path));
+    }
+}
+
+#[test]
+fn clone_gets_a_host_key_that_its_ssh_server_loads() {
+    let (mut files, source) = set_up(proxmox_debian(), json!({}));
+    files.write("/etc/ssh/sshd_config", b"Port 22\nHostKey /etc/keys/rsa\n", 0).unwrap();
+    for path in ["/etc/keys/rsa", "/etc/dropbear/dropbear_rsa_host_key"] {
+        files.write(path, b"of-the-source", 0).unwrap();
+    }
+    let clone = clone_of(&files, &source, json!({}));
+    assert!(!clone.mentions("of-the-source"));
+    assert!(clone.text("/etc/ssh/sshd_config").contains("HostKey /etc/ssh/ssh_host_ed25519_key\n"));
+    assert!(clone.exists("/etc/dropbear/dropbear_ed25519_host_key"));
+}
+
+#[test]
+fn rollback_and_restore_in_place_keep_the_current_login() {
+    let (mut saved_files, saved) =
+        set_up(proxmox_debian(), json!({"ssh_keys": [KEY], "password": "a"}));
+    saved_files
+        .write(AUTHORIZED_KEYS, format!("no-pty {KEY} edited\nown\n").as_bytes(), 0)
+        .unwrap();
+    let changes =
+        json!({"cloud_init": {"ssh_keys": [OTHER_KEY]}, "clear_cloud_init": ["password"]});
+    let current = plan_change(&STRICT, &saved, &from_value(changes).unwrap()).unwrap().spec;
+
+    let rollback = plan_rollback(&STRICT, &current, &saved).unwrap();
+    let restore = plan_restore(&STRICT, &saved, Some(&current), &Default::default()).unwrap();
+    for plan in [rollback, restore] {
+        let mut files = saved_files.clone();
+        keep_login(&mut files, &saved, &plan.spec).unwrap();
+        assert_eq!(files.text(AUTHORIZED_KEYS), format!("own\n{OTHER_KEY}\n"));
+        assert!(files.text("/etc/shadow").starts_with("root:*:"));
+    }
 }

@@ -9,6 +9,10 @@ use crate::{Result, fail};
 pub const DESCRIPTOR_BYTES_MAX: u64 = 1536 << 10;
 /// Maximum nesting of elements. The parser needs stack space for each level.
 const DEPTH_MAX: usize = 40;
+/// Maximum number of attributes of one element, and of namespace declarations in all. The parser's time
+/// grows with their squares.
+const ATTRIBUTES_MAX: usize = 256;
+const NAMESPACES_MAX: usize = 1000;
 
 /// Decodes UTF-8 or, as an editor on Windows may save it, UTF-16.
 pub fn decode_text(bytes: &[u8]) -> String {
@@ -26,9 +30,7 @@ pub fn decode_text(bytes: &[u8]) -> String {
 
 /// Parses a descriptor. The parser refuses a DTD, and so all external entities.
 pub(super) fn parse_document(text: &str) -> Result<Document<'_>> {
-    if is_nested_too_deeply(text) {
-        fail!(Invalid, "the OVF descriptor has more than {DEPTH_MAX} levels of elements");
-    }
+    check_limits(text)?;
     match Document::parse(text) {
         Ok(document) => Ok(document),
         Err(why) => fail!(
@@ -39,7 +41,10 @@ pub(super) fn parse_document(text: &str) -> Result<Document<'_>> {
     }
 }
 
-fn is_nested_too_deeply(mut text: &str) -> bool {
+fn check_limits(mut text: &str) -> Result<()> {
+    if text.matches("xmlns").count() > NAMESPACES_MAX {
+        fail!(Invalid, "the OVF descriptor declares more than {NAMESPACES_MAX} namespaces");
+    }
     let mut depth = 0_usize;
     while let Some((_, tag)) = text.split_once('<') {
         let mut opaque = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")].into_iter();
@@ -49,9 +54,11 @@ fn is_nested_too_deeply(mut text: &str) -> bool {
         }
 
         let mut quote = None;
+        let mut attributes = 0;
         let end = tag.find(|c| {
             match quote {
                 None if c == '"' || c == '\'' => quote = Some(c),
+                None if c == '=' => attributes += 1,
                 Some(open) if c == open => quote = None,
                 _ => {}
             }
@@ -64,11 +71,17 @@ fn is_nested_too_deeply(mut text: &str) -> bool {
             depth += 1;
         }
         if depth > DEPTH_MAX {
-            return true;
+            fail!(Invalid, "the OVF descriptor has more than {DEPTH_MAX} levels of elements");
+        }
+        if attributes > ATTRIBUTES_MAX {
+            fail!(
+                Invalid,
+                "the OVF descriptor has an element with more than {ATTRIBUTES_MAX} attributes"
+            );
         }
         text = rest;
     }
-    false
+    Ok(())
 }
 
 /// Returns the elements with this name at or below `node`.
