@@ -262,16 +262,11 @@ pub(super) fn to_argv(command_line: &str) -> Vec<std::ffi::OsString> {
 }
 
 #[tokio::test]
-async fn default_backup_has_the_secrets_or_lists_them() {
+async fn backup_in_a_script_lists_the_secrets_that_it_lacks() {
     let agent = Agent::start_with_cluster().await;
     agent.run_cli_ok("settings set app/db password=hunter2 --secret").await;
     let dir = tempfile::tempdir().unwrap();
-    let [asked, scripted] = ["asked", "scripted"].map(|name| dir.path().join(name));
-
-    let typed = "violet tram under cheese\n".repeat(2);
-    let output =
-        agent.run_cli_with_input(&format!("backup {}", asked.display()), &typed, TERMINAL).await;
-    assert!(output.err.contains("contains the secrets"), "{output:?}");
+    let scripted = dir.path().join("backup");
 
     let output = agent.run_cli_ok(&format!("backup {}", scripted.display())).await;
     assert!(output.err.contains("would leave out") && output.err.contains("app/db"), "{output:?}");

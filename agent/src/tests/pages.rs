@@ -89,7 +89,8 @@ async fn backup_downloads_and_start_page_explains_restore() {
         "{settings}"
     );
 
-    let saved = agent.post_form("/backup", &here, "").await;
+    assert_eq!(agent.post_form("/backup", &here, "").await.status, 400);
+    let saved = agent.post_form("/backup", &here, "no_secrets=true").await;
 
     assert!(saved.head.contains("attachment; filename=\"pve-1.peerage\""), "{}", saved.head);
     assert!(saved.status == 200 && saved.body.starts_with("peerage-store"));

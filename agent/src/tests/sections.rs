@@ -146,7 +146,7 @@ async fn toml_yaml_and_json_files_are_diffed_and_applied() {
     agent.run_cli_ok("settings set shop/web port=81 tls=true").await;
     let diff =
         agent.run_cli_ok(&format!("settings diff -f {place}/storage.yaml --prune shop")).await;
-    assert_eq!(diff.out, "shop/web\n  - port=81\n  + port=80\n");
+    assert_eq!(diff.out, "shop/web\n  - port=81\n  + port=80\n  - tls=true\n");
     let again = agent.run_cli_ok(&format!("settings apply -f {place} --json")).await.json();
     assert_eq!((&again["changed"], &again["unchanged"]), (&json!(1), &json!(2)));
     let diff = {

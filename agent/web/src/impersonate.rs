@@ -68,5 +68,5 @@ pub(super) fn impersonation_cookie(user: &str) -> Option<HeaderValue> {
     let lasts = if id.is_empty() { "; Max-Age=0" } else { "" };
     let cookie =
         format!("{IMPERSONATION_COOKIE}={id}; Path=/; Secure; HttpOnly; SameSite=Lax{lasts}");
-    HeaderValue::try_from(cookie).ok()
+    HeaderValue::from_bytes(cookie.as_bytes()).ok()
 }

@@ -27,7 +27,6 @@ pub struct ApplyDocuments {
     /// the fields that the request lacks, except for secrets, unless it names them without any field.
     pub prune: Option<String>,
     /// Like `prune`, but only for the fields.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub prune_fields: Option<String>,
     /// Whether to only report the changes, without writing them.
     #[serde(deserialize_with = "deserialize_flag")]

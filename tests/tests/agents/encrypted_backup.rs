@@ -189,6 +189,22 @@ mod system {
     }
 
     #[test]
+    fn backup_on_a_terminal_asks_for_a_passphrase_and_has_the_secrets() {
+        require_programs(&["script"]);
+        let agent = cluster_with_a_secret();
+        let [backup, typescript] = ["backup", "typescript"].map(|name| agent.temp_file_path(name));
+        let peerage = agent.cli_command(&[]).get_program().to_owned();
+
+        let socket = agent.socket();
+        run_on_terminal(
+            &format!("{peerage:?} --socket {socket:?} backup {backup:?}"),
+            2,
+            &typescript,
+        );
+        assert!(String::from_utf8_lossy(&decrypt(&backup)).contains("hunter2-db"));
+    }
+
+    #[test]
     fn age_program_and_peerage_read_each_others_files() {
         require_programs(&["age", "script"]);
         let agent = cluster_with_a_secret();

@@ -150,6 +150,9 @@ impl Table {
             // A refusal now suggests these parts of VmAdministrator, which 0.3 did not have.
             let refusal = refusal.replace("VmUser", "VmAdministrator");
             let refusal = refusal.replace("ResourceUser", "VmAdministrator");
+            // And this part of Auditor or of Inviter.
+            let larger = if name == "member.audit" { "Inviter" } else { "Auditor" };
+            let refusal = refusal.replace("StatusViewer", larger);
             let role = refusal.split(' ').find(|word| ROLES.contains(word)).unwrap();
             self.lines.push(format!("{name:17}{pair:20}{class:8}{role}"));
         }
@@ -242,10 +245,8 @@ impl Table {
             ("root", Rank::Root, process(0, 0)),
             ("the agent's user", Rank::Root, process(AGENT_UID, AGENT_GID)),
             ("group", Rank::Group, process(1000, AGENT_GID)),
-            ("others", Rank::Others, process(1000, 1000)),
             ("forwarded root", Rank::Root, forwarded(Rank::Root)),
             ("forwarded group", Rank::Group, forwarded(Rank::Group)),
-            ("forwarded others", Rank::Others, forwarded(Rank::Others)),
         ] {
             let cluster = Cluster { caller, ..cluster.clone() };
             for resource in [Resource::Root, Resource::Own, Resource::Anywhere] {

@@ -37,6 +37,7 @@ const IO_FREE: &[&str] = &[
     "simd-adler32",
     "strsim",
     "tar",
+    "ssh-key",
     "thiserror",
     "toml",
     "toml_parser",

@@ -217,7 +217,7 @@ fn proxy_response(
     if !media_type(&parts.headers).is_some_and(|kind| ALLOWED_CONTENT_TYPES.contains(&kind)) {
         response.headers_mut().remove(CONTENT_TYPE);
     }
-    if let Ok(name) = HeaderValue::try_from(node) {
+    if let Ok(name) = HeaderValue::from_bytes(node.as_bytes()) {
         response.headers_mut().insert(ANSWERED_BY, name);
     }
     response

@@ -210,7 +210,8 @@ pub(crate) fn build_request(
         .body(body.into())
         .map_err(|error| format!("the request is invalid, and was not sent: {error}"))?;
     for (name, value) in &request.headers {
-        let header = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+        let header =
+            HeaderName::try_from(name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok());
         let (name, value) = header.ok_or("a header has a character that HTTP does not allow")?;
         http_request
             .headers_mut()

@@ -5,6 +5,7 @@
 use peerage_guest::vm::VmErrorKind;
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
+use tracing::warn;
 
 use super::cleanup::remove_stale;
 use super::reading::{read_at, volumes_by_location};
@@ -51,8 +52,9 @@ pub(crate) fn check_recordable(worker: &Worker, current: &VmSpec, planned: &VmSp
 fn leave_locations(worker: &Worker, spec: &VmSpec, former: &VmSpec) -> Result<()> {
     let mut reachable = former.clone();
     reachable.disks.retain(|disk| {
-        let exists = worker.driver(&disk.chain.volume).exists();
-        !exists.is_err_and(|error| error.kind == VmErrorKind::Refused)
+        let Err(error) = worker.driver(&disk.chain.volume).exists() else { return true };
+        warn!(vm = %spec.id, %error, "cannot look for the volume");
+        error.kind != VmErrorKind::Refused
     });
     remove_stale(worker, &reachable, Some(spec))
 }

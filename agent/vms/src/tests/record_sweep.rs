@@ -46,7 +46,8 @@ fn sweep_records(storages: &[&str], power: Power, request: impl Fn(&VmId) -> Val
 fn assert_takeover_loses_nothing(owner: &TestHost, target: &TestHost, id: &VmId, case: &str) {
     // The hook keeps a VM from starting with the disks of an unfinished change.
     let is_settled = !owner.worker.state.read(id).unwrap().unwrap().has_transaction();
-    let is_running = owner.machine.save().domains[id].live_xml.is_some();
+    let domain = &owner.machine.save().domains[id];
+    let is_running = domain.live_xml.is_some() && !domain.is_paused;
     let expected = if is_running || (is_settled && may_start(owner)) {
         owner.write_as_guest("web", "later");
         owner.read_as_guest("web")

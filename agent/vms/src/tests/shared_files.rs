@@ -20,7 +20,7 @@ fn uefi_variables_stay_while_another_domain_has_them() {
         let request = if removes_vm {
             json!({"remove": [id, "web"]})
         } else {
-            json!({"change": [id, {"firmware": "bios", "tpm": false}]})
+            json!({"change": [id, {"firmware": "bios"}]})
         };
         host.request(&request).unwrap();
         assert_eq!(fs::read_to_string(variables).unwrap(), "web");

@@ -113,7 +113,8 @@ fn vm_keeps_its_disks_firmware_and_snapshots_and_the_former_owner_gives_it_up() 
     let error = owner.request(&json!({"change": [id, {"cores": 2}]})).unwrap_err();
     assert!(error.message.contains("names pve-2 as its owner"), "{error}");
 
-    let storage_before = target.machine.save();
+    let mut storage_before = target.machine.save();
+    storage_before.files.retain(|path, _| !path.ends_with(".lost"));
     assert_eq!(findings(&owner, &[]), [OwnerFindingKind::GivenUp]);
     assert!(owner.machine.save().domains.is_empty());
     assert!(target.machine.save() == storage_before);

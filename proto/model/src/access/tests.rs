@@ -23,14 +23,16 @@ use super::*;
 const PEERAGE: u32 = 990;
 const NOW_MS: u64 = 1_800_000_000_000;
 const READ: Requirement<'static> = Privilege::SettingsAudit.on(Resource::Setting("storage/nas1"));
+const STATUS: Requirement<'static> = Privilege::NodeAudit.on(Resource::ThisNode);
 const WRITE: Requirement<'static> = Privilege::SettingsModify.on(Resource::Setting("storage/nas1"));
 const ALICE: UserId = UserId([0xa1; 16]);
 const OPS: GroupId = GroupId([0xb1; 16]);
 
 #[test]
-fn local_users_read_and_the_group_writes_by_default() {
+fn local_users_see_the_nodes_and_the_group_writes_by_default() {
     let policy = policy_of(&partition_side(1));
-    assert!(decide(&policy, &process_caller(1000, 1000, &[]), READ).allows());
+    assert!(decide(&policy, &process_caller(1000, 1000, &[]), STATUS).allows());
+    assert!(!decide(&policy, &process_caller(1000, 1000, &[]), READ).allows());
     assert!(!decide(&policy, &process_caller(1000, 1000, &[]), WRITE).allows());
     let listed = Host { members: vec!["bob".into(), "alice".into()], ..(*policy.host).clone() };
     let listed = Policy { host: Arc::new(listed), ..policy.clone() };
@@ -74,7 +76,10 @@ fn denial_names_the_missing_right_and_a_fix() {
          /settings/storage/nas1; the role SettingsEditor includes it";
     let (message, hint) = refusal(&process_caller(1000, 1000, &[27]));
     assert_eq!(message, missing);
-    assert_eq!(hint, "use sudo, or have root run: usermod -aG peerage alice");
+    assert_eq!(
+        hint,
+        "use sudo; root can also make you an administrator of the whole cluster: usermod -aG peerage alice"
+    );
     let (message, hint) = refusal(&user_caller(ALICE));
     assert_eq!(message, missing);
     let command = "`peerage grant add --to user:alice --role SettingsEditor --path \
@@ -246,10 +251,13 @@ fn grant_on_root_path_permanently_replaces_default() {
     };
     let part = side.add_grant(&looks(side.resource_path("/settings/storage")));
     side.write_edit(Subject::Grant(part).path(), Grant::revoke_edit(&audit_stamp()));
-    assert!(sees(&side, "dns"), "who may grant on a part takes nothing away elsewhere");
+    assert!(
+        decide(&policy_of(&side), &caller, STATUS).allows(),
+        "who may grant on a part takes nothing away elsewhere"
+    );
     let all = side.add_grant(&looks(ResourcePath::root()));
     side.write_edit(Subject::Grant(all).path(), Grant::revoke_edit(&audit_stamp()));
-    assert!(!sees(&side, "storage/nas1") && !sees(&side, "dns"));
+    assert!(!sees(&side, "storage/nas1") && !decide(&policy_of(&side), &caller, STATUS).allows());
     side.add_grant(&looks(side.resource_path("/settings/storage")));
     assert!(sees(&side, "storage/nas1") && !sees(&side, "dns"));
 }
@@ -289,7 +297,7 @@ fn suspended_grant_resumes_afterwards() {
     let others = process_caller(1000, 1000, &[]);
     for (now_ms, alice, other) in [(NOW_MS + 999, false, true), (NOW_MS + 1000, true, false)] {
         assert_eq!(decide(&at(now_ms), &user_caller(ALICE), WRITE).allows(), alice, "{now_ms}");
-        assert_eq!(decide(&at(now_ms), &others, READ).allows(), other, "{now_ms}");
+        assert_eq!(decide(&at(now_ms), &others, STATUS).allows(), other, "{now_ms}");
     }
     side.write_edit(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
     let policy = Policy { now_ms: NOW_MS + 9999, ..self::policy_of(&side) };

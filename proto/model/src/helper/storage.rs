@@ -143,6 +143,7 @@ impl MountUnit {
     }
 
     /// Compares the unit with the text of the unit with which the storage was mounted.
+    #[doc(hidden)]
     pub fn compare_with_active(&self, active_text: &str) -> MountMatch {
         let wanted = mount_settings(&self.text);
         let active = mount_settings(active_text);
@@ -234,6 +235,7 @@ impl Storage {
 
     /// Makes QEMU's user the owner of an SMB share whose files QEMU opens, unless the options name an
     /// owner.
+    #[doc(hidden)]
     pub fn give_share_to_qemu(&mut self, uid: u32) {
         let is_smb = matches!(self.source, Source::Cifs { .. });
         let is_for_qemu = self.content.iter().any(|kind| QEMU_CONTENT.contains(&kind.as_str()));

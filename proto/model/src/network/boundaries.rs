@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use serde::{Deserialize, Serialize};
-
 use super::documents::Kind;
-use super::firewall::{Rule, family, name_set};
-use super::plan::{Cidr, Link, LinkName, Plan, Subnet};
+use super::nft_syntax::{Rule, family, name_set};
+use super::plan::{
+    Boundaries, Cidr, ClosedSubnet, Link, LinkName, Plan, Separation, Subnet, TunnelFilter,
+};
 use super::planner::Planner;
 use super::storage_servers::Service;
 
@@ -23,47 +23,6 @@ pub const METADATA_SERVICES: [IpAddr; 5] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
     IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
 ];
-
-/// The filters of one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Boundaries {
-    pub(super) closed_subnets: Vec<ClosedSubnet>,
-    separations: Vec<Separation>,
-    tunnels: Vec<TunnelFilter>,
-    storage_servers: BTreeSet<Service>,
-}
-
-/// A subnet behind NAT.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ClosedSubnet {
-    document: String,
-    pub(super) bridge: LinkName,
-    pub(super) network: Cidr,
-    /// The devices of the vnets that are routed to it, including its own.
-    neighbours: Vec<LinkName>,
-    /// The other sources that may connect.
-    pub(super) allow_from: Vec<Cidr>,
-}
-
-/// The devices of a vnet, and those of the zones that are not routed to it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Separation {
-    document: String,
-    inputs: Vec<LinkName>,
-    outputs: Vec<LinkName>,
-}
-
-/// The sources that may send into a tunnel.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct TunnelFilter {
-    /// The zone. Its vnets stay usable on a host that cannot filter.
-    document: String,
-    port: u16,
-    vni: u32,
-    is_ipv6: bool,
-    peers: BTreeSet<IpAddr>,
-}
 
 impl Planner<'_> {
     /// Returns whether two vnets are in one zone, or in zones of which one names the other.

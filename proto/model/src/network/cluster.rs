@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use peerage_cluster::roster::Member;
 use sha2::{Digest, Sha256};
 
-use super::leases::Claims;
+use super::claims::Claims;
 use super::storage_servers::Service;
 
 /// A member of the cluster.

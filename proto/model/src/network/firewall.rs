@@ -1,16 +1,14 @@
 //! The packet filter rules of a plan.
 
-use super::boundaries::{ClosedSubnet, forwarding_rules, input_rules};
-use super::plan::{BlockedRoute, Cidr, Link, LinkKind, LinkName, Plan};
+use super::boundaries::{forwarding_rules, input_rules};
+use super::nft_syntax::{Rule, family, name_set};
+use super::plan::{BlockedRoute, Cidr, ClosedSubnet, Link, LinkKind, Plan};
 
 const NAT_CHAIN: &str = "nat hook postrouting priority srcnat";
 const FORWARD_CHAIN: &str = "filter hook forward priority 0";
 
 /// The source ports for guests behind NAT. NFS and other services trust a lower one as that of root.
 const UNPRIVILEGED_PORTS: &str = "1024-65535";
-
-/// A rule, after the ID of its document.
-pub(super) type Rule<'p> = (&'p str, String);
 
 /// An nftables table that peerage owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,14 +107,6 @@ pub fn guard_table<'p>(
 
 fn is_bridge(link: &Link) -> bool {
     matches!(link.kind, LinkKind::Bridge { .. })
-}
-
-pub(super) fn family(network: &Cidr) -> &'static str {
-    if network.address().is_ipv6() { "ip6" } else { "ip" }
-}
-
-pub(super) fn name_set<'p>(names: impl Iterator<Item = &'p LinkName>) -> String {
-    format!("{{ {} }}", Vec::from_iter(names.map(|name| format!("\"{name}\""))).join(", "))
 }
 
 fn table<'p>(name: &'static str, chain_type: &str, rules: Vec<Rule<'p>>) -> NftTable<'p> {

@@ -9,8 +9,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
+use super::claims::Leases;
 use super::documents::{self, Document, Kind, SECTION};
-use super::leases::{Leases, Pool};
+use super::leases::Pool;
 use super::plan::{BlockedRoute, Cidr, IPV6_MTU_MIN, Link, LinkKind, LinkName, Route, Subnet};
 use super::planner::{Planner, derived_mac};
 

@@ -9,13 +9,12 @@
 //! otherwise the lower node ID wins. A guest of the loser gets another address at its next renewal.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use peerage_crdt::{Edit, Path, Replica};
-use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::claims::{Claims, ClientId, Leases, SubnetClaims};
 use super::cluster::{Cluster, Host};
 use super::plan::DhcpRange;
 use crate::system_record;
@@ -26,43 +25,6 @@ const FIELD: &str = "claims";
 
 /// The most spare addresses that a node claims in one subnet.
 const SPARES_MAX: u128 = 64;
-
-/// The length of the longest DUID (RFC 8415, 11.1), as hex digits with colons.
-const CLIENT_ID_BYTES_MAX: usize = 130 * 3;
-
-/// The client that has each address.
-pub type Leases = BTreeMap<IpAddr, ClientId>;
-
-/// The addresses that one node has claimed, by the ID of their subnet.
-pub type Claims = BTreeMap<String, SubnetClaims>;
-
-/// The client that has each address, or `None` for a spare one.
-type SubnetClaims = BTreeMap<IpAddr, Option<ClientId>>;
-
-/// A MAC address, or the DUID of a DHCPv6 client. It is safe in the configuration of dnsmasq.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String")]
-pub struct ClientId(String);
-
-impl TryFrom<String> for ClientId {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        let are_octets = text
-            .split(':')
-            .all(|octet| octet.len() == 2 && octet.bytes().all(|digit| digit.is_ascii_hexdigit()));
-        if are_octets && text.contains(':') && text.len() <= CLIENT_ID_BYTES_MAX {
-            return Ok(Self(text));
-        }
-        Err("octets")
-    }
-}
-
-impl fmt::Display for ClientId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// Parses the lease file of dnsmasq (`lease_update_file` in its `lease.c`). A line has the expiry, the MAC
 /// address or the IAID, the address, the host name, and the client identifier or the DUID.

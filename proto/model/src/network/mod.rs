@@ -5,6 +5,7 @@
 
 mod boundaries;
 mod checkpoint;
+mod claims;
 mod cluster;
 mod conflicts;
 mod dependencies;
@@ -15,6 +16,7 @@ mod firewall;
 mod gateways;
 mod leases;
 mod monitor;
+mod nft_syntax;
 mod plan;
 mod planner;
 mod record;
@@ -26,6 +28,7 @@ mod tunnels;
 
 pub use boundaries::METADATA_SERVICES;
 pub use checkpoint::Checkpoint;
+pub use claims::{Claims, ClientId, Leases};
 pub use cluster::{Cluster, Host};
 pub use conflicts::{Conflict, find_conflicts};
 pub use dependencies::{GuestBridge, bridges_of_host};
@@ -34,7 +37,7 @@ pub use documents::{Documents, SECTION, bridge_names, guest_bridges, nodes_by_do
 pub use elements::Element;
 pub use firewall::{NftTable, forward_rules, guard_table, nft_tables};
 pub use gateways::small_mtu_problem;
-pub use leases::{Claims, ClientId, Leases, claims_edit, next_claims, parse_leases, read_claims};
+pub use leases::{claims_edit, next_claims, parse_leases, read_claims};
 pub use monitor::{CHECK_INTERVAL, TunnelMonitor, TunnelState};
 pub use plan::{
     Cidr, DhcpRange, ETHERNET_MTU, HOST_GROUP, IPV6_MTU_MIN, Keyword, Link, LinkKind, LinkName,

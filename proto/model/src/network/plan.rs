@@ -1,13 +1,14 @@
 //! The desired network state of one node.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::boundaries::Boundaries;
-use super::leases::Leases;
+use super::claims::Leases;
+use super::storage_servers::Service;
 
 /// The device group (ip-link(8)) of the bridges, bonds and VLAN interfaces that peerage created.
 pub const HOST_GROUP: u32 = 4747;
@@ -35,6 +36,47 @@ pub struct Plan {
     /// What may enter and leave the vnets.
     #[serde(default)]
     pub boundaries: Boundaries,
+}
+
+/// The filters of one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Boundaries {
+    pub(super) closed_subnets: Vec<ClosedSubnet>,
+    pub(super) separations: Vec<Separation>,
+    pub(super) tunnels: Vec<TunnelFilter>,
+    pub(super) storage_servers: BTreeSet<Service>,
+}
+
+/// A subnet behind NAT.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ClosedSubnet {
+    pub(super) document: String,
+    pub(super) bridge: LinkName,
+    pub(super) network: Cidr,
+    /// The devices of the vnets that are routed to it, including its own.
+    pub(super) neighbours: Vec<LinkName>,
+    /// The other sources that may connect.
+    pub(super) allow_from: Vec<Cidr>,
+}
+
+/// The devices of a vnet, and those of the zones that are not routed to it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Separation {
+    pub(super) document: String,
+    pub(super) inputs: Vec<LinkName>,
+    pub(super) outputs: Vec<LinkName>,
+}
+
+/// The sources that may send into a tunnel.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TunnelFilter {
+    /// The zone. Its vnets stay usable on a host that cannot filter.
+    pub(super) document: String,
+    pub(super) port: u16,
+    pub(super) vni: u32,
+    pub(super) is_ipv6: bool,
+    pub(super) peers: BTreeSet<IpAddr>,
 }
 
 /// Traffic from one subnet to another that would arrive only for some placements of the guests.

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
+use super::claims::Leases;
 use super::elements::Element;
-use super::leases::Leases;
 use super::plan::{LinkName, Plan};
 
 /// A request about one plan.

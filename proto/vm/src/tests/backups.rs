@@ -203,7 +203,7 @@ fn forged_manifest_reaches_no_file_or_bridge_of_the_host() {
     assert_refused(restore(&host, &saved, json!({})), "--net");
     assert_eq!(restore(&host, &saved, json!({"network": "none"})).unwrap().spec.nics, []);
     saved.name = "../x".into();
-    assert_refused(restore(&host, &saved, json!({})), "not a valid VM name");
+    assert_refused(restore(&host, &saved, json!({})), "has an invalid name");
     saved.disks[0].index = 200;
     assert_refused(restore(&host, &saved, json!({})), "does not support");
 }

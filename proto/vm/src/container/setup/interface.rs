@@ -6,6 +6,13 @@ use ipnet::IpNet;
 
 use crate::container::spec::ContainerSpec;
 
+/// The program that configures the cards.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Manager {
+    Networkd,
+    Ifupdown,
+}
+
 /// The settings of one card. Without addresses it uses DHCP.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Interface {

@@ -5,17 +5,11 @@
 
 use ipnet::IpNet;
 
-use super::interface::{Interface, interfaces};
+use super::interface::{Interface, Manager, interfaces};
 use super::renumbering::Renumbering;
 use super::{GuestFiles, ifupdown, networkd, resolver};
 use crate::Result;
 use crate::container::spec::ContainerSpec;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Manager {
-    Networkd,
-    Ifupdown,
-}
 
 pub(super) fn apply(
     files: &mut dyn GuestFiles,

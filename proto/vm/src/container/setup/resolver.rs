@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::network::Manager;
+use super::interface::Manager;
 use super::{GuestFiles, Lines, PUBLIC, ifupdown, networkd};
 use crate::Result;
 
