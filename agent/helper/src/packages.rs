@@ -115,14 +115,14 @@ pub fn missing(root: &Path) -> Result<Vec<&'static str>, InstallError> {
 }
 
 /// Returns the package that the size of a container's disk depends on, if the host at `root` lacks it
-/// and can get it. RHEL has no Btrfs.
+/// and could use it. RHEL has no Btrfs, and a container has no loop devices.
 pub fn missing_btrfs_tools(root: &Path) -> Option<&'static str> {
     let has_tools = ["sbin", "usr/sbin", "usr/bin"]
         .iter()
         .any(|dir| root.join(dir).join("mkfs.btrfs").exists());
     let has_package = PackageManager::detect(root) == Some(PackageManager::Apt)
         || root.join("etc/fedora-release").exists();
-    (has_package && !has_tools).then_some("btrfs-progs")
+    (has_package && !has_tools && root.join("dev/loop-control").exists()).then_some("btrfs-progs")
 }
 
 /// Returns the package of Incus or LXD for the host at `root`, unless it has one of them.

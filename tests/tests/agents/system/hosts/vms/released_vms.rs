@@ -263,6 +263,37 @@ mod long {
     }
 
     #[test]
+    fn host_of_0_4_upgrades_under_its_guests_and_closes_only_what_the_steps_name() {
+        let Some(kit) = HostKit::with_engines() else { return };
+        let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");
+        site.for_each_parallel(|host| install_release(host, RELEASE_0_4));
+        site.create_and_join();
+        let site = prepare_migrations(site);
+        let first = &site[0];
+        drop(start_counter(first, "pve-1/a", "san", ""));
+        let hardware = "virsh dumpxml a; virsh dumpxml --inactive a; pgrep qemu-system";
+        let before = run(first, hardware);
+        let as_nobody = "setpriv --reuid=nobody --regid=nogroup --clear-groups peerage";
+        run(first, &format!("{as_nobody} settings get storage/san"));
+
+        for host in site.iter() {
+            host.install();
+            site.wait_all_alive();
+            wait_for(first, "peerage settings status storage/san", "applied on 2 of 2");
+            wait_for(first, "peerage settings status network/backend", "applied on 2 of 2");
+            assert_eq!(run(first, hardware), before);
+            wait_for_counter(&mut console(&site[1], "pve-1/a"), 1);
+        }
+
+        run(first, &format!("{as_nobody} status"));
+        refuses(first, &format!("{as_nobody} settings get storage/san"), "sudo");
+        run(first, "peerage grant add --to local:others --role Auditor --path /");
+        run(first, &format!("{as_nobody} settings get storage/san"));
+        run(first, "peerage guest migrate pve-1/a pve-2");
+        wait_for_counter(&mut console(first, "pve-2/a"), 1);
+    }
+
+    #[test]
     fn linked_clone_keeps_its_base_when_the_release_sends_it_to_a_renamed_storage() {
         let Some(kit) = HostKit::with_engines() else { return };
         let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");

@@ -212,3 +212,21 @@ fn vms_shut_down_in_parallel_with_the_host_and_at_no_other_time() {
     run(host, &format!("virsh start web; dpkg --remove peerage; test ! -e {unit}"));
     prints(host, "virsh domstate web", "running");
 }
+
+#[test]
+fn paused_vm_is_paused_again_after_a_reboot_of_its_host() {
+    let Some(mut site) = vm_site(1) else { return };
+    let host = &site[0];
+    run(host, "peerage image add nas1 /srv/boot.qcow2");
+    run(host, &format!("peerage guest create web {SMALL} --start; peerage guest pause web"));
+    let registers = "virsh qemu-monitor-command web --hmp 'info registers'";
+    let before = run(host, registers);
+
+    site[0].reboot();
+    site[0].wait_booted();
+    let host = &site[0];
+    wait_for(host, "peerage guest list", "paused");
+    assert_eq!(run(host, registers), before);
+    wait_for(host, HEALTH, HEALTHY);
+    prints(host, "peerage guest resume web; virsh domstate web", "running");
+}

@@ -17,6 +17,7 @@ mod disks;
 mod full_storage;
 mod health;
 mod host_access;
+mod image_file;
 mod images;
 mod in_doubt;
 mod operations;
