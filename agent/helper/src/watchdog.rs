@@ -38,6 +38,7 @@ pub enum WatchdogError {
     },
 }
 
+#[derive(Default)]
 struct Device {
     path: String,
     identity: String,
@@ -72,6 +73,10 @@ fn read_devices(root: &Path) -> Vec<Device> {
             timeout: timeout.trim().parse().ok(),
         });
     }
+    // Some drivers, such as that of IPMI, are not in sysfs. Only wdmd's test shows their timeout.
+    if devices.is_empty() && root.join("dev/watchdog").exists() {
+        devices.push(Device { path: "/dev/watchdog".to_owned(), ..Device::default() });
+    }
     devices.sort_by(|a, b| a.path.cmp(&b.path));
     devices
 }
@@ -86,7 +91,8 @@ pub fn check(root: &Path, timeout: u32) -> Result<(), WatchdogError> {
     let options = fs::read_to_string(root.join(CHOICE_FILE)).unwrap_or_default();
     let chosen =
         devices.iter().find(|device| options.ends_with(&format!("-w {}\"\n", device.path)));
-    let Some(device) = chosen.or(devices.first()) else { return Ok(()) };
+    let active = devices.iter().find(|device| device.is_active);
+    let Some(device) = chosen.or(active).or(devices.first()) else { return Ok(()) };
 
     if chosen.is_none() && !device.is_active {
         return Err(WatchdogError::Untested(device.path.clone()));
@@ -175,6 +181,18 @@ mod tests {
 
         fs::write(root.path().join(CHOICE_FILE), "WDMDOPTS=\" -w /dev/watchdog0\"\n").unwrap();
         assert_eq!(check(root.path(), 60), Ok(()));
+    }
+
+    #[test]
+    fn device_outside_of_sysfs_is_tested_too() {
+        let root = host(&[]);
+        fs::create_dir(root.path().join("dev")).unwrap();
+        fs::write(root.path().join("dev/watchdog"), "").unwrap();
+        assert_eq!(
+            check(root.path(), 60),
+            Err(WatchdogError::Untested("/dev/watchdog".to_owned()))
+        );
+        assert_eq!(find_usable(root.path(), |_| true).as_deref(), Some("/dev/watchdog"));
     }
 
     #[test]

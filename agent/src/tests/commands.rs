@@ -260,14 +260,3 @@ pub(super) fn to_argv(command_line: &str) -> Vec<std::ffi::OsString> {
     let command_line = command_line.split(' ').filter(|word| !word.is_empty());
     std::iter::once("peerage").chain(command_line).map(Into::into).collect()
 }
-
-#[tokio::test]
-async fn backup_in_a_script_lists_the_secrets_that_it_lacks() {
-    let agent = Agent::start_with_cluster().await;
-    agent.run_cli_ok("settings set app/db password=hunter2 --secret").await;
-    let dir = tempfile::tempdir().unwrap();
-    let scripted = dir.path().join("backup");
-
-    let output = agent.run_cli_ok(&format!("backup {}", scripted.display())).await;
-    assert!(output.err.contains("would leave out") && output.err.contains("app/db"), "{output:?}");
-}

@@ -175,7 +175,9 @@ fn shut_down(
     }
 
     // A paused VM is never resumed, because another host may own its disks by now.
-    if let Ok(RunState::PausedByUser | RunState::PausedByMigration) = libvirt.run_state(id) {
+    if let Ok(RunState::PausedByUser | RunState::PausedByMigration | RunState::Other) =
+        libvirt.run_state(id)
+    {
         // The receiver is gone only if it has stopped waiting.
         let _ = deadlines.send(Instant::now() + SAVE_TIMEOUT);
         match paused_vms::save(&libvirt, state, id) {

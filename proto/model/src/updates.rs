@@ -45,6 +45,8 @@ pub struct UpdateReport {
     pub is_booting: bool,
     /// Whether a VM is frozen after a takeover, so that the host must not shut down.
     pub has_frozen_vm: bool,
+    /// Whether a paused VM has a PCI device of the host, so that a shutdown cannot save its memory.
+    pub has_unsavable_vm: bool,
 }
 
 /// A package that an upgrade would install.

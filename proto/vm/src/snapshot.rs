@@ -127,6 +127,14 @@ fn quoted_source(disk: &Disk) -> String {
     format!("'{}'", escape(disk.source().name()))
 }
 
+impl VmSpec {
+    /// Returns whether a key or the password that the VM had in the spec `old` is no longer valid.
+    pub fn revokes_login_of(&self, old: &Self) -> bool {
+        let settings = self.cloud_init.as_ref().zip(old.cloud_init.as_ref());
+        settings.is_some_and(|(current, old)| current.revokes_login_of(old))
+    }
+}
+
 /// Returns the VM's spec (its stored description) after a rollback. `saved` is the spec from the
 /// time of the snapshot, with only the disks that are in the snapshot.
 ///

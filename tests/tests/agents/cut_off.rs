@@ -177,7 +177,7 @@ mod system {
         // Revoke the invitation, to show that reconnecting needs only the addresses in the token.
         let invite = fleet[0].client().post("invites", &json!({"uses": 1})).unwrap();
         let (token, id) = (invite["token"].as_str().unwrap(), invite["id"].as_str().unwrap());
-        fleet[0].run_cli(&["invite", "revoke", id]).assert_exit(0);
+        fleet[0].run_cli(&["invite", "revoke", id]).assert_exit(6);
         let met = fleet[1].run_cli(&["meet", token, "--json"]).assert_exit(0).json();
         assert_eq!(met["met"][0]["name"], "pve-1", "{met}");
         fleet[2]

@@ -202,6 +202,10 @@ mod system {
             &typescript,
         );
         assert!(String::from_utf8_lossy(&decrypt(&backup)).contains("hunter2-db"));
+
+        let scripted = agent.temp_file_path("scripted");
+        let output = agent.run_cli(&["backup", scripted.to_str().unwrap()]).assert_exit(0);
+        output.assert_stderr_contains(&["would leave out", "app/db"]);
     }
 
     #[test]

@@ -59,7 +59,7 @@ fn mirror_catches_up_on_every_node_after_downtime() {
         let toml =
             || fs::read_to_string(mirror_path(agent, "shares/nas1.toml")).unwrap_or_default();
         until("it is beside it", SOON, toml, |toml| toml.contains("server = \"10.0.0.9\""));
-        assert_eq!(file_mode(&mirror_path(agent, "shares/nas1.json")), 0o644);
+        assert_eq!(file_mode(&mirror_path(agent, "shares/nas1.json")), 0o600);
     }
     let report = |agent: &Agent| {
         agent.run_cli(&["settings", "status", "shares/nas1"]).assert_exit(0).stderr.clone()
@@ -89,6 +89,9 @@ fn mirror_catches_up_on_every_node_after_downtime() {
 fn mirror_file_modes_follow_read_permissions() {
     let agent = start_with_mirror("pve-1", "mirror_secrets = true\n");
     agent.create_cluster("north");
+    agent
+        .run_cli(&["grant", "add", "--to", "local:others", "--role", "Auditor", "--path", "/"])
+        .assert_exit(0);
     let set =
         "settings set storage/w1 type=cifs server=10.0.0.9 share=b path=/w username=u password=-";
     let words: Vec<&str> = set.split(' ').collect();

@@ -216,6 +216,10 @@ mod system {
         agent.set_fields("a/b", json!({"x": 1}));
 
         as_nobody(&agent, &["status", "--json"]).assert_exit(0);
+        as_nobody(&agent, &["settings", "get", "a/b", "x"]).assert_exit(4);
+        agent
+            .run_cli(&["grant", "add", "--to", "local:others", "--role", "Auditor", "--path", "/"])
+            .assert_exit(0);
         assert_eq!(
             as_nobody(&agent, &["settings", "get", "a/b", "x"]).assert_exit(0).stdout,
             "1\n"

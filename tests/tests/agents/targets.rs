@@ -146,7 +146,7 @@ fn endless_smtp_reply_is_cut_off() {
     fleet[0]
         .run_cli(&["settings", "test", "notify/mail"])
         .assert_exit(1)
-        .assert_stderr_contains(&["too long"]);
+        .assert_stderr_contains(&["too large"]);
 }
 
 #[test]

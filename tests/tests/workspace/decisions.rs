@@ -150,9 +150,8 @@ impl Table {
             // A refusal now suggests these parts of VmAdministrator, which 0.3 did not have.
             let refusal = refusal.replace("VmUser", "VmAdministrator");
             let refusal = refusal.replace("ResourceUser", "VmAdministrator");
-            // And this part of Auditor or of Inviter.
-            let larger = if name == "member.audit" { "Inviter" } else { "Auditor" };
-            let refusal = refusal.replace("StatusViewer", larger);
+            // And this part of Auditor.
+            let refusal = refusal.replace("StatusViewer", "Auditor");
             let role = refusal.split(' ').find(|word| ROLES.contains(word)).unwrap();
             self.lines.push(format!("{name:17}{pair:20}{class:8}{role}"));
         }
@@ -253,8 +252,11 @@ impl Table {
                 self.add_row(&format!("{label}, on {resource}"), &cluster, resource);
             }
             for role in ROLES {
-                let granted = cluster.granting(Grantee::Local(rank, None), role, "/");
-                self.add_row(&format!("{label}, granted {role}"), &granted, Resource::Root);
+                // The group also has the default of the other users, which is narrower than in 0.3.
+                if rank == Rank::Root {
+                    let granted = cluster.granting(Grantee::Local(rank, None), role, "/");
+                    self.add_row(&format!("{label}, granted {role}"), &granted, Resource::Root);
+                }
                 let denied = cluster.denying(Grantee::Local(rank, None), role, "/");
                 self.add_row(&format!("{label}, denied {role}"), &denied, Resource::Root);
             }

@@ -61,8 +61,8 @@ pub struct ApplyArgs {
     /// Only show what would be done
     #[arg(long)]
     dry_run: bool,
-    /// Remove documents at or below this path that are not in the file: `web` matches web and
-    /// web/a, but not webmail
+    /// Remove the documents at or below this path, and their fields other than secrets, that are not in
+    /// the file: `web` matches web and web/a, but not webmail
     #[arg(long, value_name = "PREFIX")]
     prune: Option<String>,
     /// Write N documents at a time. Each part is atomic. In the file, put a document after any
@@ -141,7 +141,7 @@ pub struct DiffArgs {
     /// The file or directory to compare with, in a format that `settings apply` accepts
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Also show the documents at or below this path that `settings apply --prune` would remove
+    /// Also show the documents and fields at or below this path that `settings apply --prune` would remove
     #[arg(long, value_name = "PREFIX")]
     prune: Option<String>,
 }

@@ -52,6 +52,7 @@ const STATE_SHUTOFF: u32 = 5;
 const PAUSED_UNKNOWN: u32 = 0;
 const PAUSED_USER: u32 = 1;
 const PAUSED_MIGRATION: u32 = 2;
+const PAUSED_FROM_SNAPSHOT: u32 = 7;
 
 /// The arguments that one side passes to all of its phases.
 #[derive(Debug, Clone)]
@@ -226,7 +227,7 @@ impl LibvirtAdmin {
         Ok(match state {
             STATE_RUNNING => RunState::Running,
             STATE_PAUSED => match reason {
-                PAUSED_USER => RunState::PausedByUser,
+                PAUSED_USER | PAUSED_FROM_SNAPSHOT => RunState::PausedByUser,
                 PAUSED_UNKNOWN | PAUSED_MIGRATION => RunState::PausedByMigration,
                 _ => RunState::Other,
             },

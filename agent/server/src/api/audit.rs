@@ -4,6 +4,7 @@ use peerage_api::Named;
 use peerage_api::audit::{
     AuditEntry, AuditEntryKind, ListAuditEntries, NodeRevertOutcome, RevertNodeChanges,
 };
+use peerage_api::wait::Wait;
 use peerage_cluster::roster::{
     InviteRecord, Roster, invite_path, is_admission, unadmitted_signers,
 };
@@ -246,6 +247,9 @@ async fn revert_node_changes(
     if dry_run {
         return Ok(outcome);
     }
+    // A revoked invitation must outlast this node.
+    let needs_second_node = !invites.is_empty() && roster.current().count() > 1;
+    let wait = if needs_second_node && wait == Wait::Local { Wait::Nodes(2) } else { wait };
     let decide = || {
         let back = back.clone();
         move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {

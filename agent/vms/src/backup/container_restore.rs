@@ -111,8 +111,9 @@ fn restore_with(
     let mut plan = plan_restore(&containers, &saved.spec, current, options)?;
     containers.fit_disk(&mut plan, saved.used_bytes, 0)?;
     let fill = |spec: &ContainerSpec| {
-        let root = containers.stage_empty(spec)?;
+        let mut root = containers.stage_empty(spec)?;
         unpack(worker, id, data, &root)?;
+        setup::keep_login(&mut root, &saved.spec, spec)?;
         Ok(root)
     };
 
@@ -132,8 +133,7 @@ fn restore_with(
         if has_instance && check_files(&record.spec).is_ok() {
             containers.configure(&record.spec, Startability::Locked)?;
         }
-        let mut root = fill(&plan.spec)?;
-        setup::keep_login(&mut root, &saved.spec, &plan.spec)?;
+        let root = fill(&plan.spec)?;
         *record = Record::new(plan.spec);
         containers.commit_staging(record, root)
     })?;

@@ -86,7 +86,14 @@ fn restore_with(
     let mode = worker.run_mode();
     // The verification can take long, and libvirt may restart meanwhile.
     worker.hypervisor.disconnect();
-    let (Contents { spec, chains, mut firmware, excluded_disks }, location) = read_backup()?;
+    let (Contents { mut spec, chains, mut firmware, excluded_disks }, location) = read_backup()?;
+    // A login that the original has revoked must not come back in a copy.
+    if let Some(original) =
+        worker.state.read(&id.uuid).ok().flatten().and_then(|record| record.spec)
+        && original.revokes_login_of(&spec)
+    {
+        spec.cloud_init = original.cloud_init;
+    }
 
     let current = locked_vm.as_ref().map(|(vm, _lock)| &vm.spec);
     // The old and the new volumes exist side by side, so the plan must avoid the old names.

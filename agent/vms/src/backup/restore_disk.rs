@@ -78,7 +78,8 @@ pub(super) fn restore_disk(
             continue;
         }
         let vm_name = &new.name;
-        match hotplug::plug_until_stop(worker, &new, copy, host.capabilities.qemu_user) {
+        let plugged = hotplug::plug_until_stop(worker, &new, copy, host.capabilities.qemu_user);
+        match plugged.inspect_err(|error| tracing::warn!(vm = %id, %error, "cannot plug in the copy")) {
             Ok(()) => worker.channel.report(format_args!(
                 "{name} is detached when the VM stops: to delete it, run `peerage guest set {vm_name} \
                  --remove-disk {name}`"

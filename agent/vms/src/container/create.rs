@@ -50,7 +50,10 @@ impl Containers<'_> {
     ) -> Result<VmDetails> {
         // A source that is held still gets that into its record.
         let unlocked = self.load(id)?.spec;
-        let is_held = !unlocked.template && !unlocked.root.location.is_copy_on_write();
+        // That would also discard the edits that were made in the engine.
+        let is_held = !unlocked.template
+            && !unlocked.root.location.is_copy_on_write()
+            && self.check_unedited(&unlocked).is_ok();
         let mode = if is_held { LockMode::Exclusive } else { LockMode::Shared };
         let (mut record, _lock) = self.lock(id, mode)?;
         let source = &record.spec.clone();

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use peerage_guest::vm::container::ContainerOffer;
 use peerage_guest::vm::{StorageBackend, StorageUse, VmHost, VmId};
-use peerage_helper::vms::CONTAINER_EXTENSION;
 use peerage_vm::capabilities::Limits;
-use peerage_vm::container::{ContainerHost, Location};
+use peerage_vm::container::{ContainerHost, ContainerSpec, Location};
 use peerage_vm::plan::Bridge;
 use peerage_vm::{Result, fail};
 
 use super::pools::enforces_size;
+use super::record::Record;
 use super::{Containers, pool_image};
 use crate::host::{allowed_bridges, find_bridge, limits};
 use crate::memory::free_memory;
@@ -112,8 +112,8 @@ impl ContainerHost for Containers<'_> {
         Ok(())
     }
 
-    fn has_container(&self, id: &VmId) -> bool {
-        self.worker.state.has(id, CONTAINER_EXTENSION) != Ok(false)
+    fn container(&self, id: &VmId) -> Result<Option<ContainerSpec>> {
+        Ok(Record::read(&self.worker.state, id)?.map(|record| record.spec))
     }
 
     fn may_pass_directories(&self) -> bool {

@@ -326,7 +326,15 @@ fn roll_back(
 
     // libvirt runs peerage's hook at a start, and the hook fails unless it gets the VM's lock.
     drop(lock);
-    let snapshot = read_snapshot(worker, id, name)?;
+    let mut snapshot = read_snapshot(worker, id, name)?;
+    // cloud-init applies the current login only at a boot.
+    if snapshot.memory && new_spec.revokes_login_of(&snapshot_spec) {
+        snapshot.memory = false;
+        worker.channel.warn(
+            "the snapshot's memory is not loaded, because it admits a key or a password that was \
+             revoked since",
+        );
+    }
     if let Err(why) = start_after_rollback(worker, vm, name, &snapshot) {
         fail!(
             Failed,

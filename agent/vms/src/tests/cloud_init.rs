@@ -289,3 +289,16 @@ fn clone_with_a_key_of_its_own_revokes_the_login_of_its_source() {
     guest.boot(&host, &host.spec("back").id);
     assert_eq!(guest.read("usermod.log"), "-p * debian\n");
 }
+
+#[test]
+fn copy_beside_its_original_does_not_revive_a_revoked_key() {
+    let host = TestHost::new();
+    let id = create(&host);
+    let backup = host.write_backup("web");
+    host.request(&set(&id, &json!({"ssh_keys": [NEW_KEY]}))).unwrap();
+
+    host.request(&json!({"backup": {"restore": [backup, {"name": "copy"}]}})).unwrap();
+    let guest = FakeGuest::new();
+    assert!(guest.boot(&host, &host.spec("copy").id).contains("ssh"));
+    assert_eq!(guest.read("home/debian/.ssh/authorized_keys"), "ssh-rsa own\n");
+}

@@ -23,17 +23,8 @@ const NEGATABLE_OPTIONS: [&str; 7] = [
     "verify-required",
     "x11-forwarding",
 ];
-/// The options that take a value in double quotes.
-const VALUE_OPTIONS: [&str; 8] = [
-    "command",
-    "environment",
-    "expiry-time",
-    "from",
-    "permitlisten",
-    "permitopen",
-    "principals",
-    "tunnel",
-];
+/// The options with a value that a line may have only once.
+const SINGLE_OPTIONS: [&str; 3] = ["command", "from", "principals"];
 /// What separates the fields of a line for sshd.
 const BLANKS: [char; 2] = [' ', '\t'];
 
@@ -155,6 +146,7 @@ fn starts_with_usable_key(text: &str) -> bool {
 /// parser of `ssh_key` takes any word for an option, and no blank within quotes.
 fn skip_options(line: &str) -> Option<&str> {
     let mut rest = line;
+    let mut names = Vec::new();
     loop {
         let (name, tail) = rest.split_at(rest.find(['=', ',', ' ', '\t'])?);
         let name = name.to_ascii_lowercase();
@@ -162,18 +154,39 @@ fn skip_options(line: &str) -> Option<&str> {
             || NEGATABLE_OPTIONS.contains(&name.strip_prefix("no-").unwrap_or(&name));
         rest = if is_flag {
             tail
-        } else if VALUE_OPTIONS.contains(&name.as_str()) {
-            let value = tail.strip_prefix("=\"")?;
-            let (end, _) =
-                value.match_indices('"').find(|(at, _)| !value[..*at].ends_with('\\'))?;
-            &value[end + 1..]
         } else {
-            return None;
+            let quoted = tail.strip_prefix("=\"")?;
+            let (end, _) =
+                quoted.match_indices('"').find(|(at, _)| !quoted[..*at].ends_with('\\'))?;
+            let is_repeated = SINGLE_OPTIONS.contains(&name.as_str()) && names.contains(&name);
+            if is_repeated || !is_valid_option(&name, &quoted[..end]) {
+                return None;
+            }
+            &quoted[end + 1..]
         };
+        names.push(name);
         match rest.strip_prefix(',') {
             Some(next) => rest = next,
             None => return rest.strip_prefix(BLANKS),
         }
+    }
+}
+
+/// Checks an option with a value, as OpenSSH's `auth-options.c` does.
+fn is_valid_option(name: &str, value: &str) -> bool {
+    let is_port = |text: &str| text == "*" || text.parse::<u16>().is_ok_and(|port| port > 0);
+    match name {
+        "environment" => value.split_once('=').is_some_and(|(variable, _)| {
+            !variable.is_empty() && variable.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        }),
+        "expiry-time" => {
+            let digits = value.trim_end_matches("UTC").trim_end_matches(['Z', 'z']);
+            [8, 12, 14].contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit())
+        }
+        "permitlisten" => value.rsplit(':').next().is_some_and(is_port),
+        "permitopen" => value.rsplit_once(':').is_some_and(|(_, port)| is_port(port)),
+        "tunnel" => value == "any" || value.parse::<u32>().is_ok(),
+        _ => SINGLE_OPTIONS.contains(&name),
     }
 }
 
@@ -227,7 +240,6 @@ mod tests {
         assert!(keys.iter().all(|key| key_in_line(key) == Some(BASE64_KEY)));
     }
 
-    /// OpenSSH 9.2 took the first lines, and denied the login with the others.
     #[test]
     fn line_is_accepted_only_if_sshd_takes_it() {
         let key = format!("ssh-ed25519 {BASE64_KEY}");
@@ -243,6 +255,16 @@ mod tests {
             ["- ", "> ", "Public key: ", "no-ptty ", "from=a ", "pty=\"a\" ", "from=\"a ", "\""]
         {
             assert!(!is_accepted_by_sshd(&format!("{start}{key}")), "{start}");
+        }
+
+        for (options, is_valid) in [
+            (r#"expiry-time="20300101Z",permitopen="db:5432",environment="A=b""#, true),
+            (r#"expiry-time="soon""#, false),
+            (r#"permitopen="db""#, false),
+            (r#"environment="FOO""#, false),
+            (r#"from="a",from="b""#, false),
+        ] {
+            assert_eq!(is_accepted_by_sshd(&format!("{options} {key}")), is_valid, "{options}");
         }
 
         let short_rsa = [&b"\0\0\0\x07ssh-rsa\0\0\0\x01\x03\0\0\0\x40"[..], &[0x55; 64]].concat();

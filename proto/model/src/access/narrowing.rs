@@ -3,6 +3,7 @@
 use peerage_crdt::{Edit, Path};
 
 use super::access_map::Access;
+use super::grant::{GRANT, Grantee};
 use super::record::{ROOT, Subject};
 
 /// The fields, and the beginnings of fields, that decide nobody's access. Those of a second factor count
@@ -21,8 +22,13 @@ impl Access {
 
     fn only_widens(&self, path: &Path, edit: &Edit) -> bool {
         if let Some(Subject::Grant(id)) = Subject::at(path) {
-            let is_allowing = self.grants().any(|grant| grant.id == Some(id) && !grant.forbid);
-            return is_creation(edit) && is_allowing;
+            let Some(grant) = self.grants().find(|grant| grant.id == Some(id)) else {
+                return false;
+            };
+            // Such a grant replaces the default of those users.
+            let replaces_default = matches!(grant.to, Grantee::Local(..)) && grant.place.is_root();
+            let is_new = edit.set.keys().any(|field| field.as_str() == GRANT);
+            return is_new && !grant.forbid && !replaces_default;
         }
         if is_creation(edit) || !path.as_str().starts_with(ROOT) {
             return true;

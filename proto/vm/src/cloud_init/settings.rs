@@ -74,6 +74,12 @@ impl CloudInit {
         if is_clone && replaces_login {
             history.source_user = Some(source.user.clone().unwrap_or_default());
             history.is_password_cleared = password_hash.is_none() && source.password_hash.is_some();
+        } else {
+            // The source may never have booted, and so still have the login of its own source.
+            if source.user.is_some() {
+                history.source_user.clone_from(&source.history.source_user);
+            }
+            history.is_password_cleared = source.history.is_password_cleared;
         }
         let mut settings = Self {
             hostname: options.hostname.as_ref().unwrap_or(name).to_string(),
@@ -119,6 +125,12 @@ impl CloudInit {
     pub(crate) fn keys_revoked_since(&self, old: &Self) -> Vec<&str> {
         let keys = self.history.revoked_keys.iter();
         keys.filter(|key| key.revision > old.history.revision).map(|key| &*key.base64).collect()
+    }
+
+    /// Returns whether a key or the password of the earlier settings `old` is no longer valid.
+    pub(crate) fn revokes_login_of(&self, old: &Self) -> bool {
+        !self.keys_revoked_since(old).is_empty()
+            || (old.password_hash.is_some() && self.password_hash != old.password_hash)
     }
 
     /// Returns whether these are the settings of a clone that has a login of its own.

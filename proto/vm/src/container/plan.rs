@@ -48,8 +48,8 @@ pub trait ContainerHost {
     fn check_directory(&self, path: &str) -> Result<()>;
     /// Returns whether the user may give directories of the host to the container.
     fn may_pass_directories(&self) -> bool;
-    /// Returns whether the host has this container.
-    fn has_container(&self, id: &VmId) -> bool;
+    /// Returns one of the host's containers.
+    fn container(&self, id: &VmId) -> Result<Option<ContainerSpec>>;
 }
 
 /// A container as it will be.

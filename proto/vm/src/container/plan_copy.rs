@@ -85,7 +85,10 @@ pub fn plan_restore(
     let new_macs = if current.is_some() { NewMacs::No } else { NewMacs::Yes };
     draft.inherit_cards(saved, options.network.as_deref(), new_macs)?;
     draft.inherit_host_access(saved, current);
-    if current.is_none() && host.has_container(&saved.id) {
+    if current.is_none()
+        && let Some(original) = host.container(&saved.id)?
+    {
+        draft.spec.settings = saved.settings.with_login_of(&original.settings);
         draft.make_mounts_read_only();
     }
     draft.spec.template = saved.template;

@@ -207,3 +207,31 @@ fn new_user_data_revokes_no_key_and_does_not_run_in_a_restored_vm() {
     let config = seed_json(&restored, "user-data");
     assert_eq!(config["cloud_init_modules"], json!(["growpart", "resizefs"]));
 }
+
+#[test]
+fn only_a_removed_key_or_password_counts_as_revoked() {
+    let host = TestHost::new();
+    let old = vm(&host);
+    for (settings, is_revoked) in [
+        (json!({"hostname": "db"}), false),
+        (json!({"ssh_keys": [KEY, OTHER_KEY]}), false),
+        (json!({"ssh_keys": [OTHER_KEY]}), true),
+        (json!({"password": "y"}), true),
+    ] {
+        assert_eq!(
+            set(&host, &old, settings.clone()).spec.revokes_login_of(&old),
+            is_revoked,
+            "{settings}"
+        );
+    }
+}
+
+#[test]
+fn clone_of_a_clone_that_has_never_booted_revokes_the_first_login_too() {
+    let host = TestHost::new();
+    let settings = json!({"cloud_init": {"user": "bob", "ssh_keys": [OTHER_KEY]}});
+    let template = host.clone_vm(&vm(&host), settings).unwrap().spec;
+    let clone = host.clone_vm(&template, json!({})).unwrap().spec;
+    assert!(seed_file(&clone, "vendor-data").contains("\nsource_user='ada'\n"));
+    assert_eq!(seed_json(&clone, "user-data")["ssh_pwauth"], false);
+}

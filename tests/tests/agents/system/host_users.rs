@@ -31,6 +31,10 @@ fn idle_connections_do_not_lock_out_other_users() {
 #[test]
 fn stream_limit_is_per_user() {
     let Some(agent) = start_multi_user_agent() else { return };
+    agent.create_cluster("north");
+    agent
+        .run_cli(&["grant", "add", "--to", "local:others", "--role", "Auditor", "--path", "/"])
+        .assert_exit(0);
     let greedy = User::nth(0).unwrap();
     let streams = greedy.request_without_reading(&agent, "events?follow=true", 90);
     let status_lines: Vec<_> = streams.iter().map(read_first_line).collect();

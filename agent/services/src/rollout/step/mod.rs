@@ -80,7 +80,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         }
         if plan.reboot || plan.command == REBOOT || plan.command == SHUTDOWN {
             power::check_no_frozen_vm(&report)
-                .and_then(|()| self.check_no_paused_vm())
+                .and_then(|()| self.check_no_paused_vm(&report))
                 .map_err(|why| format!("nothing was done, because {why}"))?;
         }
 

@@ -29,14 +29,14 @@ pub(super) fn check_no_frozen_vm(report: &UpdateReport) -> Result<(), String> {
 
 impl<H: RolloutHost> StepRunner<'_, H> {
     /// Fails if a shutdown would lose the memory of a paused VM. Only that of libvirt's VMs is saved.
-    pub(super) fn check_no_paused_vm(&self) -> Result<(), String> {
+    pub(super) fn check_no_paused_vm(&self, report: &UpdateReport) -> Result<(), String> {
         let inventory = self.guests.inventory();
         let is_at_risk = inventory.guests.iter().any(|guest| {
             guest.kind == Kind::Vm
                 && guest.state == State::Paused
                 && guest.engine != Engine::Libvirt
         });
-        if is_at_risk {
+        if is_at_risk || report.has_unsavable_vm {
             let why = "a paused VM would lose its memory: resume or stop the VMs that `peerage guest \
                        list state:paused` shows on this node";
             return Err(why.to_owned());
@@ -80,8 +80,9 @@ impl<H: RolloutHost> StepRunner<'_, H> {
             });
         };
         // A VM may have been frozen during the drain or the command.
-        check_no_frozen_vm(&self.jobs.host_report().await?)?;
-        self.check_no_paused_vm()?;
+        let report = self.jobs.host_report().await?;
+        check_no_frozen_vm(&report)?;
+        self.check_no_paused_vm(&report)?;
 
         // The mark keeps the other members from raising an alarm.
         if let Some(mark) = self.maintenance().mark_edit(self.node.now().wall_ms) {

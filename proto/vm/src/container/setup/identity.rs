@@ -10,7 +10,7 @@ use crate::{Result, fail};
 /// The address that Debian gives a host's own name.
 pub(super) const OWN_ADDRESS: &str = "127.0.1.1";
 
-pub(super) const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
+const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
 const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key";
 const ALGORITHM: &[u8] = b"ssh-ed25519";
 
@@ -112,14 +112,18 @@ fn renew_host_keys(files: &mut dyn GuestFiles, seed: &[u8; 32]) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the keys that sshd's configuration names. If it names any, sshd loads no others, so the new
-/// key is added there.
-fn remove_configured_keys(files: &mut dyn GuestFiles) -> Result<()> {
+pub(super) fn sshd_configs(files: &dyn GuestFiles) -> Result<Vec<String>> {
     let mut configs = vec![SSHD_CONFIG.to_owned()];
     for name in files.list(&format!("{SSHD_CONFIG}.d"))? {
         configs.push(format!("{SSHD_CONFIG}.d/{name}"));
     }
-    for config in configs {
+    Ok(configs)
+}
+
+/// Deletes the keys that sshd's configuration names. If it names any, sshd loads no others, so the new
+/// key is added there.
+fn remove_configured_keys(files: &mut dyn GuestFiles) -> Result<()> {
+    for config in sshd_configs(files)? {
         let mut lines = Lines::read(files, &config)?;
         let mut keys = Vec::new();
         for (position, line) in lines.texts().enumerate() {

@@ -84,7 +84,7 @@ fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "inet" } else { "inet6" }
 }
 
-fn all_paths(files: &dyn GuestFiles) -> Result<Vec<String>> {
+pub(super) fn all_paths(files: &dyn GuestFiles) -> Result<Vec<String>> {
     let mut paths = vec![FILE.to_owned()];
     paths.extend(files.list(DIR)?.iter().map(|file| format!("{DIR}/{file}")));
     Ok(paths)
@@ -125,9 +125,11 @@ fn starts_section(line: &str) -> bool {
 
 /// Returns the address in a command such as `up ip addr add 10.0.0.6/24 dev eth0`.
 fn address_in_command(line: &str) -> Option<IpAddr> {
-    let words = Vec::from_iter(line.split_whitespace());
-    words.array_windows().find_map(|[object, _verb, address]| {
-        if "address".starts_with(object) { parse_address(address) } else { None }
+    let mut words = Vec::from_iter(line.split('#').next()?.split_whitespace());
+    words.retain(|word| !word.starts_with('-'));
+    words.array_windows().find_map(|[program, object, _verb, address]| {
+        let is_ip = program.rsplit('/').next() == Some("ip");
+        if is_ip && "address".starts_with(object) { parse_address(address) } else { None }
     })
 }
 
@@ -178,7 +180,10 @@ fn renumber(mut stanzas: Vec<(Stanza, &mut Lines)>, change: &Renumbering<'_>) {
     let mut wanted = if keeps_addresses { Vec::new() } else { render(new) };
     let is_ours = |stanza: &Stanza| match stanza.address {
         Some(address) => change.had(address),
-        None => old.addresses.is_empty() && stanza.family == "inet" && stanza.method == "dhcp",
+        None => {
+            let uses_dhcp = old.addresses.is_empty() || new.addresses.is_empty();
+            uses_dhcp && stanza.family == "inet" && stanza.method == "dhcp"
+        }
     };
     // If the address was changed inside the container, the card's first IPv4 stanza takes the new one.
     let mut needs_fallback =
@@ -253,6 +258,13 @@ fn renumber_option(line: &str, change: &Renumbering<'_>) -> Option<String> {
     if line.trim_start().starts_with('#') {
         return Some(line.to_owned());
     }
+    if let Some((start, servers)) = line.split_once("dns-nameservers")
+        && change.old.dns != change.new.dns
+    {
+        let mut kept = Vec::from_iter(change.new.dns.iter().map(IpAddr::to_string));
+        kept.extend(change.other_servers(servers).map(str::to_owned));
+        return (!kept.is_empty()).then(|| format!("{start}dns-nameservers {}", kept.join(" ")));
+    }
     let is_dropped = address_in_command(line)
         .is_some_and(|address| change.had(address) && change.successor(address).is_none());
     (!is_dropped).then(|| change.apply_to(line))
@@ -318,15 +330,17 @@ pub(super) fn pin_resolver(files: &mut dyn GuestFiles, resolv_conf: &str) -> Res
         }
         lines.write(files, UDHCPC_CONFIG, PUBLIC)?;
     }
-    for (client_config, path, contents) in [
-        ("/etc/dhcp/dhclient.conf", DHCLIENT_HOOK, "make_resolv_conf() { :; }\n"),
-        ("/etc/dhcpcd.conf", DHCPCD_HEAD, resolv_conf),
-    ] {
-        match (files.exists(client_config), is_pinned) {
-            (true, true) => files.write(path, contents.as_bytes(), PUBLIC)?,
-            (true, false) => files.remove(path)?,
-            (false, _) => {}
-        }
+    if files.exists("/etc/dhcpcd.conf") {
+        Lines::edit(files, DHCPCD_HEAD, |lines| {
+            lines.retain(|line| !line.starts_with("nameserver"));
+            lines.0.extend(resolv_conf.lines().map(Vec::from));
+        })?;
+    }
+    if !is_pinned {
+        return files.remove(DHCLIENT_HOOK);
+    }
+    if files.exists("/etc/dhcp/dhclient.conf") {
+        files.write(DHCLIENT_HOOK, b"make_resolv_conf() { :; }\n", PUBLIC)?;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 
 use ipnet::IpNet;
 
+use super::identity::sshd_configs;
 use super::interface::{Interface, Manager, interfaces};
 use super::renumbering::Renumbering;
 use super::{GuestFiles, ifupdown, networkd, resolver};
@@ -39,7 +40,7 @@ pub(super) fn apply(
     }
     for (position, new) in wanted.iter().enumerate().filter(|(_, new)| !former.contains(new)) {
         let is_edited = match former.iter().find(|old| old.name == new.name) {
-            Some(old) => edit(files, manager, &Renumbering { old, new })?,
+            Some(old) => edit(files, manager, &Renumbering { old, new }, warnings)?,
             None => false,
         };
         match manager {
@@ -80,18 +81,29 @@ pub(super) fn drop_other_addresses(
             warnings.push(format!("{} does not get the address {address} of its source", new.name));
             old.addresses.push(IpNet::from(address));
         }
-        edit(files, manager, &Renumbering { old: &old, new: &new })?;
+        edit(files, manager, &Renumbering { old: &old, new: &new }, warnings)?;
     }
     Ok(())
 }
 
 /// Returns `false` if no file configures the card.
-fn edit(files: &mut dyn GuestFiles, manager: Manager, change: &Renumbering<'_>) -> Result<bool> {
+fn edit(
+    files: &mut dyn GuestFiles,
+    manager: Manager,
+    change: &Renumbering<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<bool> {
     change.apply_to_services(files)?;
-    match manager {
-        Manager::Networkd => networkd::edit(files, change),
-        Manager::Ifupdown => ifupdown::edit(files, change),
-    }
+    let is_edited = match manager {
+        Manager::Networkd => networkd::edit(files, change)?,
+        Manager::Ifupdown => ifupdown::edit(files, change)?,
+    };
+    let paths = match manager {
+        Manager::Networkd => networkd::find_files(files, &change.new.name)?,
+        Manager::Ifupdown => ifupdown::all_paths(files)?,
+    };
+    warnings.extend(change.find_leftovers(files, &[paths, sshd_configs(files)?].concat())?);
+    Ok(is_edited)
 }
 
 /// Returns the manager that the container is set up to use, or else one that it has.

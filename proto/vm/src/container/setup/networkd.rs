@@ -111,7 +111,7 @@ fn has_header(section: &Lines, header: &str) -> bool {
 }
 
 /// Returns the first file that is for this card alone, followed by its drop-ins.
-fn find_files(files: &dyn GuestFiles, name: &str) -> Result<Vec<String>> {
+pub(super) fn find_files(files: &dyn GuestFiles, name: &str) -> Result<Vec<String>> {
     for path in list(files, DIR, ".network")? {
         if values(&Lines::read(files, &path)?, "Name") == [name] {
             let drop_ins = list(files, &format!("{path}.d"), ".conf")?;
@@ -156,6 +156,9 @@ fn renumber(mut section: Lines, change: &Renumbering<'_>) -> Lines {
     let Renumbering { old, new } = change;
     let is_route = has_header(&section, "[Route]");
     let is_default_route = values(&section, "Destination").iter().all(|net| net.ends_with("/0"));
+    // A route of another table, or a fallback, is the owner's.
+    let is_extra = ["Table", "Metric"].iter().any(|key| !values(&section, key).is_empty());
+    let replaces_route = is_default_route && !is_extra && old.gateways != new.gateways;
     let is_single_item = is_route || has_header(&section, "[Address]");
 
     let mut has_lost_item = false;
@@ -167,7 +170,7 @@ fn renumber(mut section: Lines, change: &Renumbering<'_>) -> Lines {
                 .map(|successor| line.replace(value, &successor.to_string())),
             // A gateway outside the subnet needs a section of its own.
             ("Gateway", Some(gateway))
-                if is_default_route
+                if replaces_route
                     && change.replaces_gateway(gateway)
                     && !new.gateways.contains(&gateway) =>
             {
@@ -175,11 +178,7 @@ fn renumber(mut section: Lines, change: &Renumbering<'_>) -> Lines {
                 (is_route && edited != line).then_some(edited)
             }
             ("DNS", _) if old.dns != new.dns => {
-                let mut servers = Vec::from_iter(value.split_whitespace());
-                servers.retain(|text| {
-                    parse_address(text)
-                        .is_none_or(|ip| !old.dns.contains(&ip) && !new.dns.contains(&ip))
-                });
+                let servers = Vec::from_iter(change.other_servers(value));
                 (!servers.is_empty()).then(|| line.replace(value, &servers.join(" ")))
             }
             ("UseDNS", _) if old.dns.is_empty() != new.dns.is_empty() => {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::identity::{OWN_ADDRESS, SSHD_CONFIG};
+use super::identity::{OWN_ADDRESS, sshd_configs};
 use super::interface::Interface;
 use super::{GuestFiles, Lines};
 use crate::Result;
@@ -35,17 +35,45 @@ impl Renumbering<'_> {
             || self.new.gateways.iter().any(|new| new.is_ipv4() == gateway.is_ipv4())
     }
 
+    /// Returns the servers in a list that are neither old nor new ones.
+    pub(super) fn other_servers<'t>(&self, list: &'t str) -> impl Iterator<Item = &'t str> {
+        list.split_whitespace().filter(|text| {
+            parse_address(text)
+                .is_none_or(|ip| !self.old.dns.contains(&ip) && !self.new.dns.contains(&ip))
+        })
+    }
+
+    /// Returns a warning for each of these files that names an address which the card no longer has.
+    pub(super) fn find_leftovers(
+        &self,
+        files: &dyn GuestFiles,
+        paths: &[String],
+    ) -> Result<Vec<String>> {
+        let mut warnings = Vec::new();
+        for path in paths {
+            let mut lines = Lines::read(files, path)?;
+            lines.retain(|line| !line.trim_start().starts_with('#'));
+            for address in self.old.addresses.iter().map(IpNet::addr) {
+                let is_named = lines.any(|line| {
+                    line.split(is_delimiter).any(|word| without_port(word).parse() == Ok(address))
+                });
+                if is_named && self.successor(address).is_none() {
+                    warnings.push(format!(
+                        "the container's {path} names {address}, which it no longer has: correct that from \
+                         `peerage guest console`"
+                    ));
+                }
+            }
+        }
+        Ok(warnings)
+    }
+
     /// Replaces each old address, gateway and DNS server in a line with its successor.
     pub(super) fn apply_to(&self, line: &str) -> String {
-        let is_delimiter = |c: char| !c.is_ascii_alphanumeric() && !".:".contains(c);
         let mut edited = String::new();
         for piece in line.split_inclusive(is_delimiter) {
             let word = piece.trim_end_matches(is_delimiter);
-            // An IPv4 address may be followed by a port.
-            let text = word
-                .split_once(':')
-                .filter(|(host, _)| host.contains('.'))
-                .map_or(word, |(host, _)| host);
+            let text = without_port(word);
             match text.parse().ok().and_then(|address| self.replacement(address, line)) {
                 Some(address) => edited += &format!("{address}{}", &piece[text.len()..]),
                 None => edited += piece,
@@ -77,12 +105,28 @@ impl Renumbering<'_> {
                 Some(line.replacen(word, &new, 1))
             });
         })?;
-        Lines::edit(files, SSHD_CONFIG, |lines| {
-            lines.filter_map(|line| {
-                let is_listen = line.trim_start().to_ascii_lowercase().starts_with("listenaddress");
-                Some(if is_listen { self.apply_to(line) } else { line.to_owned() })
-            });
-        })
+        for path in sshd_configs(files)? {
+            Lines::edit(files, &path, |lines| {
+                lines.filter_map(|line| {
+                    let is_listen =
+                        line.trim_start().to_ascii_lowercase().starts_with("listenaddress");
+                    Some(if is_listen { self.apply_to(line) } else { line.to_owned() })
+                });
+            })?;
+        }
+        Ok(())
+    }
+}
+
+fn is_delimiter(c: char) -> bool {
+    !c.is_ascii_alphanumeric() && !".:".contains(c)
+}
+
+/// An IPv4 address may be followed by a port.
+fn without_port(word: &str) -> &str {
+    match word.split_once(':') {
+        Some((host, _port)) if host.contains('.') => host,
+        _ => word,
     }
 }
 

@@ -89,8 +89,8 @@ impl ContainerHost for TestHost {
         Ok(())
     }
 
-    fn has_container(&self, _: &peerage_guest::vm::VmId) -> bool {
-        true
+    fn container(&self, _: &peerage_guest::vm::VmId) -> Result<Option<ContainerSpec>> {
+        Ok(Some(self.spec(json!({}))))
     }
 
     fn may_pass_directories(&self) -> bool {

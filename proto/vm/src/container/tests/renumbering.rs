@@ -21,6 +21,8 @@ struct Style {
 const IFUPDOWN_LINES: &[&str] = &[
     "\tpost-up ip route add 10.99.0.0/16 via 10.0.0.9",
     "\tup ip route add 10.98.0.0/16 via 10.0.0.50 dev eth0",
+    "\tup route add -net 10.99.0.0/16 gw 10.0.0.9",
+    "\tup ip rule add to 10.99.0.0/16 table 100",
     "    mtu 1400",
     "\tdns-search home.example",
     "# was 10.0.0.55",
@@ -64,7 +66,8 @@ const STYLES: [Style; 5] = [
         program: "/lib/systemd/systemd-networkd",
         path: "/etc/systemd/network/05-peerage-eth0.network",
         text: "[Match]\nName=eth0\n[Network]\n@DNS=10.0.0.53\nAddress=10.0.0.5/24\n@[Route]\n\
-               Gateway=10.0.0.1\nGatewayOnLink=yes\n[Route]\nDestination=10.99.0.0/16\nGateway=10.0.0.9\n",
+               Gateway=10.0.0.1\nGatewayOnLink=yes\n[Route]\nDestination=10.99.0.0/16\nGateway=10.0.0.9\n\
+               [Route]\nGateway=10.0.0.254\nTable=100\n",
         own_lines: NETWORKD_LINES,
     },
     // Proxmox VE's.
@@ -185,4 +188,34 @@ fn each_place_with_an_old_setting_gets_the_new_one() {
         files.text("/etc/hosts").ends_with("10.1.0.5 app.home.example app db\n10.0.0.50 nas\n")
     );
     assert_eq!(files.text("/etc/ssh/sshd_config"), "ListenAddress 10.1.0.5:22\n");
+}
+
+#[test]
+fn list_of_dns_servers_loses_each_old_one() {
+    let text =
+        "iface eth0 inet static\n\taddress 10.0.0.5/24\n\tdns-nameservers 9.9.9.9 10.0.0.53\n";
+    let head = "search corp.example\n";
+    let mut files = files_of(&STYLES[0], text);
+    files.0.extend(
+        [("/etc/dhcpcd.conf", ""), ("/etc/resolv.conf.head", head)]
+            .map(|(path, text)| (path.into(), text.into())),
+    );
+
+    let files = changed(&files, &json!({"clear_cloud_init": ["dns"]}));
+    assert_eq!(files.text(STYLES[0].path), text.replace(" 10.0.0.53", ""));
+    assert_eq!(files.text("/etc/resolv.conf.head"), head);
+}
+
+#[test]
+fn clone_keeps_one_stanza_for_dhcp_and_learns_what_names_a_lost_address() {
+    let source = STRICT.spec(json!({}));
+    let clone =
+        plan_clone(&STRICT, &source, &"copy".parse().unwrap(), &Default::default()).unwrap().spec;
+    let text = "iface eth0 inet dhcp\niface eth0 inet6 static\n\taddress fd00::5/64\n";
+    let mut files = files_of(&STYLES[0], text);
+    files.0.insert("/etc/ssh/sshd_config.d/own.conf".into(), "ListenAddress [fd00::5]:22\n".into());
+
+    let warnings = set_up_clone(&mut files, &source, &clone, &entropy()).unwrap();
+    assert_eq!(files.text(STYLES[0].path), "iface eth0 inet dhcp\n");
+    assert!(warnings.concat().contains("own.conf names fd00::5"), "{warnings:?}");
 }

@@ -136,7 +136,9 @@ fn backups_need_their_privilege_on_the_vm_and_jobs_on_everything() {
     expect(&on(&own, "restore"), &json!({"options": {"in_place": true}}), 403, "guest.modify");
     let restore = json!({"options": {"name": "copy"}, "dry_run": true});
     for missing in ["/nodes/pve-2", "/settings/storage/roomy", "/settings/network/br1"] {
-        expect(&on(&own, "restore"), &restore, 403, missing);
+        // No hint advises a role on the node, which would add its other guests.
+        let text = if missing == "/nodes/pve-2" { "guest.create on /nodes/" } else { missing };
+        expect(&on(&own, "restore"), &restore, 403, text);
         grant("VmAdministrator", missing);
     }
     expect(&on(&own, "restore"), &restore, 200, "copy");
