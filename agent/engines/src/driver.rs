@@ -9,7 +9,7 @@ use peerage_guest::GuestError;
 use peerage_model::guests::{Guest, Health};
 
 /// Maximum length of an engine's error message, in characters.
-const MESSAGE_CHARS_MAX: usize = 300;
+const MESSAGE_CHARS_MAX: usize = 500;
 
 /// An error from a request to an engine.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -275,7 +275,12 @@ impl CallerKind {
             // SettingsEditor does not grant this privilege, but denies it.
             _ if privilege == "settings.images" => false,
             Self::SettingsDenied => !privilege.starts_with("settings."),
-            Self::Auditor | Self::UnprivilegedProcess => audits || (own && is_key),
+            Self::Auditor => audits || (own && is_key),
+            Self::UnprivilegedProcess => {
+                let is_of_nodes = path == "any" || path.starts_with("/nodes");
+                (["node.audit", "member.audit"].contains(&privilege) && is_of_nodes)
+                    || (own && is_key)
+            }
             Self::Reader => audits,
             Self::Editor => {
                 let part = path == "any" || path.starts_with("/settings/storages");

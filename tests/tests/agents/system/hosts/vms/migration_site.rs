@@ -15,10 +15,10 @@ pub(super) fn migration_site(hosts: usize) -> Option<Site> {
     Some(prepare_migrations(Site::with_shared_dir(&HostKit::with_engines()?, hosts, "/mnt/san")))
 }
 
-/// Returns a [`migration_site`] with Debian 13, for live migrations of a busy guest. The QEMU of
-/// Debian 12 loses some memory writes of an emulated guest, which then crashes now and then.
+/// Returns a [`migration_site`] with Debian 13, for a guest that must run while its memory is copied.
+/// Under the QEMU of Debian 12, an emulated guest is paused for that, without a bandwidth limit.
 /// Incus is not used: its image is the only one with Debian 13.
-pub(super) fn migration_site_for_linux(hosts: usize) -> Option<Site> {
+pub(super) fn live_migration_site(hosts: usize) -> Option<Site> {
     Some(prepare_migrations(Site::with_shared_dir(&HostKit::with_incus()?, hosts, "/mnt/san")))
 }
 

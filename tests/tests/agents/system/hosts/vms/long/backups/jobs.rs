@@ -69,7 +69,7 @@ fn retention_reads_the_chain_that_stays_before_it_deletes_another() {
         TWO_DISKS.replace("nas1", "san")
     ));
     let run_job = "peerage guest backup-job run nightly";
-    let count = "peerage guest backup list --json | grep -c '\"consistency\"'";
+    let count = "peerage guest backup list --json | grep -o '\"consistency\"' | wc -l";
     run(host, run_job);
     wait_for(host, count, "1");
     // A larger disk begins a new chain.
@@ -77,7 +77,7 @@ fn retention_reads_the_chain_that_stays_before_it_deletes_another() {
     run(host, run_job);
     wait_for(host, count, "2");
 
-    let [newer, older] = [0, 1].map(|position| directory(&backups(host, "a")[position]));
+    let [older, newer] = [0, 1].map(|position| directory(&backups(host, "a")[position]));
     run(
         host,
         &format!(

@@ -70,8 +70,8 @@ fn one_disk_of_a_backup_is_added_to_a_running_vm_on_any_node() {
     refuses(first, "peerage guest restore vault/a --to b", "--disk");
     for (host, vm, option) in [(first, "a", ""), (second, "b", "--to b")] {
         let output = run(second, &format!("peerage guest restore vault/a --disk disk1 {option}"));
-        assert!(output.contains("is now disk2") && output.contains("UUIDs"), "{output}");
-        assert!(!output.contains("pending"), "{output}");
+        assert!(output.contains("is now disk2"), "{output}");
+        assert_eq!(output.contains("is detached when the VM stops"), vm == "a", "{output}");
         disk_io(host, vm, 2, "read -q -P 5 0 1M");
     }
     disk_io(first, "a", 1, "read -q -P 6 0 1M");

@@ -9,7 +9,7 @@ use peerage_tests::wait::until;
 use serde_json::{Value, json};
 
 use crate::system::hosts::vms::migration_site::{
-    migration_site, migration_site_for_linux, start_counter, wait_for_counter,
+    live_migration_site, migration_site, start_counter, wait_for_counter,
 };
 use crate::system::hosts::vms::site::{hardware, prints, run, try_run, wait_for};
 
@@ -69,7 +69,7 @@ fn change(host: &Host, options: &str) {
 
 #[test]
 fn linux_gets_and_loses_disks_and_cards_and_then_migrates() {
-    let Some(site) = migration_site_for_linux(2) else { return };
+    let Some(site) = live_migration_site(2) else { return };
     let image =
         std::env::var("PEERAGE_CLOUD_IMAGE").expect("`tests/run --long` sets PEERAGE_CLOUD_IMAGE");
     let first = &site[0];

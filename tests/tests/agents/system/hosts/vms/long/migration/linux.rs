@@ -9,7 +9,7 @@ use peerage_tests::ProcessOutput;
 use peerage_tests::wait::{LATER, until};
 
 use super::start_migration;
-use crate::system::hosts::vms::migration_site::{copies, migration_site_for_linux};
+use crate::system::hosts::vms::migration_site::{copies, live_migration_site};
 use crate::system::hosts::vms::site::run;
 
 /// The guest is emulated, and its disk is copied by a debug build.
@@ -31,7 +31,7 @@ bootcmd:
 /// Harvester 1944: a VM was unreachable after its migration.
 #[test]
 fn tcp_connection_and_counter_survive_with_shared_and_copied_disks() {
-    let Some(site) = migration_site_for_linux(3) else { return };
+    let Some(site) = live_migration_site(3) else { return };
     let image =
         std::env::var("PEERAGE_CLOUD_IMAGE").expect("`tests/run --long` sets PEERAGE_CLOUD_IMAGE");
     let (first, client) = (&site[0], &site[2]);

@@ -4,14 +4,14 @@ use serde_json::Value;
 
 use super::{start_migration, wait_for_end};
 use crate::system::hosts::vms::migration_site::{
-    copies, migration_site, start_counter, wait_for_counter, wait_until_settled,
+    copies, live_migration_site, start_counter, wait_for_counter, wait_until_settled,
 };
 use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
 /// Harvester 10482: a limit of 0 did not lift the limit.
 #[test]
 fn limited_migration_is_cancelled_or_outlives_the_node_that_started_it() {
-    let Some(mut site) = migration_site(3) else { return };
+    let Some(mut site) = live_migration_site(3) else { return };
     let mut serial = start_counter(&site[0], "pve-1/a", "nas1", "");
     serial.type_text("f+").expect("=0002;");
     let (first, third) = (&site[0], &site[2]);
@@ -45,7 +45,7 @@ fn limited_migration_is_cancelled_or_outlives_the_node_that_started_it() {
 
 #[test]
 fn data_goes_over_tcp_or_else_over_quic() {
-    let Some(site) = migration_site(2) else { return };
+    let Some(site) = live_migration_site(2) else { return };
     let first = &site[0];
     let second = &site[1];
     let mut serial = start_counter(first, "pve-1/a", "nas1", "");
@@ -87,7 +87,7 @@ fn data_goes_over_tcp_or_else_over_quic() {
 
 #[test]
 fn busy_guest_is_throttled_and_a_killed_one_is_not_revived() {
-    let Some(site) = migration_site(2) else { return };
+    let Some(site) = live_migration_site(2) else { return };
     let first = &site[0];
     let mut serial = start_counter(first, "pve-1/a", "san", "");
     serial.type_text("b").expect("=0001;");
@@ -114,7 +114,7 @@ fn busy_guest_is_throttled_and_a_killed_one_is_not_revived() {
 /// KubeVirt 2326: the migration of a busy VM never ended.
 #[test]
 fn guest_that_is_too_busy_stays_and_is_no_longer_throttled() {
-    let Some(site) = migration_site(2) else { return };
+    let Some(site) = live_migration_site(2) else { return };
     let first = &site[0];
     let mut serial = start_counter(first, "pve-1/a", "san", "");
     serial.type_text("b").expect("=0001;");

@@ -3,7 +3,8 @@
 use super::{create, start_task};
 use crate::system::hosts::vms::backup_site::{disk_file, disk_io};
 use crate::system::hosts::vms::migration_site::{
-    copies, migration_site, start_counter, wait_for_counter, wait_until_settled,
+    copies, live_migration_site, migration_site, start_counter, wait_for_counter,
+    wait_until_settled,
 };
 use crate::system::hosts::vms::site::{console, prints, refuses, run, wait_for};
 
@@ -112,7 +113,7 @@ fn guest_may_reboot_during_its_migration() {
 /// a failed one.
 #[test]
 fn disturbed_drains_stop_no_vm() {
-    let Some(site) = migration_site(2) else { return };
+    let Some(site) = live_migration_site(2) else { return };
     let host = &site[0];
     let mut serials = ["pve-1/a", "pve-1/b"].map(|guest| start_counter(host, guest, "san", ""));
     serials.iter_mut().for_each(|serial| _ = serial.type_text("f+").expect("=0002;"));
