@@ -34,6 +34,7 @@ fn vm_is_imported_from_a_vzdump_archive_an_ova_and_a_configuration() {
     prints(host, "peerage guest list tag:vmid-100 tag:prod tag:eu", "web");
     refuses(host, &format!("{IMPORT} /srv/web.vma copy"), "--new-uuid --new-macs");
     run(host, "virsh start web");
+    host.wait_for_guest("libvirt", "web", |guest| guest["state"] == "running");
     wait_for_counter(&mut console(host, "pve-1/web"), 0);
     run(host, "virsh destroy web");
     compare_and_remove(host, "web");
