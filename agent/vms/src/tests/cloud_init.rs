@@ -129,6 +129,7 @@ impl FakeGuest {
             // The fake host has no bridges, so its VMs have no network cards.
             let script = script.replace("\ncard=''\n", "\ncard=eth0\n");
             let script = format!("usermod() {{ echo \"$*\" >>\"$root/usermod.log\"; }}\n{script}");
+            let script = format!("systemctl() {{ :; }}\n{script}");
             let output = Command::new("sh").arg("-c").arg(script).output().unwrap();
             assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
         }
@@ -301,4 +302,26 @@ fn copy_beside_its_original_does_not_revive_a_revoked_key() {
     let guest = FakeGuest::new();
     assert!(guest.boot(&host, &host.spec("copy").id).contains("ssh"));
     assert_eq!(guest.read("home/debian/.ssh/authorized_keys"), "ssh-rsa own\n");
+}
+
+#[test]
+fn only_a_clone_gets_a_new_machine_id() {
+    const MACHINE_ID: &str = "etc/machine-id";
+    let host = TestHost::new();
+    let id = create(&host);
+    let guest = FakeGuest::new();
+    guest.write(MACHINE_ID, "own\n");
+    guest.boot(&host, &id);
+    host.request(&set(&id, &json!({"ssh_keys": [NEW_KEY]}))).unwrap();
+    guest.boot(&host, &id);
+    assert_eq!(guest.read(MACHINE_ID), "own\n");
+
+    host.request(&json!({"clone": [id, "copy", {}]})).unwrap();
+    let clone = host.spec("copy").id;
+    guest.boot(&host, &clone);
+    assert_eq!(guest.read(MACHINE_ID), format!("{clone}\n").replace('-', ""));
+
+    guest.write(MACHINE_ID, "edited\n");
+    guest.boot(&host, &clone);
+    assert_eq!(guest.read(MACHINE_ID), "edited\n");
 }

@@ -13,16 +13,11 @@ use super::settings::CloudInit;
 const SCRIPT: &str = include_str!("boothook.sh");
 
 impl CloudInit {
-    /// Returns the script for the VM `id`, unless it would have nothing to do.
-    pub(super) fn boothook(&self, id: &VmId, macs: &[(u8, &str)]) -> Option<String> {
+    /// Returns the script for the VM `id`.
+    pub(super) fn boothook(&self, id: &VmId, macs: &[(u8, &str)]) -> String {
         let history = &self.history;
         let gateways = self.gateways.iter();
         let on_link_gateways = to_words(gateways.filter(|gateway| !self.is_in_subnets(gateway)));
-        let has_network_fixes = !on_link_gateways.is_empty() || !self.dns.is_empty();
-        if history.is_empty() && self.user.is_none() && !has_network_fixes {
-            return None;
-        }
-
         let revoked_keys =
             history.revoked_keys.iter().map(|key| format!("{}:{}", key.revision, key.base64));
         let card = macs.first().map(|(index, _)| card_name(*index));
@@ -54,7 +49,7 @@ impl CloudInit {
         for (name, value) in variables {
             script += &format!("{name}={}\n", shell_quote(&value));
         }
-        Some(script + SCRIPT)
+        script + SCRIPT
     }
 }
 

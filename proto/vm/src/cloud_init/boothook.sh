@@ -80,6 +80,21 @@ remove_passwords_of_source() {
     done
 }
 
+# cloud-init gives a copy new host keys, but leaves it the machine ID of its source. Like systemd at a first boot,
+# this takes the VM's UUID. journald names its directory after the ID.
+renew_machine_id() {
+    for other in "$instances"/*; do
+        [ -e "$other/sem/config_ssh" ] || continue
+        for file in "$root/etc/machine-id" "$root/var/lib/dbus/machine-id"; do
+            if [ -f "$file" ] && [ ! -L "$file" ]; then
+                echo "${vm_ids%% *}" | tr -d - >"$file"
+            fi
+        done
+        systemctl --no-block try-restart systemd-journald.service 2>/dev/null
+        return
+    done
+}
+
 # On BSD, cloud-init does not create a user's primary group. Its key `groups` warns if the group exists.
 add_primary_group() {
     case $(uname) in
@@ -115,8 +130,8 @@ has_stanza() {
 }
 
 resume_earlier_instances
-if [ "$keeps_host_keys" = true ] && [ ! -e "$current/sem/config_ssh" ]; then
-    keep_host_keys
+if [ ! -e "$current/sem/config_ssh" ]; then
+    if [ "$keeps_host_keys" = true ]; then keep_host_keys; else renew_machine_id; fi
 fi
 if [ ! -e "$current/peerage-revoked" ]; then
     remove_revoked_keys

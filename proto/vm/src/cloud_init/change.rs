@@ -3,7 +3,7 @@
 use peerage_guest::vm::{CloudInitOptions, CloudInitSetting};
 
 use super::settings::CloudInit;
-use super::user_data::parse_user_data;
+use super::user_data::{authorized_keys_in, parse_user_data};
 use super::validation::{
     check_one_kind_of_login, hash_password, parse_addresses, parse_keys, parse_user,
 };
@@ -60,9 +60,12 @@ impl CloudInit {
     fn set_login(&mut self, options: &CloudInitOptions, salt: u128) -> Result<()> {
         check_one_kind_of_login(options)?;
         if let Some(text) = &options.user_data {
-            self.user_data = Some(parse_user_data(text, options.raw_user_data)?);
+            let user_data = parse_user_data(text, options.raw_user_data)?;
+            if !authorized_keys_in(&user_data).is_empty() {
+                self.ssh_keys.clear();
+            }
+            self.user_data = Some(user_data);
             self.user = None;
-            self.ssh_keys.clear();
             self.password_hash = None;
             return Ok(());
         }
@@ -135,9 +138,10 @@ impl CloudInit {
         history.is_password_cleared =
             self.password_hash.is_none() && (clears_password || history.is_password_cleared);
 
-        // A user-data file may set no keys, so revoking them unasked could lock everyone out.
-        if self.user_data.is_none() || cleared.contains(&CloudInitSetting::SshKeys) {
-            history.revoke_keys(&old.ssh_keys, &self.ssh_keys);
+        let kept = self.authorized_keys();
+        // Without other keys, revoking those of a former file unasked could lock everyone out.
+        if !kept.is_empty() || cleared.contains(&CloudInitSetting::SshKeys) {
+            self.history.revoke_keys(&old.authorized_keys(), &kept);
         }
     }
 
@@ -151,8 +155,7 @@ impl CloudInit {
                     .to_owned(),
             );
             warnings.push(
-                "unless the user-data sets a password, cloud-init locks that of the default user; \
-                 SSH keys stay in the guest unless they are cleared in the same change"
+                "unless the user-data sets a password, cloud-init locks that of the default user"
                     .to_owned(),
             );
         } else if self.user != old.user {

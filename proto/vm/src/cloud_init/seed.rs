@@ -28,12 +28,12 @@ impl CloudInit {
         )?;
         let volume = FileSystem::new(Cursor::new(&mut image[..]), FsOptions::new())?;
 
-        let mut files = vec![
+        let files = [
             ("meta-data", self.meta_data(id)),
             ("user-data", self.user_data_file()),
             ("network-config", format!("{:#}\n", self.network_config(macs))),
+            ("vendor-data", self.boothook(id, macs)),
         ];
-        files.extend(self.boothook(id, macs).map(|script| ("vendor-data", script)));
         for (name, text) in files {
             volume.root_dir().create_file(name)?.write_all(text.as_bytes())?;
         }

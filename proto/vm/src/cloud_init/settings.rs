@@ -1,7 +1,7 @@
 //! The cloud-init settings in a VM's spec, and what a clone or a restored VM inherits of them.
 //!
-//! The *login* is either a user with SSH keys and a password, or a user-data file that replaces all
-//! three.
+//! The *login* is either a user with SSH keys and a password, or a user-data file. Beside a file,
+//! the keys are those that the guest still has from earlier settings.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ use peerage_guest::vm::{CloudInitDetails, CloudInitOptions, VmId, VmName};
 use serde::{Deserialize, Serialize};
 
 use super::history::History;
-use super::user_data::parse_user_data;
+use super::user_data::{authorized_keys_in, parse_user_data};
 use super::validation::{
     check_one_kind_of_login, hash_password, parse_addresses, parse_keys, parse_user,
 };
@@ -70,7 +70,8 @@ impl CloudInit {
             Some(text) => Some(parse_user_data(text, options.raw_user_data)?),
             None => inherited_login.user_data,
         };
-        let mut history = source.history.of_clone(&source.ssh_keys, &ssh_keys);
+        let kept = list_keys(&ssh_keys, user_data.as_deref());
+        let mut history = source.history.of_clone(&source.authorized_keys(), &kept);
         if is_clone && replaces_login {
             history.source_user = Some(source.user.clone().unwrap_or_default());
             history.is_password_cleared = password_hash.is_none() && source.password_hash.is_some();
@@ -119,6 +120,11 @@ impl CloudInit {
             history: current.history.clone(),
             ..self.clone()
         }
+    }
+
+    /// Returns the lines of the SSH keys that cloud-init lets in, also through the user-data.
+    pub(super) fn authorized_keys(&self) -> Vec<String> {
+        list_keys(&self.ssh_keys, self.user_data.as_deref())
     }
 
     /// Returns the Base64 of the keys that were revoked after the revision of `old`.
@@ -217,6 +223,12 @@ impl CloudInit {
             public_keys: self.ssh_keys.clone(),
         }
     }
+}
+
+fn list_keys(ssh_keys: &[String], user_data: Option<&str>) -> Vec<String> {
+    let mut keys = ssh_keys.to_vec();
+    keys.extend(user_data.map(authorized_keys_in).unwrap_or_default());
+    keys
 }
 
 /// Refuses a user, SSH keys or a password that a user-data file would override.

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use granit_parser::{Event, Parser, ScalarStyle};
+use peerage_guest::vm::ssh_keys::key_in_line;
 
 use super::validation::TEXT_BYTES_MAX;
 use crate::{Result, fail_at};
@@ -43,6 +44,25 @@ pub(super) fn parse_user_data(text: &str, is_raw: bool) -> Result<String> {
         check_cloud_config(&text)?;
     }
     Ok(text)
+}
+
+/// Returns the SSH keys of a cloud-config: the items of each list `ssh_authorized_keys`.
+pub(super) fn authorized_keys_in(text: &str) -> Vec<String> {
+    let mut keys = Vec::new();
+    let mut is_in_list = false;
+    for (event, _) in Parser::new_from_str(text).map_while(|item| item.ok()) {
+        match event {
+            Event::Scalar { value, .. } if value.replace('-', "_") == "ssh_authorized_keys" => {
+                is_in_list = true;
+            }
+            Event::Scalar { value, .. } if is_in_list && key_in_line(&value).is_some() => {
+                keys.push(value.into_owned());
+            }
+            Event::SequenceStart { .. } => {}
+            _ => is_in_list = false,
+        }
+    }
+    keys
 }
 
 fn has_known_header(text: &str) -> bool {

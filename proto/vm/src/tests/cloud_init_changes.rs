@@ -209,6 +209,31 @@ fn new_user_data_revokes_no_key_and_does_not_run_in_a_restored_vm() {
 }
 
 #[test]
+fn user_data_with_keys_revokes_the_former_ones() {
+    let host = TestHost::new();
+    let file = |key: &str| format!("#cloud-config\nusers: [{{ssh_authorized_keys: ['{key}']}}]\n");
+    let revokes = |spec: &VmSpec, key: &str| {
+        seed_file(spec, "vendor-data").contains(key.split(' ').nth(1).unwrap())
+    };
+    let first = set(&host, &vm(&host), json!({"user_data": file(OTHER_KEY)})).spec;
+    assert!(revokes(&first, KEY) && !revokes(&first, OTHER_KEY));
+
+    let settings = json!({"cloud_init": {"user_data": file(KEY)}});
+    let second = host.change(&first, false, settings.clone()).unwrap().spec;
+    let clone = host.clone_vm(&first, settings).unwrap().spec;
+    for spec in [second, clone] {
+        assert!(revokes(&spec, OTHER_KEY) && !revokes(&spec, KEY));
+    }
+
+    // A file without keys keeps them, so that they can be revoked later.
+    let keyless = set(&host, &vm(&host), json!({"user_data": "#!/bin/sh"})).spec;
+    assert_eq!(details(&keyless)["public_keys"], json!([KEY]));
+    assert!(!revokes(&keyless, KEY));
+    let cleared = host.change(&keyless, false, json!({"clear_cloud_init": ["ssh_keys"]})).unwrap();
+    assert!(revokes(&cleared.spec, KEY));
+}
+
+#[test]
 fn only_a_removed_key_or_password_counts_as_revoked() {
     let host = TestHost::new();
     let old = vm(&host);
