@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use peerage_api::access::{
-    AddUser, CanUser, ChangePassword, EndSession, ListSessions, ListUsers, PasswordChanged,
-    RemoveUser, SetTotp, SetUser, SignOut, User,
+    AddUser, CanUser, ChangePassword, EndSession, ListSessions, ListTokens, ListUsers,
+    PasswordChanged, RemoveUser, SetTotp, SetUser, SignOut, User,
 };
 use peerage_api::realms::UserDetails;
 use peerage_api::{ApiError, Detailed, ErrorCode};
@@ -61,7 +61,7 @@ pub enum UserCommand {
         /// Read the password from the first line of stdin
         #[arg(long)]
         password_stdin: bool,
-        /// Also revoke all of the user's API tokens. Use this if the old password was stolen
+        /// Also revoke all of the user's API tokens. On a terminal, you are asked
         #[arg(long)]
         revoke_tokens: bool,
     },
@@ -186,6 +186,8 @@ pub(super) async fn run_user_command(
         }
         UserCommand::Passwd { name, password_stdin, revoke_tokens } => {
             let password = read_new_password(password_stdin, console)?;
+            let revoke_tokens = revoke_tokens
+                || (console.can_prompt() && ask_to_revoke_tokens(&name, client, console).await?);
             let request = ChangePassword { user: name, password, current: None, revoke_tokens };
             print_password_change(&client.call(&request).await?, console)
         }
@@ -227,6 +229,27 @@ async fn add_user(args: AddArgs, client: &Client, console: &mut Console) -> CliR
         ));
     }
     Ok(())
+}
+
+/// Asks whether a user's API tokens end with the old password, whose thief could have made them.
+async fn ask_to_revoke_tokens(
+    user: &str,
+    client: &Client,
+    console: &mut Console,
+) -> Result<bool, CliError> {
+    // A caller who may not list them is told of them after the change.
+    let users = client.call(&ListUsers {}).await.unwrap_or_default();
+    let name = users.iter().find(|other| other.id == user).map_or(user, |other| &other.name);
+    let mut tokens = Table::new(&["TOKEN", "SCOPES", "CREATED"]);
+    let mut has_tokens = false;
+    for token in client.call(&ListTokens {}).await.unwrap_or_default() {
+        if token.user.eq_ignore_ascii_case(name) {
+            tokens.add_row([&token.name, &token.scopes.join(" "), &token.created]);
+            has_tokens = true;
+        }
+    }
+    let question = "Keep these API tokens? Whoever knew the old password could have created them.";
+    Ok(has_tokens && !console.confirm(&tokens, question)?)
 }
 
 fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> CliResult {

@@ -80,12 +80,25 @@ async fn password_change_lists_the_tokens_and_revokes_them_on_request() {
 }
 
 #[tokio::test]
+async fn password_change_on_a_terminal_revokes_the_tokens_by_default() {
+    let agent = Agent::start_with_cluster().await;
+    add_test_user(&agent, "Auditor").await;
+    let token = agent.create_bearer_header("ci", "ada", "read").await;
+    for (answer, status) in [("y", 200), ("", 401)] {
+        let input = format!("{NEW_PASSWORD}\n{answer}\n");
+        let command = "user passwd ada --password-stdin";
+        agent.run_cli_with_input(command, &input, super::commands::TERMINAL).await;
+        assert_eq!(http_status_with_auth(&agent, &token).await, status);
+    }
+}
+
+#[tokio::test]
 async fn password_forms_offer_to_revoke_the_tokens() {
     let agent = Agent::start_with_cluster().await;
     add_test_user(&agent, "Auditor").await;
     let token = agent.create_bearer_header("ci", "ada", "read").await;
     let ada = sign_in_test_user(&agent, PASSWORD).await;
-    let offer = "name=\"revoke_tokens\"";
+    let offer = "name=\"revoke_tokens\" value=\"true\" checked";
     assert!(agent.request_https("GET /account", &[&ada], "").await.body.contains(offer));
     let form = |current: &str| {
         format!("current={current}&password={NEW_PASSWORD}&revoke_tokens=true").replace(' ', "+")

@@ -17,7 +17,7 @@ use super::totp;
 use super::view::View;
 
 pub(super) async fn show_account(view: View) -> Response {
-    render_account_page(&view, None, false).await
+    render_account_page(&view, None, true).await
 }
 
 /// The fields of the session and password forms.

@@ -176,7 +176,7 @@ fn render_password_form(
         }
         (draft.render_password_input("password", labels.new_password, labels.password_help, "new-password"))
         (draft.render_password_input("repeated", view.messages().cluster.repeat_password, "", "new-password"))
-        (tokens::render_revoke_tokens_checkbox(view, tokens, draft.is_selected("revoke_tokens", "true", false)))
+        (tokens::render_revoke_tokens_checkbox(view, tokens, draft.is_selected("revoke_tokens", "true", true)))
     };
     draft.render_collapsible_form(labels.set_password, &fields, labels.set_it)
 }

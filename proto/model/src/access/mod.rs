@@ -78,5 +78,5 @@ pub use totp::{
     RECOVERY_BYTES, RECOVERY_CODES, TOTP_KEY_BYTES, TotpKey, TotpState, VerifiedCode,
     is_recovery_code, recovery_code,
 };
-pub use unmatched::{KnownObjects, unmatched_path_warning};
+pub use unmatched::{KnownObjects, is_mistyped_path, unmatched_path_warning};
 pub use vmid_reuse::reused_vmid_edits;

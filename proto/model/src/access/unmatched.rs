@@ -94,6 +94,32 @@ pub fn unmatched_path_warning(
     })
 }
 
+/// Returns whether `path` is wrong whatever is created later: it has a misspelled engine or section,
+/// or a form that no object has.
+pub fn is_mistyped_path(path: &str, propagates: bool) -> bool {
+    unmatched_path_warning(path, propagates, &NothingKnown).is_some()
+}
+
+struct NothingKnown;
+
+impl KnownObjects for NothingKnown {
+    fn has_document(&self, _: &str) -> Option<bool> {
+        None
+    }
+
+    fn documents(&self) -> impl Iterator<Item = &str> {
+        std::iter::empty()
+    }
+
+    fn has_guest(&self, _: &str, _: &str, _: &str) -> bool {
+        false
+    }
+
+    fn find_guest(&self, _: &str, _: &str) -> Option<(Engine, &str)> {
+        None
+    }
+}
+
 /// Cuts `path` to as many segments as `other` has.
 fn up_to_depth_of<'p>(path: &'p str, other: &str) -> &'p str {
     path.match_indices('/').nth(other.matches('/').count()).map_or(path, |(at, _)| &path[..at])

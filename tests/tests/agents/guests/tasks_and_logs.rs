@@ -218,8 +218,15 @@ fn permission_that_matches_nothing_gets_a_warning_and_a_mark() {
     admin("user add ada");
     admin("grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/web --forbid");
     assert!(admin("grant list").stdout.contains("/nodes/pve-2/guests/docker/web "));
-    admin("grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/dokcer/web --forbid")
-        .assert_stderr_contains(&["did you mean /nodes/pve-2/guests/docker/web?"]);
+    for (path, likely) in [
+        ("/nodes/pve-2/guests/dokcer/web", "/nodes/pve-2/guests/docker/web?"),
+        ("/settings/storge", "/settings/storage?"),
+    ] {
+        run_cli_line(&fleet[0], &format!("grant add --user ada --role Auditor {path} --deny"))
+            .assert_exit(2)
+            .assert_stderr_contains(&[likely]);
+    }
+    admin("grant add --user ada --role Auditor /settings/storage/planned --deny");
     admin("grant add --to user:ada --role Auditor --path /settings/storge")
         .assert_stderr_contains(&["did you mean /settings/storage?"]);
     admin("grant add --to user:ada --role Auditor --path /settings/app");

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants};
 use peerage_api::guests::Guest;
 use peerage_api::target::Target;
-use peerage_api::{Detailed, RequestResult};
+use peerage_api::{ApiError, Detailed, ErrorCode, RequestResult};
 use peerage_crdt::Replica;
 use peerage_model::access::{
-    Caller, Grantee, KnownObjects, Privilege, Resource, unmatched_path_warning,
+    Caller, Grantee, KnownObjects, Privilege, Resource, is_mistyped_path, unmatched_path_warning,
 };
 use peerage_model::guests::{Engine, Health};
 
@@ -33,7 +33,8 @@ impl Serve<Detailed<ListGrants>> for Agent {
         Detailed(request): Detailed<ListGrants>,
     ) -> ApiResult<List<CheckedGrant>> {
         let grants = self.serve(caller, request).await?.all();
-        let objects = self.objects_for(caller, &grants).await;
+        let paths: Vec<&str> = grants.iter().map(|grant| grant.path.as_str()).collect();
+        let objects = self.objects_for(caller, &paths).await;
         Ok(List::from_vec(grants.into_iter().map(|grant| objects.check(grant)).collect()))
     }
 }
@@ -45,13 +46,27 @@ impl Handle<Detailed<AddGrant>> for Agent {
         Detailed(request): Detailed<AddGrant>,
     ) -> RequestResult<CheckedGrant> {
         let grant = self.handle(caller, request).await?;
-        Ok(self.objects_for(caller, std::slice::from_ref(&grant)).await.check(grant))
+        let objects = self.objects_for(caller, &[&grant.path]).await;
+        Ok(objects.check(grant))
     }
 }
 
 impl Agent {
-    /// Reads the documents and guests, each only if the paths of `grants` call for it.
-    async fn objects_for(&self, caller: &Caller, grants: &[Grant]) -> VisibleObjects {
+    /// Refuses a deny rule that would protect nothing because its path is mistyped.
+    pub(super) async fn check_deny_path(&self, caller: &Caller, rule: &AddGrant) -> ApiResult<()> {
+        if !rule.forbid || !is_mistyped_path(&rule.path, rule.propagate) {
+            return Ok(());
+        }
+        let objects = self.objects_for(caller, &[&rule.path]).await;
+        match unmatched_path_warning(&rule.path, rule.propagate, &objects) {
+            Some(why) => Err(ApiError::new(ErrorCode::BadRequest, why)
+                .hint("correct the path, or create the document before you deny access to it")),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads the documents and guests, each only if `paths` call for it.
+    async fn objects_for(&self, caller: &Caller, paths: &[&str]) -> VisibleObjects {
         let visibility = self.visibility_filter(caller);
         let mut objects = VisibleObjects {
             visibility,
@@ -61,9 +76,8 @@ impl Agent {
             pool_grant_warning: self.pool_grant_warning(),
             pool_deny_warning: self.pool_deny_warning(),
         };
-        let names_documents = grants
-            .iter()
-            .any(|grant| grant.path.starts_with("/settings/") || grant.path.starts_with("/certs/"));
+        let names_documents =
+            paths.iter().any(|path| path.starts_with("/settings/") || path.starts_with("/certs/"));
         if let Some(membership) = self.node.membership().filter(|_| names_documents) {
             let list = |replica: &Replica| {
                 Vec::from_iter(replica.documents("").map(|(path, _)| path.to_string()))
@@ -72,7 +86,7 @@ impl Agent {
             objects.documents =
                 paths.into_iter().filter(|path| objects.visibility.can_read(path)).collect();
         }
-        if grants.iter().any(|grant| grant.path.contains("/guests/")) {
+        if paths.iter().any(|path| path.contains("/guests/")) {
             for branch in self.fetch_guest_tree(caller, &Target::default()).await {
                 for status in branch.engines.iter().filter(|status| status.health == Health::Ok) {
                     objects.listed_engines.insert((branch.id.clone(), status.engine));

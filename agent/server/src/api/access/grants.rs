@@ -110,6 +110,7 @@ impl Handle<AddGrant> for Agent {
                 .at("until"));
         }
         request.path = self.resolve_guest_path(caller, request.path).await;
+        self.check_deny_path(caller, &request).await.at_field("path")?;
         let id = GrantId(rand::random());
         let decide = move |tx: &AccessTxContext<'_>, request| {
             let AddGrant { to, role, path, propagate, until, reason, forbid } = request;
