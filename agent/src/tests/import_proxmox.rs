@@ -426,6 +426,30 @@ async fn later_import_does_not_widen_an_edited_group() {
 }
 
 #[tokio::test]
+async fn later_import_does_not_give_back_access_that_was_removed() {
+    let agent = Agent::start_with_cluster().await;
+    let pve = access_fixture(&["al@pve", "bo@pve"], "acl:1:/vms/100:al@pve,bo@pve:PVEVMUser:");
+    pve.import(&agent, "").await;
+    let grants = imported_grants(&agent).await;
+    agent.run_cli_ok("user remove bo@pve --yes").await;
+    for grant in agent.run_cli_ok("grant list --json").await.json().as_array().unwrap() {
+        if grant["to"] == "user:al@pve" {
+            agent
+                .run_cli_ok(&format!("grant remove {} --yes", grant["id"].as_str().unwrap()))
+                .await;
+        }
+    }
+
+    let report = pve.import(&agent, "").await;
+    assert_eq!(report["changed"], 0, "{report:#}");
+    assert_outcome(&report, "skipped", "user bo@pve");
+
+    agent.run_cli_ok("settings remove imports/proxmox --yes").await;
+    pve.import(&agent, "").await;
+    assert_eq!(imported_grants(&agent).await, grants);
+}
+
+#[tokio::test]
 async fn unreadable_input_is_an_error() {
     let agent = Agent::start_with_cluster().await;
     let pve = PveDir::new();

@@ -7,6 +7,7 @@
 
 mod acl;
 mod grants;
+mod history;
 mod privileges;
 mod scopes;
 mod user_cfg;

@@ -14,6 +14,7 @@ use peerage_api::access::{
 use peerage_api::{ApiError, FiniteResponse, Operation, Span};
 
 use super::grants::{Grantees, PlannedGrant, plan_grants};
+use super::history::{self, History};
 use super::privileges::TargetRole;
 use super::scopes::{Inventory, list_scopes};
 use super::user_cfg::{PveUser, UserConfig};
@@ -57,13 +58,18 @@ pub(in crate::import::proxmox) async fn import_access(
     let scopes = list_scopes(inventory, &config.acl);
     let plan = plan_grants(config, &scopes, &grantees, writer.report);
     writer.add_memberships(&grantees, &plan).await?;
-    writer.add_grants(&grantees, &plan).await
+    writer.add_grants(&grantees, &plan).await?;
+    if let Some(update) = writer.history.to_update() {
+        writer.call(history::PATH, &update).await?;
+    }
+    Ok(())
 }
 
 struct AccessWriter<'a> {
     config: &'a UserConfig,
     client: &'a Client,
     report: &'a mut Report,
+    history: History,
     // What the cluster had before the import.
     users: Vec<User>,
     groups: Vec<Group>,
@@ -81,7 +87,8 @@ impl<'a> AccessWriter<'a> {
         let groups = client.call(&ListGroups {}).await?;
         let roles = client.call(&ListRoles {}).await?;
         let grants = client.call(&ListGrants {}).await?;
-        Ok(Self { config, client, report, users, groups, roles, grants })
+        let history = History::read(client).await?;
+        Ok(Self { config, client, report, history, users, groups, roles, grants })
     }
 
     async fn add_groups(&mut self, grantees: &mut Grantees) -> Result<(), ApiError> {
@@ -92,13 +99,18 @@ impl<'a> AccessWriter<'a> {
             let is_usable = if self.group(name).is_some_and(|group| is_marked(&group.comment)) {
                 self.report.record(Outcome::Unchanged, &item, "");
                 true
+            } else if self.was_removed(&item) {
+                false
             } else {
                 let comment = Some(mark_comment(&group.comment));
                 let request = AddGroup { name: name.clone(), comment, groups: Vec::new() };
                 self.claim_name(&item, name, &mut taken)
                     && self.add(&item, comment_note(&group.comment), &request).await?
             };
-            grantees.groups.extend(is_usable.then(|| name.clone()));
+            if is_usable {
+                self.history.insert(&item);
+                grantees.groups.insert(name.clone());
+            }
             for user in group.users.iter().filter(|user| !self.config.users.contains_key(*user)) {
                 self.report.skip(&item, &format!("its member {user} is not in user.cfg"));
             }
@@ -123,11 +135,15 @@ impl<'a> AccessWriter<'a> {
                     self.report.record(Outcome::Unchanged, &item, "");
                     true
                 }
+                None if self.was_removed(&item) => false,
                 None => {
                     self.claim_name(&item, name, &mut taken)
                         && self.add_user(name, user, is_active, now).await?
                 }
             };
+            if is_imported {
+                self.history.insert(&item);
+            }
             grantees.users.extend((is_imported && is_active).then(|| name.clone()));
         }
         Ok(())
@@ -210,6 +226,7 @@ impl<'a> AccessWriter<'a> {
         plan: &[PlannedGrant<'_>],
     ) -> Result<(), ApiError> {
         let mut usable_roles = BTreeMap::new();
+        let mut added = Vec::new();
         for planned in plan {
             let PlannedGrant { to, role, scope } = planned;
             let item = format!("grant {to} {} {}", role.name, scope.path);
@@ -218,6 +235,9 @@ impl<'a> AccessWriter<'a> {
             }
             if self.grants.iter().any(|grant| is_same(planned, grant)) {
                 self.report.record(Outcome::Unchanged, &item, "");
+                self.history.insert(&item);
+            } else if self.history.contains(&item) {
+                self.report.skip(&item, history::REMOVED);
             } else if !usable_roles[role.name] {
                 self.report.skip(&item, "its role was not imported");
             } else if self.has_other_members(to, grantees) {
@@ -232,8 +252,14 @@ impl<'a> AccessWriter<'a> {
                     reason: Some(MARK.to_owned()),
                     forbid: false,
                 };
-                self.add(&item, "", &request).await?;
+                if self.add(&item, "", &request).await? {
+                    added.push(item);
+                }
             }
+        }
+        // Two grants can differ only in whether they propagate, and then have the same name.
+        for item in added {
+            self.history.insert(&item);
         }
         for grant in self.grants.iter().filter(|grant| is_marked(&grant.reason)) {
             if !plan.iter().any(|planned| is_same(planned, grant)) {
@@ -281,6 +307,15 @@ impl<'a> AccessWriter<'a> {
                 .iter()
                 .any(|user| !expected.contains(user) || !grantees.users.contains(user))
         })
+    }
+
+    /// Reports an item that the cluster lacks, if an earlier import has added it.
+    fn was_removed(&mut self, item: &str) -> bool {
+        let was_imported = self.history.contains(item);
+        if was_imported {
+            self.report.skip(item, history::REMOVED);
+        }
+        was_imported
     }
 
     /// Reserves a name, or reports why it cannot be used. Unlike Proxmox VE, peerage ignores case.
