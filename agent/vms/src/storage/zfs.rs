@@ -5,12 +5,13 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::{ByteSize, VmError, VmErrorKind};
 use peerage_helper::pool_status::check_zfs_pool;
 use peerage_vm::spec::ZfsVolume;
 use peerage_vm::{Result, fail};
 
-use crate::error::run;
+use crate::error::{AtPath as _, run};
 
 /// How long udev may take to link a device, or to close one that it probes.
 const UDEV_TIMEOUT: Duration = Duration::from_secs(45);
@@ -22,6 +23,13 @@ const ZVOL_ID: &str = "/lib/udev/zvol_id";
 /// The properties of every new volume. The host must not see the guest's partitions, or it could
 /// activate the guest's volume groups.
 const PROPERTIES: [&str; 4] = ["-o", "volmode=dev", "-o", "snapdev=hidden"];
+
+/// A rule for udev, between those that identify a device (60) and those of mdadm (64) and LVM (69).
+/// Those would activate an array or a volume group that a guest has made on its whole disk.
+const UDEV_RULE_FILE: &str = "/etc/udev/rules.d/61-peerage-volumes.rules";
+const UDEV_RULE: &str = "# Written by peerage. The host must not activate what is on a guest's disk.\n\
+    KERNEL==\"zd*\", SYMLINK==\"zvol/*/vm-????????-????-????-????-????????????-disk*\", \
+    ENV{ID_FS_TYPE}=\"\", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}=\"1\"\n";
 
 /// A snapshot of a volume.
 pub(crate) struct ZfsSnapshot {
@@ -125,6 +133,16 @@ pub(crate) fn destroy(volume: &ZfsVolume) -> Result<()> {
         zfs_when_idle(volume, &["destroy", "-r", &volume.full_name()])?;
     }
     Ok(())
+}
+
+/// Installs [`UDEV_RULE`]. udev notices a new file by itself.
+pub(crate) fn hide_contents_from_host() -> Result<()> {
+    let path = Path::new(UDEV_RULE_FILE);
+    let has_udev = path.parent().is_some_and(Path::is_dir);
+    if !has_udev || fs::read_to_string(path).is_ok_and(|rule| rule == UDEV_RULE) {
+        return Ok(());
+    }
+    Replacement::new(path).mode(0o644).write(UDEV_RULE.as_bytes()).at(UDEV_RULE_FILE)
 }
 
 /// Waits until the volume's path leads to its device. udev makes and removes the links some time

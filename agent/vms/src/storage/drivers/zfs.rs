@@ -33,6 +33,7 @@ pub(super) struct ZfsDriver<'v> {
 
 impl ZfsDriver<'_> {
     fn open_device(&self, flags: OFlags) -> Result<File> {
+        zfs::hide_contents_from_host()?;
         zfs::wait_for_device(self.volume)?;
         let path = self.volume.path();
         rustix::fs::open(&path, flags | OFlags::CLOEXEC, 0.into()).map(File::from).at(&path)
