@@ -300,6 +300,7 @@ impl Vm {
         });
         let mut items: Vec<String> =
             differences.into_iter().map(|change| change.item.to_string()).collect();
+        items.extend(domain.edited_derived_settings(&self.spec)?.into_iter().map(str::to_owned));
         let unsupported_elements = &domain.obstacles;
         items.extend_from_slice(unsupported_elements);
         if items.is_empty() { Ok(None) } else { Ok(Some(items.join(", "))) }

@@ -55,6 +55,8 @@ pub struct Domain {
     pub obstacles: Vec<String>,
     /// Whether it was started to receive a migration.
     pub is_incoming: bool,
+    /// The settings that peerage derives, and that a spec therefore lacks, by their names for users.
+    derived_settings: [(&'static str, BTreeSet<String>); 4],
     /// The number of its I/O threads.
     pub(crate) io_thread_count: u8,
     /// The boot order as kinds of device, such as `hd` and `cdrom`, if the XML gives it that way.
@@ -101,6 +103,7 @@ impl Domain {
             devices: DomainDevices::read(root),
             sources: source_paths(&disk_nodes),
             obstacles: find_obstacles(root),
+            derived_settings: parse_derived_settings(root),
             is_incoming: !select(root, "metadata/incoming").is_empty(),
             boot_kinds: boot_nodes.iter().filter_map(|node| text(*node, "@dev")).collect(),
         })
@@ -199,6 +202,17 @@ impl Domain {
             }
         }
         Ok(changes)
+    }
+
+    /// Returns the names of the settings in this definition that `spec` cannot express, and would reset.
+    ///
+    /// # Errors
+    /// The spec cannot be rendered.
+    pub fn edited_derived_settings(&self, spec: &VmSpec) -> Result<Vec<&'static str>> {
+        let rendered = Self::parse(&domain_xml(spec, ""))?;
+        let pairs = self.derived_settings.iter().zip(&rendered.derived_settings);
+        let edited = pairs.filter(|(actual, expected)| !actual.1.is_subset(&expected.1));
+        Ok(edited.map(|(actual, _)| actual.0).collect())
     }
 
     /// Names each card that has no alias as `spec` does. Its position changes when another card is
@@ -332,6 +346,32 @@ impl Domain {
 /// Returns the item by which a pending change names the CD drive with this index.
 pub fn cd_item(index: u8) -> HardwareItem {
     if index == 0 { HardwareItem::Cdrom } else { HardwareItem::Named(cd_name(index)) }
+}
+
+fn parse_derived_settings(root: Node<'_, '_>) -> [(&'static str, BTreeSet<String>); 4] {
+    [
+        ("VNC", list_values(root, "devices/graphics", Some("vnc"), &["listen@type"])),
+        ("USB controller", list_values(root, "devices/controller", Some("usb"), &["@model"])),
+        ("timers", list_values(root, "clock/timer", None, &["@name", "@present", "@tickpolicy"])),
+        ("I/O mode", list_values(root, "devices/disk", None, &["driver@io"])),
+    ]
+}
+
+/// Returns the `attributes` of each element at `path` that has any, and has the type `kind` if given.
+fn list_values(
+    root: Node<'_, '_>,
+    path: &str,
+    kind: Option<&str>,
+    attributes: &[&str],
+) -> BTreeSet<String> {
+    let mut list = BTreeSet::new();
+    for node in select(root, path) {
+        let values: Vec<&str> = attributes.iter().filter_map(|name| value(node, name)).collect();
+        if !values.is_empty() && (kind.is_none() || node.attribute("type") == kind) {
+            list.insert(values.join(" "));
+        }
+    }
+    list
 }
 
 /// Returns the CD drives by index. A drive whose alias has none gets the lowest free one.

@@ -152,3 +152,21 @@ fn restore_in_place_is_atomic() {
     sweep(&host, &json!({"backup": {"restore": [backup, {"in_place": true}]}}));
     assert_eq!(host.read_as_guest("web"), ["web 0", "web 1", "web"]);
 }
+
+#[test]
+fn edit_of_a_derived_setting_with_virsh_is_not_reset_silently() {
+    let host = TestHost::new();
+    let id = host.create("web", "linux", &["dir"]);
+    let xml = peerage_vm::render::domain_xml(&host.spec("web"), "");
+    for (old, new, item) in [
+        ("<listen type='none'/>", "<listen type='address' address='::1'/>", "VNC"),
+        ("qemu-xhci", "nec-xhci", "USB controller"),
+        ("tickpolicy='delay'", "tickpolicy='discard'", "timers"),
+        ("<driver name='qemu'", "<driver io='io_uring' name='qemu'", "I/O mode"),
+    ] {
+        let edited = xml.replace(" io='native'", "").replacen(old, new, 1);
+        host.worker.hypervisor.define(&edited).unwrap();
+        let error = host.request(&json!({"change": [id, {"cores": 2}]})).unwrap_err();
+        assert!(error.message.contains(item), "{item}: {error}");
+    }
+}
