@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use peerage_guest::vm::VmDetails;
+use peerage_guest::vm::health::VmWarning;
 use peerage_vm::container::{
-    ContainerHost as _, ContainerSpec, InstanceConfig, Plan, Startability,
+    ContainerHost as _, ContainerSpec, DENIED_CALLS_KEY, InstanceConfig, Plan, Startability,
 };
 use peerage_vm::{Result, fail};
 
@@ -103,8 +104,10 @@ impl Containers<'_> {
 
 fn check_unedited(spec: &ContainerSpec, instance: &Instance) -> Result<()> {
     let pool = instance.settings.root("pool").unwrap_or_default();
-    let edits =
+    let mut edits =
         InstanceConfig::new(spec, pool, Startability::Normal).differences(&instance.settings);
+    // A container of 0.4 gets this option with its next change.
+    edits.retain(|key| key != DENIED_CALLS_KEY || instance.settings.config.contains_key(key));
     if !edits.is_empty() {
         fail!(
             NeedsForce,
@@ -115,6 +118,15 @@ fn check_unedited(spec: &ContainerSpec, instance: &Instance) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns a warning if a container can fill its storage, although this host could prevent that.
+pub(crate) fn find_avoidable_overflow(spec: &ContainerSpec) -> Result<Option<VmWarning>> {
+    if enforces_size(&spec.root.location)? || !pool_image::is_supported() {
+        return Ok(None);
+    }
+    let message = "the size of its disk is not enforced, so it can fill its storage".to_owned();
+    Ok(Some(VmWarning { message, remedy: size_remedy(spec) }))
 }
 
 /// Returns how a container in a plain directory gets a disk whose size is enforced.

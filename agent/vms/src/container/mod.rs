@@ -40,6 +40,7 @@ use peerage_guest::vm::{VmOutcome, VmRequest};
 use peerage_vm::{Result, fail};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+pub(crate) use self::details::find_avoidable_overflow;
 use self::engine::Engine;
 pub(crate) use self::engine::Power;
 pub(crate) use self::pool_directory::check_files;

@@ -69,6 +69,7 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
             warnings: ports.check_container(&spec),
             ..ManagedVm::default()
         };
+        guest.warnings.extend(container::find_avoidable_overflow(&spec)?);
         name_warnings(&mut guest, &spec.name);
         host.vms.insert(id, guest);
     }

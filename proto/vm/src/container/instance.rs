@@ -7,7 +7,7 @@ use peerage_guest::vm::container::{MOUNT_PREFIX, NAME_KEY, STARTUP_KEY, TEMPLATE
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use super::spec::{Card, ContainerSpec};
+use super::spec::{Card, ContainerSpec, Location};
 
 /// The engine starts the highest priority first, and peerage the lowest order.
 const PRIORITY_MAX: u32 = 1_000_000;
@@ -17,6 +17,13 @@ const PORT_PREFIX: &str = "vethp";
 
 /// The device that keeps an instance from starting.
 const LOCK_DEVICE: &str = "lock";
+
+/// The option with a container's own rules for seccomp.
+pub const DENIED_CALLS_KEY: &str = "security.syscalls.deny";
+
+/// The requests of ioctl(2) that create a subvolume or a snapshot (linux/btrfs.h). The quota of a
+/// container does not cover another subvolume.
+const BTRFS_CREATE_REQUESTS: [u32; 4] = [0x5000_9401, 0x5000_940E, 0x5000_9417, 0x5000_9418];
 
 type Table = BTreeMap<String, String>;
 
@@ -117,6 +124,15 @@ fn options(spec: &ContainerSpec, startability: Startability) -> Table {
     set("limits.cpu", &spec.cores);
     set("security.idmap.isolated", &spec.has_own_ids());
     set("security.nesting", &spec.nesting);
+    // Outside of the image, a container with nesting may already use Docker's driver for Btrfs.
+    let location = &spec.root.location;
+    if matches!(location, Location::Btrfs(_)) && (!spec.nesting || location.image_dir().is_some()) {
+        // With ENOTTY, as from any other file system, programs create a directory instead. The kernel
+        // ignores the upper half of a request.
+        let rules = BTRFS_CREATE_REQUESTS
+            .map(|request| format!("ioctl errno 25 [1,{request},SCMP_CMP_MASKED_EQ,{}]", u32::MAX));
+        set(DENIED_CALLS_KEY, &rules.join("\n"));
+    }
     // Without this key, the engine would start whatever ran before the boot.
     set("boot.autostart", &(spec.onboot && startability == Startability::Normal));
     if let Some(image) = &spec.image {

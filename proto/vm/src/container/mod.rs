@@ -19,7 +19,9 @@ mod tests;
 mod unsupported;
 
 pub use id_map::IdMap;
-pub use instance::{InstanceConfig, Startability, is_port_name, port_name, project_config};
+pub use instance::{
+    DENIED_CALLS_KEY, InstanceConfig, Startability, is_port_name, port_name, project_config,
+};
 pub use pct::{ForeignContainer, PCT_CONFIG, PCT_FIREWALL};
 pub use plan::{ContainerHost, Plan, plan_create};
 pub use plan_change::{plan_change, plan_rollback};

@@ -26,6 +26,7 @@ fn size_is_enforced_and_an_older_container_moves_in(engine: Engine) {
 
     run(host, ADD_LOOP_DEVICES);
     prints(host, "peerage guest hardware old", "--move-disk disk0=local");
+    wait_for(host, "peerage doctor || true", "guest set old --move-disk disk0=local");
     prints(
         host,
         "peerage guest stop old; peerage guest set old --move-disk disk0=local",
@@ -43,12 +44,34 @@ fn size_is_enforced_and_an_older_container_moves_in(engine: Engine) {
         refuses(host, &inside(name, fill), "quota");
     }
 
+    // A subvolume would not count towards the size.
+    run(
+        host,
+        "files=\"/usr/bin/btrfs $(ldd /usr/bin/btrfs | grep -o '/[^ ]*')\"
+         tar ch $files | peerage guest exec new -- busybox tar x -C /",
+    );
+    refuses(host, &inside("new", "/usr/bin/btrfs subvolume create /own"), "Inappropriate ioctl");
+
     site[0].reboot();
     site[0].wait_booted();
     let host = &site[0];
     wait_for(host, &inside("new", "hostname"), "new");
     wait_for(host, "peerage guest health", "no guest has a known problem");
     run(host, "peerage guest snapshot rollback old one --yes; peerage guest remove old --yes");
+
+    // The guide's steps for a new disk.
+    let daemon = if matches!(engine, Engine::Lxd) { "lxd" } else { "incus" };
+    run(
+        host,
+        &format!(
+            "peerage guest stop new; peerage guest stop back; umount /mnt/local/peerage-btrfs
+             cp -a /mnt/local /mnt/san/disk; mount --bind /mnt/san/disk /mnt/local
+             systemctl restart {daemon}"
+        ),
+    );
+    wait_for(host, "peerage guest start back", "");
+    run(host, &inside("back", "echo moved >/srv/marker; sync"));
+    prints(host, "losetup -nO BACK-INO -j /mnt/san/disk/peerage-btrfs.img | wc -l", "1");
 }
 
 #[test]
