@@ -80,6 +80,11 @@ fn run_subprocess() -> Option<ExitCode> {
                 Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));
             report(peerage_vms::hook_main(&arguments))
         }
+        peerage_vms::REBOOT_WATCHER => {
+            let arguments =
+                Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));
+            report(peerage_vms::reboot_watcher_main(&arguments))
+        }
         peerage_vms::USB_WATCHER => {
             let arguments =
                 Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));

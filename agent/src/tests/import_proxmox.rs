@@ -428,10 +428,14 @@ async fn later_import_does_not_widen_an_edited_group() {
 #[tokio::test]
 async fn later_import_does_not_give_back_access_that_was_removed() {
     let agent = Agent::start_with_cluster().await;
-    let pve = access_fixture(&["al@pve", "bo@pve"], "acl:1:/vms/100:al@pve,bo@pve:PVEVMUser:");
+    let pve = access_fixture(
+        &["al@pve", "bo@pve", "cy@pve"],
+        "group:ops:cy@pve:: acl:1:/vms/100:al@pve,bo@pve,@ops:PVEVMUser:",
+    );
     pve.import(&agent, "").await;
     let grants = imported_grants(&agent).await;
     agent.run_cli_ok("user remove bo@pve --yes").await;
+    agent.run_cli_ok("group remove ops --yes").await;
     for grant in agent.run_cli_ok("grant list --json").await.json().as_array().unwrap() {
         if grant["to"] == "user:al@pve" {
             agent

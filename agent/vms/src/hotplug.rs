@@ -81,7 +81,8 @@ pub(crate) fn plug_until_stop(
     ownership::check_may_use(worker, &spec.id, &spec.disks)?;
 
     let hotplug = Hotplug { worker, spec: &spec, qemu_user };
-    hotplug.change_disk(&hotplug.require_live()?, &attached)
+    hotplug.change_disk(&hotplug.require_live()?, &attached)?;
+    worker.hypervisor.live_changes().drop_disk_at_reboot(&spec.id, &disk.path())
 }
 
 /// For a dry run: takes the devices that would change at once out of `pending`, and returns a warning

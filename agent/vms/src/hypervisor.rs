@@ -132,6 +132,9 @@ pub(crate) trait LiveChanges {
     /// Asks the guest to release a device. It also succeeds if the guest has not done that yet.
     fn detach_device(&self, id: &VmId, xml: &str) -> Result<()>;
 
+    /// Makes the next reboot a fresh start, if the VM then still has the hot-plugged disk at `path`.
+    fn drop_disk_at_reboot(&self, id: &VmId, path: &str) -> Result<()>;
+
     /// Replaces the element of one namespace in the metadata.
     fn set_metadata(&self, id: &VmId, namespace: &str, xml: &str) -> Result<()>;
 

@@ -290,6 +290,10 @@ impl Hypervisor for Libvirt {
 }
 
 impl LiveChanges for Libvirt {
+    fn drop_disk_at_reboot(&self, id: &VmId, path: &str) -> Result<()> {
+        crate::reboot_watcher::spawn(id, path)
+    }
+
     fn attach_device(&self, id: &VmId, xml: &str) -> Result<()> {
         self.call(async |admin| admin.attach_device(id, xml).await)
     }

@@ -211,7 +211,7 @@ impl Domain {
     pub fn edited_derived_settings(&self, spec: &VmSpec) -> Result<Vec<&'static str>> {
         let rendered = Self::parse(&domain_xml(spec, ""))?;
         let pairs = self.derived_settings.iter().zip(&rendered.derived_settings);
-        let edited = pairs.filter(|(actual, expected)| !actual.1.is_subset(&expected.1));
+        let edited = pairs.filter(|(actual, expected)| actual != expected);
         Ok(edited.map(|(actual, _)| actual.0).collect())
     }
 

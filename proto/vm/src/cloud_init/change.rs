@@ -29,6 +29,10 @@ impl CloudInit {
         salt: u128,
     ) -> Result<Self> {
         let mut next = self.clone();
+        // The guest keeps the keys of a former file until they are revoked.
+        if options.user_data.is_some() {
+            next.ssh_keys = self.authorized_keys();
+        }
         for setting in cleared {
             next.clear(*setting, name);
         }
@@ -53,7 +57,11 @@ impl CloudInit {
             }
             CloudInitSetting::Gateways => self.gateways.clear(),
             CloudInitSetting::Dns => self.dns.clear(),
-            CloudInitSetting::UserData => self.user_data = None,
+            CloudInitSetting::UserData => {
+                if self.user_data.take().is_some() {
+                    self.ssh_keys.clear();
+                }
+            }
         }
     }
 
@@ -139,10 +147,7 @@ impl CloudInit {
             self.password_hash.is_none() && (clears_password || history.is_password_cleared);
 
         let kept = self.authorized_keys();
-        // Without other keys, revoking those of a former file unasked could lock everyone out.
-        if !kept.is_empty() || cleared.contains(&CloudInitSetting::SshKeys) {
-            self.history.revoke_keys(&old.authorized_keys(), &kept);
-        }
+        self.history.revoke_keys(&old.authorized_keys(), &kept);
     }
 
     /// Returns the warnings about what the change from `old` does in the guest.

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use granit_parser::{Event, Parser, ScalarStyle};
-use peerage_guest::vm::ssh_keys::key_in_line;
+use peerage_guest::vm::ssh_keys::is_accepted_by_sshd;
 
 use super::validation::TEXT_BYTES_MAX;
 use crate::{Result, fail_at};
@@ -46,20 +46,16 @@ pub(super) fn parse_user_data(text: &str, is_raw: bool) -> Result<String> {
     Ok(text)
 }
 
-/// Returns the SSH keys of a cloud-config: the items of each list `ssh_authorized_keys`.
+/// Returns the SSH keys of a cloud-config that authorizes any. An alias can take them from anywhere in it.
 pub(super) fn authorized_keys_in(text: &str) -> Vec<String> {
     let mut keys = Vec::new();
-    let mut is_in_list = false;
+    if !text.replace('-', "_").contains("ssh_authorized_keys") {
+        return keys;
+    }
     for (event, _) in Parser::new_from_str(text).map_while(|item| item.ok()) {
-        match event {
-            Event::Scalar { value, .. } if value.replace('-', "_") == "ssh_authorized_keys" => {
-                is_in_list = true;
-            }
-            Event::Scalar { value, .. } if is_in_list && key_in_line(&value).is_some() => {
-                keys.push(value.into_owned());
-            }
-            Event::SequenceStart { .. } => {}
-            _ => is_in_list = false,
+        if let Event::Scalar { value, .. } = event {
+            let lines = value.lines().filter(|line| is_accepted_by_sshd(line));
+            keys.extend(lines.map(str::to_owned));
         }
     }
     keys

@@ -124,9 +124,7 @@ fn options(spec: &ContainerSpec, startability: Startability) -> Table {
     set("limits.cpu", &spec.cores);
     set("security.idmap.isolated", &spec.has_own_ids());
     set("security.nesting", &spec.nesting);
-    // Outside of the image, a container with nesting may already use Docker's driver for Btrfs.
-    let location = &spec.root.location;
-    if matches!(location, Location::Btrfs(_)) && (!spec.nesting || location.image_dir().is_some()) {
+    if matches!(spec.root.location, Location::Btrfs(_)) {
         // With ENOTTY, as from any other file system, programs create a directory instead. The kernel
         // ignores the upper half of a request.
         let rules = BTRFS_CREATE_REQUESTS

@@ -211,7 +211,9 @@ fn new_user_data_revokes_no_key_and_does_not_run_in_a_restored_vm() {
 #[test]
 fn user_data_with_keys_revokes_the_former_ones() {
     let host = TestHost::new();
-    let file = |key: &str| format!("#cloud-config\nusers: [{{ssh_authorized_keys: ['{key}']}}]\n");
+    let file = |key: &str| {
+        format!("#cloud-config\nall: &all ['# ops', '{key}']\nssh_authorized_keys: *all\n")
+    };
     let revokes = |spec: &VmSpec, key: &str| {
         seed_file(spec, "vendor-data").contains(key.split(' ').nth(1).unwrap())
     };
@@ -226,11 +228,13 @@ fn user_data_with_keys_revokes_the_former_ones() {
     }
 
     // A file without keys keeps them, so that they can be revoked later.
-    let keyless = set(&host, &vm(&host), json!({"user_data": "#!/bin/sh"})).spec;
-    assert_eq!(details(&keyless)["public_keys"], json!([KEY]));
-    assert!(!revokes(&keyless, KEY));
-    let cleared = host.change(&keyless, false, json!({"clear_cloud_init": ["ssh_keys"]})).unwrap();
-    assert!(revokes(&cleared.spec, KEY));
+    let keyless = set(&host, &first, json!({"user_data": "#!/bin/sh"})).spec;
+    assert_eq!(details(&keyless)["public_keys"], json!([OTHER_KEY]));
+    assert!(!revokes(&keyless, OTHER_KEY));
+    for setting in ["ssh_keys", "user_data"] {
+        let cleared = host.change(&keyless, false, json!({"clear_cloud_init": [setting]})).unwrap();
+        assert!(revokes(&cleared.spec, OTHER_KEY), "{setting}");
+    }
 }
 
 #[test]

@@ -59,8 +59,14 @@ impl Agent {
         }
         let objects = self.objects_for(caller, &[&rule.path]).await;
         match unmatched_path_warning(&rule.path, rule.propagate, &objects) {
-            Some(why) => Err(ApiError::new(ErrorCode::BadRequest, why)
-                .hint("correct the path, or create the document before you deny access to it")),
+            Some(why) => {
+                let error = ApiError::new(ErrorCode::BadRequest, why);
+                if rule.propagate && rule.path.starts_with("/settings/") {
+                    let hint = "correct the path, or create the document before you deny access to it";
+                    return Err(error.hint(hint));
+                }
+                Err(error)
+            }
             None => Ok(()),
         }
     }

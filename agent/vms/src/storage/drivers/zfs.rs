@@ -33,7 +33,9 @@ pub(super) struct ZfsDriver<'v> {
 
 impl ZfsDriver<'_> {
     fn open_device(&self, flags: OFlags) -> Result<File> {
-        zfs::hide_contents_from_host()?;
+        if let Err(error) = zfs::hide_contents_from_host() {
+            tracing::warn!(%error, "the host may activate the volume groups of guests");
+        }
         zfs::wait_for_device(self.volume)?;
         let path = self.volume.path();
         rustix::fs::open(&path, flags | OFlags::CLOEXEC, 0.into()).map(File::from).at(&path)

@@ -11,6 +11,10 @@ use super::images::FakeImage;
 use crate::hypervisor::LiveChanges;
 
 impl LiveChanges for FakeHypervisor {
+    fn drop_disk_at_reboot(&self, _id: &VmId, _path: &str) -> Result<()> {
+        Ok(())
+    }
+
     fn attach_device(&self, id: &VmId, xml: &str) -> Result<()> {
         self.on_domain("attach_device", id, |domain| {
             let live_xml = domain.live_xml.as_mut().unwrap();

@@ -15,8 +15,6 @@ use crate::Client;
 pub(super) const PATH: &str = "imports/proxmox";
 const FIELD: &str = "access";
 
-pub(super) const REMOVED: &str = "it was imported before, and you have removed it";
-
 /// The items, as the report names them.
 pub(super) struct History {
     items: BTreeSet<String>,
@@ -36,6 +34,12 @@ impl History {
 
     pub(super) fn contains(&self, item: &str) -> bool {
         self.items.contains(item)
+    }
+
+    /// Returns the grants that imports have added for the user or group `to`.
+    pub(super) fn grants_of(&self, to: &str) -> impl Iterator<Item = &String> {
+        let prefix = format!("grant {to} ");
+        self.items.iter().filter(move |item| item.starts_with(&prefix))
     }
 
     pub(super) fn insert(&mut self, item: &str) {

@@ -70,6 +70,7 @@ struct AccessWriter<'a> {
     client: &'a Client,
     report: &'a mut Report,
     history: History,
+    removed_groups: BTreeSet<String>,
     // What the cluster had before the import.
     users: Vec<User>,
     groups: Vec<Group>,
@@ -88,7 +89,7 @@ impl<'a> AccessWriter<'a> {
         let roles = client.call(&ListRoles {}).await?;
         let grants = client.call(&ListGrants {}).await?;
         let history = History::read(client).await?;
-        Ok(Self { config, client, report, history, users, groups, roles, grants })
+        Ok(Self { config, client, report, history, removed_groups: BTreeSet::new(), users, groups, roles, grants })
     }
 
     async fn add_groups(&mut self, grantees: &mut Grantees) -> Result<(), ApiError> {
@@ -100,6 +101,7 @@ impl<'a> AccessWriter<'a> {
                 self.report.record(Outcome::Unchanged, &item, "");
                 true
             } else if self.was_removed(&item) {
+                self.removed_groups.insert(name.clone());
                 false
             } else {
                 let comment = Some(mark_comment(&group.comment));
@@ -236,8 +238,8 @@ impl<'a> AccessWriter<'a> {
             if self.grants.iter().any(|grant| is_same(planned, grant)) {
                 self.report.record(Outcome::Unchanged, &item, "");
                 self.history.insert(&item);
-            } else if self.history.contains(&item) {
-                self.report.skip(&item, history::REMOVED);
+            } else if self.has_lost_access(to) {
+                self.report.skip(&item, "you have removed imported access of this user or group");
             } else if !usable_roles[role.name] {
                 self.report.skip(&item, "its role was not imported");
             } else if self.has_other_members(to, grantees) {
@@ -257,7 +259,7 @@ impl<'a> AccessWriter<'a> {
                 }
             }
         }
-        // Two grants can differ only in whether they propagate, and then have the same name.
+        // Until here, `has_lost_access` must see only those of earlier imports.
         for item in added {
             self.history.insert(&item);
         }
@@ -313,9 +315,22 @@ impl<'a> AccessWriter<'a> {
     fn was_removed(&mut self, item: &str) -> bool {
         let was_imported = self.history.contains(item);
         if was_imported {
-            self.report.skip(item, history::REMOVED);
+            self.report.skip(item, "it was imported before, and has since been removed or edited");
         }
         was_imported
+    }
+
+    /// Returns whether an imported grant or group of `to` is gone. A later plan can give the same access
+    /// on another path, or to the group's members.
+    fn has_lost_access(&self, to: &str) -> bool {
+        let current: BTreeSet<String> = self.grants.iter().map(describe_grant).collect();
+        if self.history.grants_of(to).any(|item| !current.contains(&item.to_lowercase())) {
+            return true;
+        }
+        let Some(user) = to.strip_prefix("user:") else { return false };
+        self.config.groups.iter().any(|(name, group)| {
+            group.users.contains(user) && self.removed_groups.contains(name)
+        })
     }
 
     /// Reserves a name, or reports why it cannot be used. Unlike Proxmox VE, peerage ignores case.
@@ -370,6 +385,10 @@ impl<'a> AccessWriter<'a> {
             Err(error) => self.report.reject(item, error).map(|()| false),
         }
     }
+}
+
+fn describe_grant(grant: &Grant) -> String {
+    format!("grant {} {} {}", grant.to, grant.role, grant.path).to_lowercase()
 }
 
 /// Shortens a comment, and appends the mark of an import.

@@ -47,10 +47,11 @@ fn size_is_enforced_and_an_older_container_moves_in(engine: Engine) {
     // A subvolume would not count towards the size.
     run(
         host,
-        "files=\"/usr/bin/btrfs $(ldd /usr/bin/btrfs | grep -o '/[^ ]*')\"
-         tar ch $files | peerage guest exec new -- busybox tar x -C /",
+        "peerage guest exec back -- busybox rm /srv/data; peerage guest set back --resize disk0=400M
+         files=\"/usr/bin/btrfs $(ldd /usr/bin/btrfs | grep -o '/[^ ]*')\"
+         tar ch $files | peerage guest exec back -- busybox tar x -C /",
     );
-    refuses(host, &inside("new", "/usr/bin/btrfs subvolume create /own"), "Inappropriate ioctl");
+    refuses(host, &inside("back", "/usr/bin/btrfs subvolume create /own"), "Inappropriate ioctl");
 
     site[0].reboot();
     site[0].wait_booted();

@@ -75,6 +75,8 @@ fn one_disk_of_a_backup_is_added_to_a_running_vm_on_any_node() {
         disk_io(host, vm, 2, "read -q -P 5 0 1M");
     }
     disk_io(first, "a", 1, "read -q -P 6 0 1M");
+    run(first, "peerage guest reset a --yes");
+    wait_for(first, "virsh domstate a | grep running && virsh domblklist a | grep -c qcow2", "2");
     run(first, "peerage guest kill a; peerage guest set a --remove-disk disk2 --yes");
     assert_eq!(hardware(first, "a")["boot"], json!(["disk0", "cdrom"]));
     assert!(!run(first, "peerage guest health").contains("restored copy"));

@@ -1,0 +1,77 @@
+//! Turns a reboot into a fresh start, while a VM has a disk that it must not boot with.
+//!
+//! A reset, and a reboot from inside the guest, keep all hot-plugged devices. The guest has written its
+//! data by then, and its firmware runs. The watcher is a transient unit, and ends once the disk is gone.
+
+use std::io::{self, BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+
+use peerage_base::transient_unit::installed_binary;
+use peerage_guest::vm::{VmErrorKind, VmId};
+use peerage_vm::domain::Domain;
+use peerage_vm::{Result, fail};
+use tracing::info;
+
+use crate::error::{AtPath as _, run};
+use crate::hypervisor::Hypervisor as _;
+use crate::libvirt::Libvirt;
+use crate::log;
+
+/// The first argument that selects the watcher.
+pub const REBOOT_WATCHER: &str = "@vm-reboot";
+
+/// Starts the watcher of a running VM, for the disk at `path`.
+pub(crate) fn spawn(id: &VmId, path: &str) -> Result<()> {
+    run(&[
+        "systemd-run",
+        "--collect",
+        "--quiet",
+        "--property=Restart=on-failure",
+        "--property=RestartSec=5",
+        &installed_binary().at("peerage")?.to_string_lossy(),
+        REBOOT_WATCHER,
+        id.as_str(),
+        &path.replace('$', "$$"),
+    ])
+    .map(drop)
+}
+
+/// Runs the watcher with its arguments: the UUID, and the path of the disk.
+///
+/// # Errors
+/// The arguments are invalid, or libvirt fails.
+pub fn reboot_watcher_main(arguments: &[String]) -> Result<()> {
+    log::begin(io::stderr);
+    let invalid = || VmErrorKind::Invalid.error("only libvirt runs this command");
+    let [id, path] = arguments else { return Err(invalid()) };
+    let id: VmId = id.parse().map_err(|_| invalid())?;
+    let libvirt = Libvirt::new()?;
+    if !has_temporary_disk(&libvirt, &id, path)? {
+        return Ok(());
+    }
+
+    // systemd ends virsh together with this process.
+    let mut virsh = Command::new("virsh");
+    virsh.args(["--connect", "qemu:///system", "event", id.as_str(), "--all", "--loop"]);
+    let child = virsh.env("LC_ALL", "C").stdout(Stdio::piped()).spawn().at("virsh")?;
+    for line in child.stdout.into_iter().flat_map(|events| BufReader::new(events).lines()) {
+        let is_reboot = line.at("virsh")?.starts_with(r"event 'reboot'");
+        if !has_temporary_disk(&libvirt, &id, path)? {
+            return Ok(());
+        }
+        if is_reboot {
+            info!(vm = %id, path, "starting the VM again without its restored disk");
+            libvirt.destroy(&id)?;
+            return libvirt.start(&id);
+        }
+    }
+    fail!(Failed, "libvirt no longer reports events")
+}
+
+/// Returns whether the VM runs with the disk, and its definition lacks it.
+fn has_temporary_disk(libvirt: &Libvirt, id: &VmId, path: &str) -> Result<bool> {
+    let Some(state) = libvirt.state(id)? else { return Ok(false) };
+    let Some(live_xml) = &state.live_xml else { return Ok(false) };
+    Ok(Domain::parse(live_xml)?.sources.contains(path)
+        && !Domain::parse(&state.xml)?.sources.contains(path))
+}
