@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::mpsc::Sender;
 
+use peerage_api::{ApiError, ErrorCode};
 use peerage_cli::{Installer, MissingSoftware};
 use peerage_helper::packages::{self, InstallError};
-use peerage_proto::api::{ApiError, ErrorCode};
 
 pub(super) const INSTALLER: Installer = Installer { find_missing, add_container_engine, install };
 

@@ -7,17 +7,21 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use peerage::cli::config::{ConfigCommand, Setting};
-use peerage::cli::{self, AgentArgs, Command, Console, DemoArgs, GuideArgs, HelperArgs};
 use peerage::daemon::reexec::{self, ON_STDIN};
-use peerage::guide::{TOPICS, Topic};
-use peerage::host::config::{self, Config, ConfigError, Environment, Flags};
-use peerage::host::log;
-use peerage::store::StoreError;
-use peerage::{apply, daemon, demo, helper};
+use peerage::daemon::{self};
+use peerage::demo;
+use peerage_api::{ApiError, ErrorCode, Exit};
 use peerage_base::transient_unit;
-use peerage_cli::{ClientEnvironment, CommandLine, RootCommand};
-use peerage_proto::api::{ApiError, ErrorCode, Exit, text};
+use peerage_cli::config::{ConfigCommand, Setting};
+use peerage_cli::{
+    AgentArgs, ClientEnvironment, Command, CommandLine, Console, DemoArgs, GuideArgs, HelperArgs,
+};
+use peerage_guide::{TOPICS, Topic};
+use peerage_host::config::{self, Config, ConfigError, Environment, Flags};
+use peerage_host::log;
+use peerage_services::apply;
+use peerage_store::StoreError;
+use peerage_types::text;
 use serde_json::Value;
 
 /// What `--version` prints after the name; see `build.rs`.
@@ -31,7 +35,7 @@ fn main() -> ExitCode {
         return exit;
     }
     let topics = TOPICS.iter().map(|topic| topic.name).collect();
-    peerage_cli::complete_with_topics(client_environment, topics);
+    peerage_cli::handle_shell_completion(client_environment, topics);
     let exit = match CommandLine::read_with_version(std::env::args_os(), VERSION) {
         Ok(line) => run_command(line),
         Err(exit) => exit,
@@ -49,16 +53,18 @@ fn run_subprocess() -> Option<ExitCode> {
         transient_unit::LAUNCHER => return Some(transient_unit::launcher_main(arguments)),
         transient_unit::ATTACHER => return Some(transient_unit::attacher_main(arguments)),
         apply::RENDER => apply::render_main().is_ok(),
-        helper::PROBE => {
-            helper::probe_main();
+        peerage_helper::PROBE => {
+            peerage_helper::probe_main();
             true
         }
-        helper::HOST_TASK => {
-            helper::host_task_main();
+        peerage_helper::HOST_TASK => {
+            peerage_helper::host_task_main();
             true
         }
-        helper::JOB => report(helper::job_main(arguments.next().unwrap_or_default().as_ref())),
-        helper::RESTORE_NETWORK => report(helper::restore_network_main()),
+        peerage_helper::JOB => {
+            report(peerage_helper::job_main(arguments.next().unwrap_or_default().as_ref()))
+        }
+        peerage_helper::RESTORE_NETWORK => report(peerage_helper::restore_network_main()),
         peerage_helper::RESTORE_STORAGE => report(peerage_helper::restore_storage_main()),
         peerage_helper::CONSOLE => report(peerage_helper::console_main()),
         peerage_helper::vms::WORKER => report(peerage_vms::worker_main()),
@@ -98,17 +104,16 @@ fn run_subprocess() -> Option<ExitCode> {
 fn run_command(line: CommandLine) -> Exit {
     let environment = read_environment();
     let mut console = Console::of_this_process(line.json);
-    let Some(command) = line.command else { return cli::print_quick_start(&mut console) };
+    let Some(command) = line.command else { return peerage_cli::print_quick_start(&mut console) };
     let needs_no_agent = matches!(
         command,
-        RootCommand::Base(
-            Command::Agent(_)
-                | Command::Hands(_)
-                | Command::Demo(_)
-                | Command::Config(_)
-                | Command::Guide(_)
-        ) | RootCommand::Login(_)
-            | RootCommand::Logout(_)
+        Command::Agent(_)
+            | Command::Helper(_)
+            | Command::Demo(_)
+            | Command::Config(_)
+            | Command::Guide(_)
+            | Command::Login(_)
+            | Command::Logout(_)
     );
     if needs_no_agent && line.through.is_some() {
         let error = ApiError::new(ErrorCode::BadRequest, "this command does not use an agent");
@@ -116,7 +121,7 @@ fn run_command(line: CommandLine) -> Exit {
             .end_of(Err(error.hint("leave out --node; the command applies to this host")));
     }
     match command {
-        RootCommand::Base(Command::Agent(args)) => {
+        Command::Agent(args) => {
             let flags = Flags { socket: line.socket, ..flags_from_args(args) };
             match resolve_join_token(flags).and_then(|flags| run_agent(&flags, &environment)) {
                 Err(error) if log::to_journal() => {
@@ -127,21 +132,20 @@ fn run_command(line: CommandLine) -> Exit {
                 outcome => console.end_of(outcome),
             }
         }
-        RootCommand::Base(Command::Hands(HelperArgs { config, listen })) => {
-            let file = config.unwrap_or_else(|| helper::FILE.into());
+        Command::Helper(HelperArgs { config, listen }) => {
+            let file = config.unwrap_or_else(|| peerage_helper::FILE.into());
             // The helper logs to stderr, which goes to the journal when systemd starts it.
             let _ = log::begin("info");
             console.end_of(
-                helper::serve(helper::Options { file, socket: listen }).map_err(to_api_error),
+                peerage_helper::serve(peerage_helper::Options { file, socket: listen })
+                    .map_err(to_api_error),
             )
         }
-        RootCommand::Base(Command::Demo(DemoArgs { nodes, once })) => {
+        Command::Demo(DemoArgs { nodes, once }) => {
             console.end_of(demo::run(demo::Options { nodes, once }).map_err(to_api_error))
         }
-        RootCommand::Base(Command::Guide(GuideArgs { topic })) => {
-            print_guide(topic.as_deref(), &mut console)
-        }
-        RootCommand::Base(Command::Config(ConfigCommand::Show { config })) => {
+        Command::Guide(GuideArgs { topic }) => print_guide(topic.as_deref(), &mut console),
+        Command::Config(ConfigCommand::Show { config }) => {
             let config = config
                 .map(|file| if file.as_os_str() == ON_STDIN { "/dev/stdin".into() } else { file });
             let flags = Flags { config, socket: line.socket, ..Flags::default() };
@@ -154,19 +158,21 @@ fn run_command(line: CommandLine) -> Exit {
             if let Some(warning) = loaded.as_ref().ok().and_then(Config::warning) {
                 console.warn(warning);
             }
-            cli::config::show(
+            peerage_cli::config::show(
                 loaded.map(|config| config_settings(&config, line.json)),
                 &mut console,
             )
         }
-        RootCommand::Base(Command::Reset(args)) if args.data_dir.is_some() => {
+        Command::Reset(args) if args.data_dir.is_some() => {
             let folder = args.data_dir.clone().unwrap_or_default();
             match daemon::become_owner(&folder) {
-                Ok(()) => cli::reset_stopped(&args, &folder, daemon::reset_identity, &mut console),
+                Ok(()) => {
+                    peerage_cli::reset_stopped(&args, &folder, daemon::reset_identity, &mut console)
+                }
                 Err(error) => console.end_of(Err(error)),
             }
         }
-        RootCommand::Base(Command::Restore(args)) if args.identity && !args.dry_run => {
+        Command::Restore(args) if args.identity && !args.dry_run => {
             let folder = match args.data_dir.clone() {
                 Some(folder) => Ok(folder),
                 None => Config::load(&Flags::default(), &environment).map(|config| config.data_dir),
@@ -175,7 +181,7 @@ fn run_command(line: CommandLine) -> Exit {
                 Ok(folder) => folder,
                 Err(error) => return console.end_of(Err(config_error(error))),
             };
-            if let Err(exit) = cli::confirm_identity_restore(&args, &folder, &mut console) {
+            if let Err(exit) = peerage_cli::confirm_identity_restore(&args, &folder, &mut console) {
                 return exit;
             }
             // If this switches the user, the new process gets the backup on its stdin.
@@ -185,17 +191,17 @@ fn run_command(line: CommandLine) -> Exit {
                 &args.file
             };
             let outcome = daemon::become_owner_with(&folder, source).and_then(|()| {
-                let backup = cli::BackupInput::open(&args.file, &mut console)?;
+                let backup = peerage_cli::BackupInput::open(&args.file, &mut console)?;
                 daemon::restore_identity(&folder, backup.path())
                     .map_err(|error| backup.rename_in(error))
             });
-            cli::print_identity_restore(outcome, &mut console)
+            peerage_cli::print_identity_restore(outcome, &mut console)
         }
-        RootCommand::Login(args) => {
+        Command::Login(args) => {
             let exit = block_on(args.run(&client_environment(), &mut console));
             exit.unwrap_or_else(|error| console.end_of(Err(error)))
         }
-        RootCommand::Logout(args) => args.run(&client_environment(), &mut console),
+        Command::Logout(args) => args.run(&client_environment(), &mut console),
         command => {
             let flags = Flags { socket: line.socket.clone(), ..Flags::default() };
             let client_environment = client_environment().with_socket_flag(line.socket);
@@ -205,17 +211,17 @@ fn run_command(line: CommandLine) -> Exit {
             };
             client_environment.announce(&client, &mut console);
             let client = client.through(line.through.as_deref()).with_backups(daemon::BACKUPS);
-            let client = client.with_secrets_check(peerage::api::list_missing_secrets);
+            let client = client.with_secrets_check(peerage_server::api::list_missing_secrets);
             let client = client.with_allowlist(daemon::open_allowlist);
             let client = client.with_installer(installer::INSTALLER);
             let command_future = async {
-                let RootCommand::Base(Command::Doctor(args)) = command else {
+                let Command::Doctor(args) = command else {
                     return peerage_cli::run_command(command, client, &mut console).await;
                 };
                 let config =
                     Config::load(&Flags { config: args.config.clone(), ..flags }, &environment)
                         .map_err(doctor_config_error);
-                let host = cli::doctor::LocalHost {
+                let host = peerage_cli::doctor::LocalHost {
                     settings: config
                         .as_ref()
                         .map(|config| config_settings(config, true))
@@ -227,7 +233,7 @@ fn run_command(line: CommandLine) -> Exit {
                             .collect()
                     },
                 };
-                cli::doctor::run(args, Some(host), &client, &mut console).await
+                peerage_cli::doctor::run(args, Some(host), &client, &mut console).await
             };
             block_on(command_future).unwrap_or_else(|error| console.end_of(Err(error)))
         }

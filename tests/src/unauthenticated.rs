@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use peerage::mesh::{ClosedGate, Mesh, Router, Underlay, write_frame};
-use peerage_proto::admission::exchange::JoinerFrame;
-use peerage_proto::admission::verdict::JoinRequest;
-use peerage_proto::id::NodeId;
-use peerage_proto::identity::Keypair;
-use peerage_proto::wire::WIRE_VERSION;
+use peerage_cluster::admission::exchange::JoinerFrame;
+use peerage_cluster::admission::verdict::JoinRequest;
+use peerage_cluster::wire::WIRE_VERSION;
+use peerage_mesh::{ClosedGate, Mesh, Router, Underlay, write_frame};
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
 use quinn::Connection;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;

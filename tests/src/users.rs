@@ -1,16 +1,15 @@
 //! Helpers that connect to an agent's Unix socket as different local users, including users who
 //! abuse the socket.
 
-use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::thread;
+use std::{fs, thread};
 
-use peerage::access::HostUser;
+use peerage_services::access::HostUser;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 

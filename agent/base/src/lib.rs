@@ -5,7 +5,6 @@
 pub mod age;
 pub mod atomic_file;
 pub mod blocking;
-mod compat;
 pub mod descriptor;
 pub mod http;
 pub mod log_throttle;

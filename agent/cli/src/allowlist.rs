@@ -89,8 +89,7 @@ pub struct FileArgs {
 }
 
 impl AllowlistCommand {
-    /// Returns the subcommands for clap. They are not a field of [`HelperArgs`](super::HelperArgs),
-    /// because a new field would break the struct literals of that released type.
+    /// Returns the subcommands for clap.
     pub(super) fn definitions() -> Vec<clap::Command> {
         Self::augment_subcommands(clap::Command::new("helper")).get_subcommands().cloned().collect()
     }

@@ -14,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use peerage_api::duplex::Duplex;
 use peerage_api::encoding::{EncodedRequest, encode_error};
 use peerage_api::{
-    ApiError, ErrorCode, FiniteResponse, Item, Operation, Outline, Output, READ_TIMEOUT, Raw,
+    ApiError, ErrorCode, FiniteResponse, Operation, Outline, Output, READ_TIMEOUT, Raw, Restricted,
     Streamed,
 };
 use peerage_base::http::HttpConnection;
@@ -188,7 +188,7 @@ impl Client {
         operation: &O,
     ) -> Result<Output<O>, ApiError> {
         let fields = serde_json::to_value(operation);
-        let body = self.call_with_json(fields, Outline::of::<O>(), operation.patience()).await?;
+        let body = self.call_with_json(fields, Outline::of::<O>(), operation.timeout()).await?;
         serde_json::from_slice(&body).map_err(|error| invalid_response_error(&error))
     }
 
@@ -222,7 +222,7 @@ impl Client {
         mut keep: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), ApiError> {
         let request = self.request_for_operation(operation)?;
-        let (answer, agent) = self.send_request(request, operation.patience()).await?;
+        let (answer, agent) = self.send_request(request, operation.timeout()).await?;
         let mut body = answer.into_body();
         while let Some(piece) = next_chunk(&mut body, &agent).await? {
             let write_error =
@@ -236,12 +236,12 @@ impl Client {
     ///
     /// # Errors
     /// Same as [`call`](Self::call).
-    pub async fn follow<T: Item>(
+    pub async fn follow<T: Restricted>(
         &self,
         operation: &impl Operation<Answer = Streamed<T>>,
     ) -> Result<Subscription<T>, ApiError> {
         let request = self.request_for_operation(operation)?;
-        let (answer, agent) = self.send_request(request, operation.patience()).await?;
+        let (answer, agent) = self.send_request(request, operation.timeout()).await?;
         Ok(Subscription::new(answer.into_body(), agent))
     }
 
@@ -252,7 +252,7 @@ impl Client {
     ) -> Result<MessageSocket, ApiError> {
         let mut request = self.request_for_operation(operation)?;
         request.headers_mut().extend(handshake::request_headers());
-        let (response, _) = self.send_request(request, operation.patience()).await?;
+        let (response, _) = self.send_request(request, operation.timeout()).await?;
         let upgraded =
             hyper::upgrade::on(response).await.map_err(|error| self.disconnect_error(&error))?;
         Ok(MessageSocket::new(TokioIo::new(upgraded), Role::Client).await.with_timeout())

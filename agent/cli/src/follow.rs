@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use peerage_api::events::{Gap, StreamEntry};
-use peerage_api::{ApiError, ErrorCode, Item, Operation, Streamed};
+use peerage_api::{ApiError, ErrorCode, Operation, Restricted, Streamed};
 use tokio::time::Instant;
 
 use super::sse::Subscription;
@@ -54,7 +54,7 @@ impl GapArgs {
 
 /// Prints the items of a stream until it ends. The caller can retry if the returned error is
 /// transient.
-pub(super) async fn print_stream_items<T: Item>(
+pub(super) async fn print_stream_items<T: Restricted>(
     items: &mut Subscription<T>,
     print: &impl Fn(&T, &mut Console) -> Result<(), CliError>,
     gaps: &GapArgs,
@@ -71,7 +71,7 @@ pub(super) async fn print_stream_items<T: Item>(
 
 /// Follows a stream for as long as the agent is available. If the stream breaks, resumes after the
 /// last received position.
-pub(super) async fn follow_stream<T: Item, O: Operation<Answer = Streamed<T>>>(
+pub(super) async fn follow_stream<T: Restricted, O: Operation<Answer = Streamed<T>>>(
     request_from_position: impl Fn(Option<String>) -> O,
     print: impl Fn(&T, &mut Console) -> Result<(), CliError>,
     gaps: &GapArgs,

@@ -14,7 +14,6 @@ mod backup;
 mod backup_schedule;
 mod certs;
 mod client;
-pub mod compat;
 mod completion;
 pub mod config;
 mod confirm;
@@ -143,60 +142,12 @@ pub struct CommandLine {
     pub json: bool,
     /// The subcommand.
     #[command(subcommand)]
-    pub command: Option<RootCommand>,
+    pub command: Option<Command>,
 }
 
-/// A top-level command. New ones go here, because [`Command`] is released and cannot grow.
+/// A top-level command.
 #[derive(Debug, Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "a process parses one command")]
-pub enum RootCommand {
-    /// A command of the released enum.
-    #[command(flatten)]
-    Base(Command),
-    /// Manage bridges, bonds, VLANs and the zones, vnets and subnets of guests
-    #[command(subcommand)]
-    Network(objects::ObjectCommand),
-    /// Manage where notifications are sent, and which ones
-    #[command(subcommand)]
-    Notification(objects::NotificationCommand),
-    /// Manage pools of guests, which share permissions and backup jobs
-    #[command(subcommand)]
-    Pool(guests::pool::PoolCommand),
-    /// Show whether VMs would fail over to another node, and disarm that for planned work
-    ///
-    /// `peerage guest set VM --failover true` turns it on. See `peerage guide failover`.
-    #[command(subcommand)]
-    Failover(failover::FailoverCommand),
-    /// Manage the ISO and disk images from which VMs are created
-    #[command(subcommand)]
-    Image(images::ImageCommand),
-    /// Manage the vzdump archives and OVAs from which VMs are imported
-    #[command(subcommand)]
-    Archive(images::archives::ArchiveCommand),
-    /// List the PCI and USB devices of a host, and name them for VMs
-    #[command(subcommand)]
-    Device(devices::DeviceCommand),
-    /// Let users sign in with OpenID Connect or LDAP
-    #[command(subcommand)]
-    Realm(realm::RealmCommand),
-    /// Make this host ready for VMs
-    ///
-    /// Installs the missing packages, allows the helper's capabilities for VMs, and adds the storage
-    /// `local` and a bridge to the LAN. It shows its plan and asks first. Run it as root on each
-    /// host, before or after the host joins. A second run changes nothing.
-    Setup(setup::SetupArgs),
-    /// Use a cluster from this machine with an API token, or list the saved logins
-    ///
-    /// The token is asked for, or read from stdin or PEERAGE_TOKEN. It is sent only once the server's
-    /// certificate is trusted or pinned. Scripts can set PEERAGE_URL and PEERAGE_TOKEN instead of
-    /// logging in. See `peerage guide remote`.
-    Login(remote::login::LoginArgs),
-    /// Delete a saved login from this machine
-    Logout(remote::login::LogoutArgs),
-}
-
-/// A subcommand.
-#[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the agent in the foreground
     Agent(AgentArgs),
@@ -213,7 +164,7 @@ pub enum Command {
     ///
     /// This needs Join Information from one of them.
     #[command(name = "reconnect", alias = "meet")]
-    Meet(reconnect::ReconnectArgs),
+    Reconnect(reconnect::ReconnectArgs),
     /// Show the status of this node
     Status,
     /// List the members of the cluster
@@ -324,7 +275,7 @@ pub enum Command {
     Guide(GuideArgs),
     /// Run the privileged helper, which performs root-only operations for the agent
     #[command(name = "helper", alias = "hands", subcommands = allowlist::AllowlistCommand::definitions())]
-    Hands(HelperArgs),
+    Helper(HelperArgs),
     /// A subcommand of `peerage helper`. Only [`CommandLine::read`] produces it.
     #[command(skip)]
     Allowlist(allowlist::AllowlistCommand),
@@ -333,6 +284,46 @@ pub enum Command {
     /// Show the agent's configuration
     #[command(subcommand)]
     Config(config::ConfigCommand),
+    /// Manage bridges, bonds, VLANs and the zones, vnets and subnets of guests
+    #[command(subcommand)]
+    Network(objects::ObjectCommand),
+    /// Manage where notifications are sent, and which ones
+    #[command(subcommand)]
+    Notification(objects::NotificationCommand),
+    /// Manage pools of guests, which share permissions and backup jobs
+    #[command(subcommand)]
+    Pool(guests::pool::PoolCommand),
+    /// Show whether VMs would fail over to another node, and disarm that for planned work
+    ///
+    /// `peerage guest set VM --failover true` turns it on. See `peerage guide failover`.
+    #[command(subcommand)]
+    Failover(failover::FailoverCommand),
+    /// Manage the ISO and disk images from which VMs are created
+    #[command(subcommand)]
+    Image(images::ImageCommand),
+    /// Manage the vzdump archives and OVAs from which VMs are imported
+    #[command(subcommand)]
+    Archive(images::archives::ArchiveCommand),
+    /// List the PCI and USB devices of a host, and name them for VMs
+    #[command(subcommand)]
+    Device(devices::DeviceCommand),
+    /// Let users sign in with OpenID Connect or LDAP
+    #[command(subcommand)]
+    Realm(realm::RealmCommand),
+    /// Make this host ready for VMs
+    ///
+    /// Installs the missing packages, allows the helper's capabilities for VMs, and adds the storage
+    /// `local` and a bridge to the LAN. It shows its plan and asks first. Run it as root on each
+    /// host, before or after the host joins. A second run changes nothing.
+    Setup(setup::SetupArgs),
+    /// Use a cluster from this machine with an API token, or list the saved logins
+    ///
+    /// The token is asked for, or read from stdin or PEERAGE_TOKEN. It is sent only once the server's
+    /// certificate is trusted or pinned. Scripts can set PEERAGE_URL and PEERAGE_TOKEN instead of
+    /// logging in. See `peerage guide remote`.
+    Login(remote::login::LoginArgs),
+    /// Delete a saved login from this machine
+    Logout(remote::login::LogoutArgs),
 }
 
 impl CommandLine {
@@ -357,7 +348,7 @@ impl CommandLine {
         if let Some(AgentCommandLine { socket, args }) =
             AgentCommandLine::parse_if_agent_command(&arguments)
         {
-            let command = Some(RootCommand::Base(Command::Agent(args)));
+            let command = Some(Command::Agent(args));
             return Ok(Self { socket, through: None, json: false, command });
         }
         let mut command = command_tree().version(version);
@@ -396,7 +387,7 @@ impl CommandLine {
         let allowlist = allowlist::AllowlistCommand::from_root_matches(matches)?;
         let mut line = Self::from_arg_matches_mut(matches)?;
         if let Some(allowlist) = allowlist {
-            line.command = Some(RootCommand::Base(Command::Allowlist(allowlist)));
+            line.command = Some(Command::Allowlist(allowlist));
         }
         Ok(line)
     }
@@ -404,47 +395,33 @@ impl CommandLine {
 
 /// Runs a command against the agent of `client`. Commands that need no agent (`agent`, `demo`,
 /// `config`, `guide`) are rejected.
-pub async fn run_command(command: RootCommand, client: Client, console: &mut Console) -> Exit {
+pub async fn run_command(command: Command, client: Client, console: &mut Console) -> Exit {
     if let Err(error) = remote::check_command(&command, &client) {
         return console.end_of(Err(error));
     }
     let outcome = match command {
-        RootCommand::Login(_) | RootCommand::Logout(_) => {
-            Err(ApiError::new(ErrorCode::Internal, "this command does not use an agent").into())
-        }
-        RootCommand::Base(command) => return run_base_command(command, client, console).await,
-        RootCommand::Network(command) => {
+        Command::Network(command) => {
             objects::run_object_command(objects::NETWORK, command, &client, console).await
         }
-        RootCommand::Notification(command) => {
+        Command::Notification(command) => {
             objects::run_notification_command(command, &client, console).await
         }
-        RootCommand::Pool(command) => {
-            guests::pool::run_pool_command(command, &client, console).await
-        }
-        RootCommand::Failover(command) => {
+        Command::Pool(command) => guests::pool::run_pool_command(command, &client, console).await,
+        Command::Failover(command) => {
             failover::run_failover_command(command, &client, console).await
         }
-        RootCommand::Image(command) => images::run_image_command(command, &client, console).await,
-        RootCommand::Archive(command) => {
+        Command::Image(command) => images::run_image_command(command, &client, console).await,
+        Command::Archive(command) => {
             images::archives::run_archive_command(command, &client, console).await
         }
-        RootCommand::Device(command) => {
-            devices::run_device_command(command, &client, console).await
-        }
-        RootCommand::Realm(command) => realm::run_realm_command(command, &client, console).await,
-        RootCommand::Setup(args) => setup::run_setup(args, &client, console).await,
-    };
-    console.report_outcome(outcome)
-}
-
-async fn run_base_command(command: Command, client: Client, console: &mut Console) -> Exit {
-    let outcome = match command {
+        Command::Device(command) => devices::run_device_command(command, &client, console).await,
+        Command::Realm(command) => realm::run_realm_command(command, &client, console).await,
+        Command::Setup(args) => setup::run_setup(args, &client, console).await,
         Command::Create(args) => create::create_cluster(args, &client, console).await,
         Command::Invite(args) => invite::run_invite_command(args, &client, console).await,
         Command::Inspect(args) => inspect::inspect_join_information(args, &client, console).await,
         Command::Join(args) => join::join_cluster(args, &client, console).await,
-        Command::Meet(args) => reconnect::reconnect_to_members(args, &client, console).await,
+        Command::Reconnect(args) => reconnect::reconnect_to_members(args, &client, console).await,
         Command::Status => status::print_status(&client, console).await,
         Command::Members(args) => members::run_members_command(args, &client, console).await,
         Command::Tree(args) => guests::tree::print_tree(args, &client, console).await,
@@ -494,24 +471,21 @@ async fn run_base_command(command: Command, client: Client, console: &mut Consol
             allowlist::run_allowlist_command(command, &client, console).await
         }
         Command::Agent(_)
-        | Command::Hands(_)
+        | Command::Helper(_)
         | Command::Demo(_)
         | Command::Config(_)
-        | Command::Guide(_) => {
+        | Command::Guide(_)
+        | Command::Login(_)
+        | Command::Logout(_) => {
             Err(ApiError::new(ErrorCode::Internal, "this command does not use an agent").into())
         }
     };
     console.report_outcome(outcome)
 }
 
-/// If the shell requested completions, prints them and exits the process. Otherwise does nothing.
-pub fn handle_shell_completion(socket: PathBuf) {
-    completion::complete(command_tree, Box::new(move || Some(Client::new(&socket))), Vec::new());
-}
-
-/// Like [`handle_shell_completion`], and also completes these topics of the guide. It asks the agent
-/// that a command would use.
-pub fn complete_with_topics(environment: fn() -> ClientEnvironment, topics: Vec<&'static str>) {
+/// If the shell requested completions, prints them and exits the process. It asks the agent that a
+/// command would use. `topics` are those of the guide.
+pub fn handle_shell_completion(environment: fn() -> ClientEnvironment, topics: Vec<&'static str>) {
     completion::complete(command_tree, Box::new(move || environment().client().ok()), topics);
 }
 

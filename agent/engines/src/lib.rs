@@ -7,7 +7,6 @@
 //! engine is started or kept running just to be monitored.
 
 mod command;
-mod compat;
 mod discovery;
 mod docker;
 mod driver;

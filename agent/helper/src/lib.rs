@@ -18,7 +18,6 @@ mod bundle;
 mod capability;
 pub mod ceph;
 mod client;
-mod compat;
 mod console;
 mod deploy;
 pub mod disks;

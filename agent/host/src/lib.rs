@@ -2,7 +2,6 @@
 //! the agent gets these only from this crate, so that tests can substitute them.
 
 pub mod clock;
-mod compat;
 pub mod config;
 pub mod links;
 pub mod log;

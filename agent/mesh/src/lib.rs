@@ -14,7 +14,6 @@
 //! [`peerage_cluster::mesh`].
 
 mod bulk;
-mod compat;
 mod manual_dial;
 mod paths;
 mod peer;

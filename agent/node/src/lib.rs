@@ -3,7 +3,6 @@
 
 pub mod admission;
 pub mod backup;
-mod compat;
 pub mod feed;
 pub mod membership;
 pub mod node;

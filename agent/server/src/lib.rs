@@ -2,6 +2,5 @@
 //! health and metrics endpoints ([`monitoring`]).
 
 pub mod api;
-pub mod compat;
 pub mod http;
 pub mod monitoring;

@@ -9,7 +9,6 @@ mod approval;
 pub mod certs;
 pub mod challenges;
 mod command_output;
-mod compat;
 mod dns_providers;
 pub mod egress;
 #[cfg(test)]

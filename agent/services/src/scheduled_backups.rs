@@ -89,7 +89,7 @@ pub async fn run(node: Arc<Node>, programs: Programs, helper: HelperClient) {
             never = working => never,
             changed = memberships.changed() => if changed.is_err() { return },
         }
-        node.notices().forget_topics(&[
+        node.notices().forget(&[
             NoticeTopic::Backups,
             NoticeTopic::VmBackups,
             NoticeTopic::BackupJobs,

@@ -8,13 +8,13 @@ use std::thread;
 use peerage_api::devices::{DeviceMapping, DeviceName, DeviceSelector};
 use peerage_api::vm_import::LocalVm;
 use peerage_api::vms::VmId;
+use peerage_api::{ApiError, ErrorCode};
 use peerage_cli::{AllowlistEntry, AllowlistFile};
 use peerage_helper::vms::AdoptionPermit;
 use peerage_helper::{
     AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE, failover_units,
     host_support, shutdown_unit,
 };
-use peerage_proto::api::{ApiError, ErrorCode};
 use peerage_services::vms::vm_error;
 use peerage_vms::{NewMapping, map_device};
 

@@ -9,25 +9,23 @@ use std::time::Duration;
 
 use anyhow::Context;
 use peerage_base::task::spawn;
-use peerage_mesh::BulkConnection;
-use peerage_proto::address::Address;
-use peerage_proto::identity::Keypair;
-use peerage_proto::wire::StreamKind;
+use peerage_cluster::wire::StreamKind;
+use peerage_host::clock::Clock;
+use peerage_host::links::NetworkStateFn;
+use peerage_mesh::{Bind, BulkConnection, Mesh, Message, RosterAddrs, Router, Session, Underlay};
+use peerage_node::membership::Inbound;
+use peerage_node::membership::node_meta::host::HostSampler;
+use peerage_node::node::{KeyLocation, META_BOOT, META_PORT, Node, NodeDeps, OwnName};
+use peerage_node::notices::{Notices, watch_disk};
+use peerage_node::peer_auth::gate::NodeGate;
+use peerage_node::peer_auth::seed::serve_joiners;
+use peerage_server::api::Calls;
+use peerage_store::{RecoveredState, Store, StoreError, Write};
+use peerage_types::address::Address;
+use peerage_types::identity::Keypair;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::{Mutex, mpsc, watch};
 use tracing::info;
-
-use crate::api::Calls;
-use crate::host::clock::Clock;
-use crate::host::links::NetworkStateFn;
-use crate::membership::Inbound;
-use crate::membership::node_meta::host::HostSampler;
-use crate::mesh::{Bind, Mesh, Message, RosterAddrs, Router, Session, Underlay};
-use crate::node::{KeyLocation, META_BOOT, META_PORT, Node, NodeDeps, OwnName};
-use crate::notices::{Notices, watch_disk};
-use crate::peer_auth::gate::NodeGate;
-use crate::peer_auth::seed::serve_joiners;
-use crate::store::{RecoveredState, Store, StoreError, Write};
 
 /// Capacities of the queues for incoming mesh traffic, one for each kind of traffic.
 const DATAGRAMS_MAX: usize = 1024;
@@ -221,9 +219,10 @@ mod tests {
     use std::path::Path;
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use peerage_node::notices::testing::{emitted_events, notices};
+    use peerage_store::{Damage, Disk, MemoryDisk, Report};
+
     use super::*;
-    use crate::notices::testing::{emitted_events, notices};
-    use crate::store::{Damage, Disk, MemoryDisk, Report};
 
     /// A test disk whose integrity check reports a damaged block while the flag is set.
     struct BitRotDisk(MemoryDisk, Arc<AtomicBool>);
@@ -270,7 +269,7 @@ mod tests {
         let days = |days| tokio::time::sleep(SELF_CHECK_EVERY * days + Duration::from_secs(1));
         let active_notices = || -> Vec<_> {
             let board = notices.subscribe().borrow().clone();
-            board.by_topic().map(|(kind, notice)| (kind, notice.message.clone())).collect()
+            board.active().map(|(kind, notice)| (kind, notice.message.clone())).collect()
         };
         days(2).await;
         assert_eq!(active_notices(), []);

@@ -5,10 +5,10 @@ use std::net::{TcpListener, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use peerage_api::doctor::Finding;
 use peerage_helper::{AllowlistEditor, FILE};
 use peerage_host::config::Config;
-use peerage_proto::address::Host;
-use peerage_proto::api::doctor::Finding;
+use peerage_types::address::Host;
 use rustix::fs::StatVfsMountFlags;
 
 /// The agent needs at least this much free space for its data.

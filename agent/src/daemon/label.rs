@@ -4,13 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_proto::id::DataCenterId;
+use peerage_node::node::Node;
+use peerage_store::{Label, Store, StoreError};
+use peerage_types::id::DataCenterId;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
-
-use crate::node::Node;
-use crate::store::{Label, Store, StoreError};
 
 /// Delay before the label is rewritten if only the boot number, which identifies this run of the
 /// agent, has changed. The delay keeps the write from competing with startup I/O.

@@ -3,17 +3,15 @@
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 
-use peerage_proto::links::canonical;
-
+use peerage_host::config::{Listen, WebConfig};
+use peerage_mesh::Underlay;
+use peerage_node::node::META_PORT;
+use peerage_server::api::WebStatus;
+use peerage_server::http::{self, Web};
+use peerage_services::certs::WebCertificate;
+use peerage_store::RecoveredState;
+use peerage_types::links::canonical;
 use tracing::warn;
-
-use crate::api::WebStatus;
-use crate::certs::WebCertificate;
-use crate::host::config::{Listen, WebConfig};
-use crate::http::{self, Web};
-use crate::mesh::Underlay;
-use crate::node::META_PORT;
-use crate::store::RecoveredState;
 
 /// Binds the UDP socket for cluster traffic. If the configured port is 0, the port of the previous
 /// run is tried first, because other nodes still expect the agent there.

@@ -21,43 +21,41 @@ use std::time::Duration;
 
 use anyhow::Context;
 use peerage_base::task::spawn;
+use peerage_cli::Backups;
+use peerage_cluster::roster::{NodeName, is_same_name};
+use peerage_helper::HelperClient;
+use peerage_host::clock::Clock;
+use peerage_host::config::{self, Config, JoinSource, WebConfig};
+use peerage_host::links::{
+    LinkInputs, LinksHandle, META_LINKS, host_network, warn_unresolved_names,
+};
+use peerage_mesh::Underlay;
+use peerage_node::membership::Membership;
+use peerage_node::membership::node_meta::host::Sample;
+use peerage_node::node::{KeyLocation, Node, OwnName, repair_data_dir};
+use peerage_node::notices::watch_descriptors;
+use peerage_node::peer_auth::unattended;
 use peerage_node::tasks::Retention;
-use peerage_proto::address::Address;
-use peerage_proto::roster::{NodeName, is_same_name};
+use peerage_server::api::{Agent, inspect_backup, query_backup};
+use peerage_server::{http, monitoring};
+use peerage_services::access::{Rights, SignIn};
+use peerage_services::apply::Programs;
+use peerage_services::certs::{self, META_WEB, WebCertificate};
+use peerage_services::guests::Guests;
 use peerage_services::resources::{ALERTS_FILE, HISTORY_FILE};
 use peerage_services::rollout::{LocalHost, Rollouts};
 use peerage_services::task_copies::TaskCopies;
 use peerage_services::{overdue_nodes, overdue_trials, scheduled_backups};
+use peerage_store::{DataDir, Folder, Store};
+use peerage_types::address::Address;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::access::{Rights, SignIn};
-use crate::api::{Agent, inspect_backup, query_backup};
-use crate::apply::Programs;
-use crate::certs::{self, META_WEB, WebCertificate};
-use crate::cli::Backups;
 use crate::daemon::reexec::{reexec_command, reexec_with_token};
 use crate::daemon::signals::{Reload, Signals};
-use crate::guests::Guests;
-use crate::helper::HelperClient;
-use crate::host::clock::Clock;
-use crate::host::config::{self, Config, JoinSource, WebConfig};
-use crate::host::links::{
-    LinkInputs, LinksHandle, META_LINKS, host_network, warn_unresolved_names,
-};
-use crate::http;
-use crate::membership::Membership;
-use crate::membership::node_meta::host::Sample;
-use crate::mesh::Underlay;
-use crate::monitoring;
-use crate::node::{KeyLocation, Node, OwnName, repair_data_dir};
-use crate::notices::watch_descriptors;
-use crate::peer_auth::unattended;
-use crate::store::{DataDir, Folder, Store};
-use crate::web;
 
 pub use allowlist::open_allowlist;
 pub use assembly::{AssembledAgent, HostEnv, assemble};
@@ -247,8 +245,8 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     spawn(agent.vms().clone().run_ballooning());
     spawn(agent.vms().clone().run_backup_jobs());
     spawn(agent.vms().clone().run_migrations(bulk_connections));
-    let pages =
-        web::pages(agent.clone()).merge(monitoring::routes(agent.clone(), config.web.metrics_open));
+    let pages = peerage_web::pages(agent.clone())
+        .merge(monitoring::routes(agent.clone(), config.web.metrics_open));
     let router = http::router(agent, pages, shutdown.clone());
     let notices = node.notices().clone();
     let names = node.mesh().names().clone();

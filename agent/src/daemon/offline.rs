@@ -9,17 +9,16 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use peerage_proto::api::backup::RestoredIdentity;
-use peerage_proto::api::node::IdentityReset;
-use peerage_proto::api::{ApiError, ErrorCode, Named};
+use peerage_api::backup::RestoredIdentity;
+use peerage_api::node::IdentityReset;
+use peerage_api::{ApiError, ErrorCode, Named};
+use peerage_host::config;
+use peerage_node::backup::{Backup, BackupError, BackupReadError};
+use peerage_node::node::{reset_stopped, restore_identity_offline};
+use peerage_server::api::{backup_error, node_error};
+use peerage_services::access::HostUser;
 
 use super::reexec::{ON_STDIN, reexec_command, reexec_command_with_file};
-use crate::access::HostUser;
-use crate::api::{backup_error, node_error};
-use crate::backup::{Backup, BackupError, BackupReadError};
-use crate::host::config;
-use crate::node::{reset_stopped, restore_identity_offline};
-use crate::store;
 
 /// The environment variable in which `sudo` passes the name of the calling user.
 const SUDO_USER: &str = "SUDO_USER";
@@ -142,9 +141,9 @@ pub fn restore_identity(folder: &Path, file: &Path) -> Result<RestoredIdentity, 
         true => {
             let stdin = io::stdin().as_fd().try_clone_to_owned().map(File::from);
             let failed = |error| BackupReadError::Failed { path: file.to_owned(), error };
-            stdin.map_err(failed).and_then(|stdin| store::Backup::read_file(stdin, file))
+            stdin.map_err(failed).and_then(|stdin| peerage_store::Backup::read_file(stdin, file))
         }
-        false => store::Backup::read(file),
+        false => peerage_store::Backup::read(file),
     };
     let backup = read
         .map_err(BackupError::from)

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_proto::liveness::State;
+use peerage_node::node::Node;
+use peerage_swim::liveness::State;
 use sd_notify::NotifyState;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::warn;
-
-use crate::node::Node;
 
 /// Interval at which the status text shown by `systemctl status` is refreshed.
 const STATUS_EVERY: Duration = Duration::from_secs(5);
@@ -72,8 +71,7 @@ fn status_line(node: &Node) -> String {
         }
     }
     let board = node.notices().subscribe();
-    let notice =
-        board.borrow().by_topic().next().map(|(_, notice)| format!("; {}", notice.message));
+    let notice = board.borrow().active().next().map(|(_, notice)| format!("; {}", notice.message));
     format!("{}: {alive} alive, {not} not{}", roster.datacenter_name, notice.unwrap_or_default())
 }
 

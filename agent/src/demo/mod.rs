@@ -15,17 +15,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use futures_util::future::try_join_all;
-use peerage_proto::api::access::MakeLink;
-use peerage_proto::api::invites::{CreateInvite, Uses};
-use peerage_proto::api::members::MemberState;
-use peerage_proto::api::node::{Create, Join};
-use peerage_proto::api::settings::SetFields;
-use peerage_proto::api::{HumanDuration, SOCKET_PATH_BYTES_MAX};
-use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
-
 use node::Node;
+use peerage_api::access::MakeLink;
+use peerage_api::invites::{CreateInvite, Uses};
+use peerage_api::members::MemberState;
+use peerage_api::node::{Create, Join};
+use peerage_api::settings::SetFields;
+use peerage_api::{HumanDuration, SOCKET_PATH_BYTES_MAX};
+use serde_json::json;
 use temp_dir::DemoTempDir;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Timeout for one step, such as waiting until all nodes see each other alive.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);

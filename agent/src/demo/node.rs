@@ -9,17 +9,17 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use peerage_api::members::{ListMembers, Member};
+use peerage_api::node::GetStatus;
+use peerage_api::settings::{Fields, GetDocument};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_cli::Client;
+use peerage_helper::HelperClient;
 use peerage_host::config::{Config, Flags};
-use peerage_proto::api::members::{ListMembers, Member};
-use peerage_proto::api::node::GetStatus;
-use peerage_proto::api::settings::{Fields, GetDocument};
-use peerage_proto::api::{ApiError, ErrorCode};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::process::{Child, Command};
 
 use super::POLL;
-use crate::cli::Client;
-use crate::helper::HelperClient;
 
 /// Timeout for a graceful stop, after which the agent is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

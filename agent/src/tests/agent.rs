@@ -9,14 +9,29 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_proto::access::{Caller, Process};
-use peerage_proto::api::Operation;
-use peerage_proto::guests::Engine;
-use peerage_proto::identity::Keypair;
-use peerage_proto::isolation::Network;
-use peerage_proto::links::{Link, Priority};
-use peerage_proto::replica::{Actor, Edit, Field, Limits, Path, Replica};
-use peerage_proto::wire::StreamCode;
+use peerage_api::Operation;
+use peerage_cli::Terminal;
+use peerage_cluster::wire::StreamCode;
+use peerage_crdt::{Actor, Edit, Field, Limits, Path, Replica};
+use peerage_engines::EnginePaths;
+use peerage_helper::HelperClient;
+use peerage_host::clock::Clock;
+use peerage_host::links::{LinkInputs, LinksHandle};
+use peerage_mesh::Underlay;
+use peerage_model::access::{Caller, Process};
+use peerage_model::guests::Engine;
+use peerage_node::membership::node_meta::host::Sample;
+use peerage_node::node::{KeyLocation, Node, OwnName};
+use peerage_server::api::{self, Calls, ReplyShape, Serve, WebStatus};
+use peerage_server::http::{self, Socket};
+use peerage_services::access::{Rights, SignIn};
+use peerage_services::apply::Programs;
+use peerage_services::certs::{self, WebCertificate};
+use peerage_services::guests::Guests;
+use peerage_store::{MemoryDisk, RecoveredState, Store};
+use peerage_swim::isolation::Network;
+use peerage_types::identity::Keypair;
+use peerage_types::links::{Link, Priority};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -27,23 +42,7 @@ use super::{
     CliOutput, DEADLINE, Reply, build_http_request, run_cli_on_socket, send_and_read_reply,
     use_virtual_time, wait_until,
 };
-use crate::access::{Rights, SignIn};
-use crate::api::{self, Calls, ReplyShape, Serve, WebStatus};
-use crate::apply::Programs;
-use crate::certs::{self, WebCertificate};
-use crate::cli::Terminal;
 use crate::daemon::{AssembledAgent, HostEnv, assemble};
-use crate::engines::EnginePaths;
-use crate::guests::Guests;
-use crate::helper::HelperClient;
-use crate::host::clock::Clock;
-use crate::host::links::{LinkInputs, LinksHandle};
-use crate::http::{self, Socket};
-use crate::membership::node_meta::host::Sample;
-use crate::mesh::Underlay;
-use crate::node::{KeyLocation, Node, OwnName};
-use crate::store::{MemoryDisk, RecoveredState, Store};
-use crate::web;
 
 /// The configuration file that a test agent reports as the source of its address.
 pub(super) const LAYER: &str = "/etc/peerage/peerage.toml";
@@ -186,10 +185,10 @@ impl Agent {
             certs,
             guests,
         );
-        let meter = crate::monitoring::meter(served.clone());
+        let meter = peerage_server::monitoring::meter(served.clone());
         programs.start(&node, served.sign_in().rights(), meter, dispatches);
         let whole_life = CancellationToken::new();
-        let pages = web::pages(served.clone());
+        let pages = peerage_web::pages(served.clone());
         let router = http::router(served.clone(), pages, whole_life.clone());
         if variant != Variant::Older {
             tokio::spawn(http::serve_calls(calls, router.clone(), whole_life.clone()));
@@ -221,7 +220,7 @@ impl Agent {
     pub(super) async fn open_socket(&mut self) {
         self.shutdown = CancellationToken::new();
         let socket = Socket::bind(&self.socket).await.unwrap();
-        let pages = web::pages(self.api_agent.clone());
+        let pages = peerage_web::pages(self.api_agent.clone());
         let router = http::router(self.api_agent.clone(), pages, self.shutdown.clone());
         let serving = http::serve(socket, router, self.shutdown.clone());
         self.socket_server = Some(tokio::spawn(serving));
@@ -309,7 +308,7 @@ impl Agent {
     /// Runs a command with empty stdin and asserts that it succeeds.
     pub(super) async fn run_cli_ok(&self, command_line: &str) -> CliOutput {
         let output = self.run_cli(command_line).await;
-        assert_eq!(output.exit, peerage_proto::api::Exit::Done, "{command_line}: {output:?}");
+        assert_eq!(output.exit, peerage_api::Exit::Done, "{command_line}: {output:?}");
         output
     }
 
@@ -415,7 +414,7 @@ async fn assemble_in_memory(
     let link_sources = LinkInputs { configured, kept: None, bound };
     let links = LinksHandle::spawn(link_sources, store.clone(), clock);
     let env = HostEnv {
-        connections: peerage_proto::overlay::ACTIVE_VIEW_MAX,
+        connections: peerage_swim::overlay::ACTIVE_VIEW_MAX,
         key: Keypair::from_seed(rand::random()),
         name: OwnName::Given(name.parse().unwrap()),
         addresses: links.addresses(),

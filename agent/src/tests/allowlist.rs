@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
+use peerage_cli::{Command, CommandLine};
 use serde_json::json;
 
 use super::agent::Agent;
 use super::commands::{TERMINAL, to_argv};
-use crate::cli::{Command, CommandLine};
 
 #[tokio::test]
 async fn allow_lists_the_documents_for_this_node_and_asks() {
@@ -77,7 +77,7 @@ async fn create_and_join_check_the_allowlist_first_and_edit_it_last() {
 #[test]
 fn helper_without_a_subcommand_still_serves() {
     let read = |line| CommandLine::read(to_argv(line)).map(|line| line.command);
-    assert!(matches!(read("helper --config a --listen b"), Ok(Some(Command::Hands(_)))));
+    assert!(matches!(read("helper --config a --listen b"), Ok(Some(Command::Helper(_)))));
     assert!(matches!(read("hands list"), Ok(Some(Command::Allowlist(_)))));
     for wrong in ["helper allow", "helper allow all", "helper --listen b list"] {
         assert_eq!(read(wrong).err(), Some(Exit::Usage), "{wrong}");

@@ -1,6 +1,6 @@
 //! Tests of the audit log: a member's signed changes are listed, and reverted from another node.
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
 use serde_json::{Value, json};
 
 use super::agent::Agent;

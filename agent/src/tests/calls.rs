@@ -1,6 +1,6 @@
 //! Tests of API calls that one node forwards to another.
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
 use tokio::time::{Duration, Instant};
 
 use super::agent::Agent;

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
 use serde_json::{Value, json};
 
 use super::agent::Agent;

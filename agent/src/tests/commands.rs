@@ -1,12 +1,12 @@
 //! Tests of the CLI behaviour that users and scripts rely on: output streams, formats and exit
 //! codes.
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
+use peerage_cli::{CommandLine, Console, Terminal};
 use serde_json::{Value, json};
 
 use super::agent::{Agent, LAYER};
 use super::{SharedBuffer, run_cli_on_socket, wait_until};
-use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
 /// A setup in which stdin, stdout and stderr are all terminals.
@@ -162,7 +162,15 @@ async fn closed_stdout_pipe_is_not_a_failure() {
         Terminal::default(),
     );
     let command = CommandLine::read(to_argv("members")).unwrap().command.unwrap();
-    assert_eq!(cli::run(command, &agent.socket, None, BACKUPS, &mut console).await, Exit::Done);
+    assert_eq!(
+        peerage_cli::run_command(
+            command,
+            peerage_cli::Client::new(&agent.socket).with_backups(BACKUPS),
+            &mut console
+        )
+        .await,
+        Exit::Done
+    );
     assert_eq!(err.text(), "");
 }
 
@@ -205,7 +213,7 @@ async fn members_watch_prints_only_changes() {
     };
     let command = CommandLine::read(to_argv("members --watch")).unwrap().command.unwrap();
     tokio::select! {
-        exit = cli::run(command, &agent.socket, None, BACKUPS, &mut console) => panic!("it ended with {exit:?}"),
+        exit = peerage_cli::run_command(command, peerage_cli::Client::new(&agent.socket).with_backups(BACKUPS), &mut console) => panic!("it ended with {exit:?}"),
         () = scenario => {}
     }
     let lists = lists();

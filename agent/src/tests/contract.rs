@@ -3,17 +3,17 @@
 
 use std::pin::Pin;
 
-use peerage_proto::api::{
-    ApiError, ErrorCode, Item, JsonResponse, Large, Listed, Operation, Output, Part, Raw, Shape,
-    Streamed, operations,
+use peerage_api::{
+    ApiError, ErrorCode, JsonResponse, Large, Listed, Operation, Output, Part, Raw, Restricted,
+    Shape, Streamed, operations,
 };
+use peerage_cli::Client;
+use peerage_server::api;
 use tokio::runtime::Builder;
 
 use super::DEADLINE;
 use super::agent::Agent;
 use super::example::{Examples, example_request};
-use crate::api;
-use crate::cli::Client;
 
 /// The operations that cannot succeed without an ACME CA, a directory or the privileged helper. This
 /// test only checks that they return an error. The system tests cover their success.
@@ -264,7 +264,7 @@ macro_rules! called {
         }
     )* };
 }
-called!(JsonResponse of Part, Large of Part, Listed of Item);
+called!(JsonResponse of Part, Large of Part, Listed of Restricted);
 
 impl CallableShape for Raw {
     async fn call_operation<O: Operation<Answer = Self>>(
@@ -282,7 +282,7 @@ impl CallableShape for Raw {
     }
 }
 
-impl<T: Item> CallableShape for Streamed<T> {
+impl<T: Restricted> CallableShape for Streamed<T> {
     const CHANGES_A_SETTING: bool = true;
 
     /// Opens the stream, changes a setting, and returns the first item that arrives.
@@ -294,7 +294,7 @@ impl<T: Item> CallableShape for Streamed<T> {
         agent.run_cli_ok("settings set storages/nas1 size=3").await;
         let first = tokio::time::timeout(DEADLINE, items.next()).await.expect("an item in time")?;
         match first {
-            Some(peerage_proto::api::events::StreamEntry::Item(item)) => Ok(item),
+            Some(peerage_api::events::StreamEntry::Item(item)) => Ok(item),
             _ => panic!("{} has ended, or begins with a gap", O::PATH),
         }
     }

@@ -3,14 +3,14 @@
 use std::net::UdpSocket;
 
 use data_encoding::BASE64;
-use peerage_proto::api::Operation;
-use peerage_proto::api::backup::MakeBackup;
-use peerage_proto::api::settings::GetDocument;
+use peerage_api::Operation;
+use peerage_api::backup::MakeBackup;
+use peerage_api::settings::GetDocument;
+use peerage_cli::Client;
 use serde_json::{Map, Value, json};
 
 use super::agent::Agent;
 use super::certs::generate_self_signed_cert;
-use crate::cli::Client;
 
 /// Values for the fields of the requests.
 #[derive(Debug, Default)]

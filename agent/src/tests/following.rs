@@ -5,14 +5,14 @@ use std::cell::Cell;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use peerage_proto::api::Exit;
-use peerage_proto::api::settings::SetFields;
+use peerage_api::Exit;
+use peerage_api::settings::SetFields;
+use peerage_cli::{CommandLine, Console, Terminal};
 use serde_json::{Value, json};
 
 use super::agent::Agent;
 use super::commands::{TERMINAL, to_argv};
 use super::{SharedBuffer, wait_until};
-use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
 /// A value size, in bytes, so large that only four such changes fit in the agent's buffer for
@@ -48,7 +48,7 @@ async fn watch_resumes_when_the_agent_comes_back() {
     };
     let command = CommandLine::read(to_argv("settings watch --json")).unwrap().command.unwrap();
     tokio::select! {
-        exit = cli::run(command, &socket, None, BACKUPS, &mut console) => panic!("it ended with {exit:?}"),
+        exit = peerage_cli::run_command(command, peerage_cli::Client::new(&socket).with_backups(BACKUPS), &mut console) => panic!("it ended with {exit:?}"),
         () = scenario => {}
     }
     let items: Vec<Value> =
@@ -144,7 +144,14 @@ impl WatchCommand {
         let json = self.command_line.contains("--json");
         let mut console = Console::new(json, out, err, Box::new(std::io::empty()), self.terminal);
         let command = CommandLine::read(to_argv(self.command_line)).unwrap().command.unwrap();
-        self.exit_code.set(Some(cli::run(command, socket, None, BACKUPS, &mut console).await));
+        self.exit_code.set(Some(
+            peerage_cli::run_command(
+                command,
+                peerage_cli::Client::new(socket).with_backups(BACKUPS),
+                &mut console,
+            )
+            .await,
+        ));
     }
 }
 

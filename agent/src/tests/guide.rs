@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use clap::{Arg, Command};
-use peerage_model::notify::ALL_EVENT_KINDS;
-use peerage_proto::api::schema::FieldInfo;
-use peerage_proto::settings::SECTIONS;
+use peerage_api::schema::FieldInfo;
+use peerage_guide::{TOPICS, Topic};
+use peerage_model::notify::EVENT_KINDS;
+use peerage_model::settings::SECTIONS;
+use peerage_server::api::describe_section;
+use peerage_server::monitoring::{METRICS, Metric};
 use peerage_types::notice::NoticeTopic;
 
 use super::agent::Agent;
-use crate::api::describe_section;
-use crate::guide::{TOPICS, Topic};
-use crate::monitoring::{METRICS, Metric};
 
 /// The environment variable that makes these tests rewrite the generated files.
 const WRITE: &str = "PEERAGE_WRITE_GUIDE";
@@ -252,7 +252,7 @@ fn troubleshooting_lists_every_notice() {
     }
 }
 
-/// The descriptions are comments in `ALL_EVENT_KINDS`, because as strings they would need translations.
+/// The descriptions are comments in `EVENT_KINDS`, because as strings they would need translations.
 #[test]
 fn monitoring_lists_every_event_kind() {
     const HEADER: &str = "| Kind | Meaning |\n| --- | --- |\n";
@@ -265,7 +265,7 @@ fn monitoring_lists_every_event_kind() {
         let about = about.unwrap_or_else(|| panic!("no comment describes the kind {kind}"));
         format!("| `{kind}` | {about} |\n")
     };
-    let rows: String = ALL_EVENT_KINDS.iter().copied().map(row).collect();
+    let rows: String = EVENT_KINDS.iter().copied().map(row).collect();
     let text = Topic::named("monitoring").unwrap().text;
     let (before, _) = text.split_once(HEADER).expect("the page ends with the table of kinds");
     assert_topic_is_up_to_date("monitoring", &format!("{before}{HEADER}{rows}"));

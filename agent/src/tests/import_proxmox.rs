@@ -5,7 +5,7 @@ use std::fs;
 use std::net::TcpListener;
 
 use data_encoding::BASE64;
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -1,11 +1,11 @@
 //! Tests of CLI input: values are stored as they were typed, and files in other encodings or with
 //! other line endings are accepted.
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
+use peerage_cli::Terminal;
 use serde_json::json;
 
 use super::agent::Agent;
-use crate::cli::Terminal;
 
 #[tokio::test]
 async fn a_value_is_set_as_it_was_typed() {

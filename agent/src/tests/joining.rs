@@ -1,11 +1,11 @@
 //! Tests of the commands that join a cluster and reconnect its members.
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
+use peerage_cli::Terminal;
 use serde_json::json;
 
 use super::agent::Agent;
 use super::commands::TERMINAL;
-use crate::cli::Terminal;
 
 #[tokio::test]
 async fn interactive_join_shows_the_token_and_asks() {

@@ -1,6 +1,6 @@
 //! Tests of the commands that rename, accept and remove members.
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
 use serde_json::Value;
 
 use super::agent::Agent;

@@ -43,10 +43,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
+use peerage_cli::{CommandLine, Console, Terminal};
+use peerage_services::access::HostUser;
 
-use crate::access::HostUser;
-use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::{BACKUPS, open_allowlist};
 
 /// Timeout for every wait in these tests.
@@ -80,9 +80,10 @@ async fn run_cli_on_socket(
     let mut console =
         Console::new(line.json, Box::new(out.clone()), Box::new(err.clone()), input, terminal);
     let command = line.command.expect("a command");
-    let client = cli::Client::new(socket).through(line.through.as_deref()).with_backups(BACKUPS);
+    let client =
+        peerage_cli::Client::new(socket).through(line.through.as_deref()).with_backups(BACKUPS);
     let running =
-        cli::run_with_client(command, client.with_allowlist(open_allowlist), &mut console);
+        peerage_cli::run_command(command, client.with_allowlist(open_allowlist), &mut console);
     let exit = tokio::time::timeout(DEADLINE, running).await.expect("it ends in time");
     CliOutput { exit, out: out.text(), err: err.text() }
 }

@@ -1,7 +1,8 @@
 //! Tests of the web UI's tree, menu, search and sorting.
 
+use peerage_cli::Terminal;
+
 use super::agent::Agent;
-use crate::cli::Terminal;
 
 const PASSWORD: &str = "violet tram under cheese";
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
 use serde_json::{Value, json};
 
 use super::DEADLINE;

@@ -1,10 +1,10 @@
 //! Tests of the verbs that the CLI's objects share, and of its hints for habits from other tools.
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
+use peerage_cli::Terminal;
 
 use super::agent::Agent;
 use super::commands::TERMINAL;
-use crate::cli::Terminal;
 
 /// A command that adds each kind of object, with its noun and name.
 const OBJECTS: [(&str, &str, &str); 7] = [

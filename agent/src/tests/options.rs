@@ -1,16 +1,17 @@
 //! Tests that the web UI and the CLI follow the `options` setting.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use peerage_cli::Terminal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixListener;
 
 use super::agent::Agent;
 use super::run_cli_on_socket;
-use crate::cli::Terminal;
 
 async fn set_options(agent: &Agent, set: Value) {
     let body = json!({ "set": set }).to_string();

@@ -202,7 +202,7 @@ async fn settings_are_imported_rolled_back_and_verified() {
     let wrong = agent.post_form("/import", &here, "text=time:+{zoen:+UTC}").await;
     assert!(wrong.status == 400 && wrong.body.contains("did you mean zone?"), "{wrong:?}");
 
-    let back = format!("at={}", peerage_proto::api::Since::At(then));
+    let back = format!("at={}", peerage_api::Since::At(then));
     for (page, form, from, to) in
         [("/import", "text=app/web:+{port:+81}", 80, 81), ("/earlier", &back, 81, 80)]
     {

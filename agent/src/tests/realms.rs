@@ -1,6 +1,6 @@
 //! Tests of realms that need no provider. Every server is port 0 of the loopback address.
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
 use serde_json::json;
 
 use super::agent::Agent;

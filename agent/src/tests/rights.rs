@@ -4,8 +4,8 @@
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use peerage_proto::access::Resource;
-use peerage_proto::api::{Kind, Operation, Shape, operations};
+use peerage_api::{Kind, Operation, Shape, operations};
+use peerage_model::access::Resource;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
@@ -304,7 +304,6 @@ fn each_operation_requires_its_documented_privilege() {
             let operation = example_request::<$operation>(&Examples::default());
             assert_eq!(<$operation>::PRIVILEGE.to_string(), privilege, "{method} {path}");
             assert_eq!(operation.requirement().privilege, <$operation>::PRIVILEGE);
-            assert_eq!(operation.right().verb, <$operation>::PRIVILEGE.to_verb());
             let is = match operation.resource() {
                 Resource::Anywhere => on == "any",
                 Resource::Own => on == "own",
@@ -547,7 +546,7 @@ mod system {
     use std::io::{Read as _, Write as _};
     use std::path::PathBuf;
 
-    use peerage_proto::api::settings::SetFields;
+    use peerage_api::settings::SetFields;
     use serde_json::json;
 
     use super::*;

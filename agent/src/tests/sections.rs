@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
 use serde_json::{Value, json};
 
 use super::agent::Agent;

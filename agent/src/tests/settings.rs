@@ -1,12 +1,12 @@
 //! Tests of the commands that read and write the settings.
 
-use peerage_proto::api::Exit;
-use peerage_proto::api::settings::{ListConflicts, SetFields};
+use peerage_api::Exit;
+use peerage_api::settings::{ListConflicts, SetFields};
+use peerage_cli::Terminal;
 use serde_json::{Value, json};
 
 use super::agent::Agent;
 use super::{CliOutput, DEADLINE, run_cli_on_socket};
-use crate::cli::Terminal;
 
 #[tokio::test]
 async fn settings_are_set_read_and_unset() {

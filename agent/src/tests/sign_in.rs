@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use peerage_proto::api::Exit;
+use peerage_api::Exit;
+use peerage_cli::Terminal;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::agent::Agent;
 use super::{DEADLINE, build_http_request};
-use crate::cli::Terminal;
 
 const PASSWORD: &str = "violet tram under cheese";
 

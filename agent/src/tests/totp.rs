@@ -2,11 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use peerage_proto::access::TotpKey;
+use peerage_cli::Terminal;
+use peerage_model::access::TotpKey;
 use serde_json::json;
 
 use super::agent::Agent;
-use crate::cli::Terminal;
 
 const PASSWORD: &str = "violet tram under cheese";
 const KIND: &str = "content-type: application/x-www-form-urlencoded";
@@ -172,7 +172,7 @@ async fn totp_key_is_restored_from_an_encrypted_backup() {
     for (agent, command) in [(&old, "backup"), (&new, "restore")] {
         let line = format!("{command} {} --passphrase-stdin", file.display());
         let output = agent.run_cli_with_input(&line, "lilac\n", Terminal::default()).await;
-        assert_eq!(output.exit, peerage_proto::api::Exit::Done, "{output:?}");
+        assert_eq!(output.exit, peerage_api::Exit::Done, "{output:?}");
     }
 
     new.sign_in(FORM).await.expect_err("a code is still required");

@@ -13,7 +13,6 @@
 
 mod archive;
 mod backup;
-mod compat;
 mod data_dir;
 mod error;
 mod files;

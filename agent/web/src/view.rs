@@ -15,7 +15,7 @@ use peerage_api::node::{GetStatus, Status};
 use peerage_api::settings::{Document, Fields, ListDocuments, SetFields};
 use peerage_api::text::url_encoded;
 use peerage_api::vms::{StorageUse, VmStorage};
-use peerage_api::{ApiError, ErrorCode, Item, Listed, Operation, RequestResult};
+use peerage_api::{ApiError, ErrorCode, Listed, Operation, RequestResult, Restricted};
 use peerage_model::access::{Caller, Privilege, RealmType, Requirement, Resource, decide};
 use peerage_server::api::{
     Agent, ApiResult, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter,
@@ -250,7 +250,7 @@ impl View {
     /// Returns the items of a list that the user may see, or none if the request is denied.
     pub(super) async fn visible_items<O, T>(&self, operation: O) -> Vec<T>
     where
-        T: Item + Send + 'static,
+        T: Restricted + Send + 'static,
         O: Operation<Answer = Listed<T>>,
         Agent: Serve<O>,
     {
@@ -260,7 +260,7 @@ impl View {
     /// Returns the items of a list that the user may see.
     pub(super) async fn try_visible_items<O, T>(&self, operation: O) -> ApiResult<Vec<T>>
     where
-        T: Item + Send + 'static,
+        T: Restricted + Send + 'static,
         O: Operation<Answer = Listed<T>>,
         Agent: Serve<O>,
     {

@@ -45,8 +45,8 @@ where
     const TASK: Recording = O::TASK;
     const QUERY: &'static [&'static str] = O::QUERY;
     const BODY_BYTES_MAX: usize = O::BODY_BYTES_MAX;
-    const IS_AGGREGATED: bool = O::ASKS_OTHERS;
-    const IS_FORWARDABLE: bool = O::THROUGH_NODES;
+    const IS_AGGREGATED: bool = O::IS_AGGREGATED;
+    const IS_FORWARDABLE: bool = O::IS_FORWARDABLE;
     // These two functions take the response of `O`, so they cannot be forwarded.
     const IS_ON_ITS_WAY: Option<fn(&Output<Self>) -> bool> = {
         assert!(O::IS_ON_ITS_WAY.is_none(), "Detailed would drop the status 202");
@@ -74,6 +74,6 @@ where
     }
 
     fn timeout(&self) -> Duration {
-        self.0.patience()
+        self.0.timeout()
     }
 }

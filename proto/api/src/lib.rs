@@ -25,7 +25,6 @@ pub mod backup;
 pub mod backup_schedule;
 pub mod certs;
 pub mod commit_confirm;
-pub mod compat;
 pub mod consoles;
 pub mod description;
 mod detailed;
@@ -92,7 +91,6 @@ use schemars::JsonSchema;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize};
 
-pub use compat::Item;
 pub use detailed::{Detailed, HasDetails};
 pub use error::{ApiError, ErrorCode, Exit};
 pub use operation::{

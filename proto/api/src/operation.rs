@@ -3,13 +3,12 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use peerage_model::access::compat::{Right, Verb};
-use peerage_model::access::{Privilege, Requirement, Resource};
+use peerage_model::access::{Caller, Policy, Privilege, Requirement, Resource, decide};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BODY_BYTES_MAX, Item, READ_TIMEOUT, Recording, TaskSpec, WRITE_TIMEOUT};
+use super::{BODY_BYTES_MAX, READ_TIMEOUT, Recording, TaskSpec, WRITE_TIMEOUT};
 
 /// The HTTP method of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,24 +63,20 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     const PATH: &'static str;
     /// The privilege that the operation requires. A caller that lacks it on every resource is
     /// rejected before the request body is read.
-    #[doc(hidden)]
     const PRIVILEGE: Privilege;
     /// How the operation appears in the task log. Each one that is not read-only declares this.
-    #[doc(hidden)]
     const TASK: Recording = Recording::Undeclared;
     /// The fields that are query parameters even though the request has a body.
     const QUERY: &'static [&'static str] = &[];
     /// Maximum size of the body, in bytes.
     const BODY_BYTES_MAX: usize = BODY_BYTES_MAX;
     /// Whether the response is aggregated from other nodes, which can take seconds.
-    #[doc(hidden)]
     const IS_AGGREGATED: bool = false;
     /// Whether a member is allowed to forward the operation to another node on behalf of its user.
     ///
     /// Root on any host has full access through every node. Membership operations must therefore be
     /// requested on the node itself, or one compromised host could make all others remove each
     /// other.
-    #[doc(hidden)]
     const IS_FORWARDABLE: bool = true;
     /// A function that returns whether the write has yet to reach the nodes that the caller waited
     /// for. If so, the status is HTTP 202 instead of 200. `None` for operations that do not wait
@@ -103,7 +98,6 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     }
 
     /// Returns the operation's privilege on its [`resource`](Self::resource).
-    #[doc(hidden)]
     fn requirement(&self) -> Requirement<'_> {
         Self::PRIVILEGE.on(self.resource())
     }
@@ -115,40 +109,14 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
 
     /// Returns the task as which this request is recorded, unless it is a dry run. An operation
     /// overrides this if its task depends on its fields.
-    #[doc(hidden)]
     fn task(&self) -> Option<TaskSpec<'_>> {
         Self::TASK.spec()
     }
 
     /// Returns the timeout for the response to begin, after which a client assumes that the agent
     /// hangs. It is shorter for reads, which are served from memory.
-    #[doc(hidden)]
     fn timeout(&self) -> Duration {
         if Self::METHOD.is_read_only() { READ_TIMEOUT } else { WRITE_TIMEOUT }
-    }
-
-    // The released names follow. An operation overrides the names above. Clients and the server read
-    // these three, so that an override of either name takes effect.
-
-    /// Whether the response is aggregated from other nodes, which can take seconds.
-    const ASKS_OTHERS: bool = Self::IS_AGGREGATED;
-    /// Whether a member may forward the operation to another node on behalf of its user.
-    const THROUGH_NODES: bool = Self::IS_FORWARDABLE;
-
-    /// Returns the timeout for the response to begin.
-    fn patience(&self) -> Duration {
-        self.timeout()
-    }
-
-    // The server reads neither of these two views, so do not override them.
-
-    /// The privilege that the operation requires. For a privilege that is newer than 0.3, this is a
-    /// reserved verb that no role has.
-    const VERB: Verb = Self::PRIVILEGE.to_verb();
-
-    /// Returns the required privilege: [`VERB`](Self::VERB) on [`resource`](Self::resource).
-    fn right(&self) -> Right<'_> {
-        self.requirement().to_right()
     }
 }
 
@@ -206,11 +174,16 @@ pub trait Part: Serialize + DeserializeOwned + JsonSchema + Send + 'static {}
 
 impl<T: Serialize + DeserializeOwned + JsonSchema + Send + 'static> Part for T {}
 
-/// Declares who may see an item of a list or a stream, which makes the type an [`Item`].
+/// Declares who may see an item of a list or a stream.
 pub trait Restricted: Part {
     /// Returns the privilege required to see the item, or `None` if the operation's own privilege
     /// is enough.
     fn requirement(&self) -> Option<Requirement<'_>>;
+
+    /// Returns whether a caller who may call the operation may also see this item.
+    fn is_visible_to(&self, policy: &Policy, caller: &Caller) -> bool {
+        self.requirement().is_none_or(|needed| decide(policy, caller, needed).allows())
+    }
 }
 
 impl<T: Part> Shape for JsonResponse<T> {
@@ -223,12 +196,12 @@ impl<T: Part> Shape for Large<T> {
     const KIND: Kind = Kind::Large;
 }
 
-impl<T: Item> Shape for Listed<T> {
+impl<T: Restricted> Shape for Listed<T> {
     type Output = Vec<T>;
     const KIND: Kind = Kind::Listed;
 }
 
-impl<T: Item> Shape for Streamed<T> {
+impl<T: Restricted> Shape for Streamed<T> {
     type Output = T;
     const KIND: Kind = Kind::Streamed;
 }
@@ -244,4 +217,4 @@ pub trait FiniteResponse: Shape {}
 
 impl<T: Part> FiniteResponse for JsonResponse<T> {}
 impl<T: Part> FiniteResponse for Large<T> {}
-impl<T: Item> FiniteResponse for Listed<T> {}
+impl<T: Restricted> FiniteResponse for Listed<T> {}

@@ -1,7 +1,5 @@
 //! Type-erased operation metadata, and the location of each request parameter.
 
-use peerage_model::access::compat::Verb;
-
 use super::{IF_MATCH, LAST_EVENT_ID, Method, Operation};
 
 /// The type-erased constants of an operation. Code that needs only these is compiled once instead
@@ -12,8 +10,6 @@ pub struct Outline {
     pub method: Method,
     /// The path template; see [`Operation::PATH`].
     pub path: &'static str,
-    /// The required privilege; see [`Operation::VERB`].
-    pub verb: Verb,
     /// The fields that are always query parameters; see [`Operation::QUERY`].
     pub query: &'static [&'static str],
     /// Maximum size of the request body; see [`Operation::BODY_BYTES_MAX`].
@@ -26,7 +22,6 @@ impl Outline {
         Self {
             method: O::METHOD,
             path: O::PATH,
-            verb: O::VERB,
             query: O::QUERY,
             body_bytes_max: O::BODY_BYTES_MAX,
         }

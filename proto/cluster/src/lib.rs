@@ -3,7 +3,6 @@
 
 pub mod admission;
 pub mod black_hole;
-mod compat;
 pub mod invitation;
 pub mod leave_check;
 pub mod mesh;

@@ -17,7 +17,6 @@ mod commit;
 mod commit_confirm;
 #[cfg(test)]
 mod commit_tests;
-mod compat;
 mod content_diff;
 pub mod document;
 mod document_copy;

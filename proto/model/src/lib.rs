@@ -5,7 +5,6 @@ pub mod access;
 pub mod approval;
 pub mod backup_schedule;
 pub mod certs;
-mod compat;
 mod dns_provider;
 pub mod failover;
 mod field_problem;

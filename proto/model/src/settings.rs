@@ -39,8 +39,6 @@ pub use former_nodes::{documents_with_nodes, former_nodes};
 pub use normalize::normalize_fields;
 pub use plugin_spelling::is_provider_variable;
 pub use presentation::{FieldGroup, Widget};
-#[expect(deprecated, reason = "it is a released item")]
-pub use references::secrets_given;
 pub use references::{Reference, map_node_refs, nodes, references};
 pub use schema::json_schema;
 pub use sections::SECTIONS;

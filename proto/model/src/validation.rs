@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::certs::{Issuer, Shape, Spec, check_ca_is_open};
 use crate::field_problem::FieldProblem;
 use crate::helper::{Storage, Volume, parse_block_size};
-use crate::notify::{ALL_EVENT_KINDS, Matcher, Webhook};
+use crate::notify::{EVENT_KINDS, Matcher, Webhook};
 use crate::settings::{self, Condition, Fields, Section, TYPE, deserialize_document};
 
 /// Returns a message for each reason why nodes could not use the document. A message never quotes a
@@ -114,7 +114,7 @@ fn check_matcher(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
         .map(Matcher::checked)
         .transpose()
         .map_err(|why| FieldProblem::at("match-field", why))?;
-    let kinds = || ALL_EVENT_KINDS.iter().copied().chain(NoticeTopic::kinds());
+    let kinds = || EVENT_KINDS.iter().copied().chain(NoticeTopic::kinds());
     for condition in items(fields, "match-field").filter_map(Value::as_str) {
         let unknown = match condition.strip_prefix("exact:kind=") {
             Some(named) => {

@@ -4,7 +4,6 @@
 pub mod address;
 pub mod backoff;
 pub mod codec;
-mod compat;
 pub mod features;
 pub mod hash;
 pub mod id;

@@ -6,14 +6,12 @@
 //! module acts on these reports. Other nodes learn of active notices from this node's metadata.
 
 mod active;
-mod compat;
 mod topic;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use active::{ActiveNotices, Notice, NoticeReport, NoticeText};
-pub use compat::NoticeKind;
 pub use topic::NoticeTopic;
 
 /// Maximum number of notices that a node shares with others. The most severe are chosen.
@@ -34,9 +32,9 @@ pub struct SharedNotice {
 
 impl SharedNotice {
     /// Creates a notice, truncating the message to the shared length limit.
-    pub fn new(topic: impl Into<NoticeTopic>, message: &str) -> Self {
+    pub fn new(topic: NoticeTopic, message: &str) -> Self {
         Self {
-            kind: topic.into().kind().to_owned(),
+            kind: topic.kind().to_owned(),
             message: truncate_to_shared_limit(message).to_owned(),
         }
     }
@@ -124,13 +122,5 @@ mod tests {
         fn decoding_arbitrary_text_does_not_panic(text in ".*") {
             let _ = SharedNotice::decode_list(&text);
         }
-    }
-
-    #[test]
-    fn released_kinds_keep_their_topics() {
-        for kind in NoticeKind::ALL {
-            assert_eq!(NoticeTopic::from(kind).to_released(), Some(kind));
-        }
-        assert_eq!(NoticeTopic::Migration.to_released(), Some(NoticeKind::Engines));
     }
 }

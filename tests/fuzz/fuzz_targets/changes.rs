@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{AuditScope, Edit, Replica, SignedChange};
 use peerage_fuzz::{now, piece, pieces, replica, write, write_seed_corpus};
-use peerage_proto::replica::{AuditScope, Edit, Replica, SignedChange};
-use peerage_proto::roster::Roster;
 use serde_json::json;
 
 /// Returns a replica with one honest write, and `changes` merged into it.

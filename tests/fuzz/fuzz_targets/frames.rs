@@ -6,17 +6,17 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use peerage_proto::access::CallHead;
-use peerage_proto::admission::exchange::{
+use peerage_cluster::admission::exchange::{
     InviteUsageRequest, InviteUsageResponse, JoinerFrame, MemberFrame,
 };
-use peerage_proto::certs::challenge::{ChallengeRequest, Reply};
-use peerage_proto::guests;
-use peerage_proto::notify::Dispatch;
-use peerage_proto::replica::sync::{PushFrame, SyncFrame, verify_changes};
-use peerage_proto::wire::{
+use peerage_cluster::wire::{
     ClockReading, DuplicateIdentityProof, Hello, HelloResponse, RelayMessage,
 };
+use peerage_crdt::sync::{PushFrame, SyncFrame, verify_changes};
+use peerage_model::access::CallHead;
+use peerage_model::certs::challenge::{ChallengeRequest, Reply};
+use peerage_model::guests;
+use peerage_model::notify::Dispatch;
 
 macro_rules! reads_back {
     ($frame:ty, $bytes:expr) => {

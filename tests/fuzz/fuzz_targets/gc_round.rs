@@ -3,8 +3,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use peerage_proto::replica::sync::{GcRequest, GcResponse};
-use peerage_proto::replica::{GcCertificate, GcWatermark};
+use peerage_crdt::sync::{GcRequest, GcResponse};
+use peerage_crdt::{GcCertificate, GcWatermark};
 
 fuzz_target!(|data: &[u8]| {
     let Some((kind, bytes)) = data.split_first() else { return };

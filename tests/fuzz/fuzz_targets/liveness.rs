@@ -6,9 +6,9 @@
 
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::{now, pieces, write_seed_corpus};
-use peerage_proto::id::NodeId;
-use peerage_proto::liveness::{Liveness, Outputs};
-use peerage_proto::overlay::ACTIVE_VIEW_MAX;
+use peerage_swim::liveness::{Liveness, Outputs};
+use peerage_swim::overlay::ACTIVE_VIEW_MAX;
+use peerage_types::id::NodeId;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 

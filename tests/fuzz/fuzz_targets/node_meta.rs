@@ -4,8 +4,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::{DATACENTER, now, piece, pieces, write_seed_corpus};
-use peerage_proto::identity::Keypair;
-use peerage_proto::node_meta::{MESSAGE_MAX, NodeMeta, NodeMetaTable};
+use peerage_model::node_meta::{MESSAGE_MAX, NodeMeta, NodeMetaTable};
+use peerage_types::identity::Keypair;
 
 fn key(n: u8) -> Keypair {
     Keypair::from_seed([n; 32])

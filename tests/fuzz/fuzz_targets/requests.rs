@@ -3,17 +3,17 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use peerage_api::{Operation, operations};
 use peerage_fuzz::write_seed_corpus;
-use peerage_proto::api::{Operation, operations};
-use peerage_proto::values;
+use peerage_types::values;
 
 /// Parses a request for one operation. If it parses, its accessors must not panic and it must
 /// round-trip.
 fn read<O: Operation>(json: &str) {
     let Ok(operation) = values::parse_json_strict::<O>(json) else { return };
-    let _ = operation.right().to_string();
+    let _ = operation.requirement().to_string();
     let _ = operation.parts();
-    let _ = operation.patience();
+    let _ = operation.timeout();
     let text = serde_json::to_string(&operation).expect("a request is a map");
     let again: O = serde_json::from_str(&text).expect("it reads back");
     assert_eq!(serde_json::to_string(&again).unwrap(), text);

@@ -6,7 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::{DATACENTER, now, piece, pieces, write_seed_corpus};
 use peerage_model::resources::gossip::{Message, MessageKind, RecordTable};
 use peerage_model::resources::{Figures, FileSystem, Record, SignedRecord};
-use peerage_proto::identity::Keypair;
+use peerage_types::identity::Keypair;
 
 fn key(n: u8) -> Keypair {
     Keypair::from_seed([n; 32])

@@ -6,12 +6,12 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use libfuzzer_sys::fuzz_target;
+use peerage_api::{Since, Span, Wait};
+use peerage_cluster::roster::NodeName;
+use peerage_crdt::{Field, Path};
 use peerage_fuzz::write_seed_corpus;
-use peerage_proto::address::Address;
-use peerage_proto::api::{Since, Span, Wait};
-use peerage_proto::replica::{Field, Path};
-use peerage_proto::roster::NodeName;
-use peerage_proto::{text, values};
+use peerage_types::address::Address;
+use peerage_types::{text, values};
 
 /// Asserts that whatever parses survives a print and parse round trip.
 fn assert_round_trip<T: FromStr + Display>(text: &str) {

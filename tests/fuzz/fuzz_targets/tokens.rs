@@ -3,11 +3,11 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use peerage_cluster::invitation::{Invitation, JoinInformation, Secret, Seed, Terms, progress};
 use peerage_fuzz::{DATACENTER, now, write_seed_corpus};
-use peerage_proto::access::{ApiToken, Ticket};
-use peerage_proto::id::TokenId;
-use peerage_proto::identity::Keypair;
-use peerage_proto::invitation::{Invitation, JoinInformation, Secret, Seed, Terms, progress};
+use peerage_model::access::{ApiToken, Ticket};
+use peerage_types::id::TokenId;
+use peerage_types::identity::Keypair;
 
 /// Returns valid Join Information, a join password and an API token, as seeds for the fuzzer.
 fn samples() -> Vec<Vec<u8>> {

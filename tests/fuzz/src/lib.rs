@@ -5,10 +5,10 @@ mod checking_sink;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use peerage_proto::id::DataCenterId;
-use peerage_proto::identity::Keypair;
-use peerage_proto::replica::{Actor, Edit, Limits, Replica, SignedChange};
-use peerage_proto::time::Now;
+use peerage_crdt::{Actor, Edit, Limits, Replica, SignedChange};
+use peerage_types::id::DataCenterId;
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
 use peerage_vm::backup::{Manifest, SavedGuest};
 use peerage_vm::spec::VmSpec;
 

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::thread;
 use std::time::Duration;
 
-use peerage_proto::api::certs::{Cert, CertState};
+use peerage_api::certs::{Cert, CertState};
 use serde_json::{Value, json};
 
 use crate::Agent;

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use peerage_proto::id::{DataCenterId, NodeId};
-use peerage_proto::identity::Keypair;
-use peerage_proto::replica::{
+use peerage_crdt::{
     Dot, GcWatermark, Limits, Replica, SignedChange, SignedHead, StoreOp, VersionVector, Writer,
 };
-use peerage_proto::time::Now;
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
 
 /// The durable state of one node. Cloning it takes a snapshot.
 #[derive(Debug, Clone, Default)]

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use peerage_proto::id::{DataCenterId, NodeId};
-use peerage_proto::identity::Keypair;
-use peerage_proto::replica::sync::{ProvenVector, SyncSummary};
-use peerage_proto::replica::{Dot, Limits, Replica, VersionVector};
-use peerage_proto::roster::MembershipState;
-use peerage_proto::time::Now;
+use peerage_cluster::roster::MembershipState;
+use peerage_crdt::sync::{ProvenVector, SyncSummary};
+use peerage_crdt::{Dot, Limits, Replica, VersionVector};
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
 
 use super::disk::Disk;
 use super::injected_bugs::InjectedBug;

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_proto::guests::{
+use peerage_model::guests::{
     Engine, Guest, GuestRpcRequest, GuestRpcResponse, HeldInventory, Inventory, InventoryPlacement,
     Kind, Offer, SignedInventory, State,
 };
-use peerage_proto::id::{DataCenterId, NodeId};
-use peerage_proto::identity::Keypair;
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::identity::Keypair;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

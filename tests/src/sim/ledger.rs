@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_proto::replica::{Dot, Path, Replica, SignedChange};
+use peerage_crdt::{Dot, Path, Replica, SignedChange};
 
 use super::network::HostId;
 

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use peerage_proto::replica::sync::{GcRequest, GcResponse, ProvenVector, SyncSummary};
-use peerage_proto::replica::{GcCertificate, GcWatermark, SignedChange};
+use peerage_crdt::sync::{GcRequest, GcResponse, ProvenVector, SyncSummary};
+use peerage_crdt::{GcCertificate, GcWatermark, SignedChange};
 
 use super::rng::SimRng;
 

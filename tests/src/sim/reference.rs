@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_proto::replica::{self, Document, Dot, Field, Path, Stamp};
+use peerage_crdt::{Document, Dot, Field, Path, Stamp};
 use serde_json::Value;
 
 use super::ledger::{Entry, Ledger};
@@ -30,7 +30,8 @@ impl VisibleDocument {
     pub fn from_document(document: &Document) -> Self {
         let fields = document.fields().map(|(f, v, c)| (f.clone(), (c.stamp(), v.clone())));
         let conflicts = document.conflicts().into_iter().map(|conflict| {
-            let side = |side: &replica::ConflictSide| (side.change.stamp(), side.value.clone());
+            let side =
+                |side: &peerage_crdt::ConflictSide| (side.change.stamp(), side.value.clone());
             let losers = conflict.losers.iter().map(side).collect();
             (conflict.field, (side(&conflict.winner), losers))
         });

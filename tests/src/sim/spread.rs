@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_proto::id::{DataCenterId, NodeId};
-use peerage_proto::identity::Keypair;
-use peerage_proto::overlay::{ACTIVE_VIEW_MAX, ActiveView, Overlay, OverlayGraph, Presence, Ring};
-use peerage_proto::replica::sync::{PushFrame, chunks, push_targets, tree_targets, verify_changes};
-use peerage_proto::replica::{Actor, Edit, Limits, Replica, SignedChange};
-use peerage_proto::time::Now;
+use peerage_crdt::sync::{PushFrame, chunks, push_targets, tree_targets, verify_changes};
+use peerage_crdt::{Actor, Edit, Limits, Replica, SignedChange};
+use peerage_swim::overlay::{ACTIVE_VIEW_MAX, ActiveView, Overlay, OverlayGraph, Presence, Ring};
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

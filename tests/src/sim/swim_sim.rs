@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use peerage_proto::id::NodeId;
-use peerage_proto::liveness::{Evidence, Liveness, LivenessEvent, Outputs, State};
-use peerage_proto::overlay::{ACTIVE_VIEW_MAX, Ring};
-use peerage_proto::time::Now;
+use peerage_swim::liveness::{Evidence, Liveness, LivenessEvent, Outputs, State};
+use peerage_swim::overlay::{ACTIVE_VIEW_MAX, Ring};
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

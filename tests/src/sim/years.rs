@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use peerage_proto::id::{DataCenterId, NodeId};
-use peerage_proto::identity::Keypair;
-use peerage_proto::replica::sync::{SyncFrame, SyncSummary};
-use peerage_proto::replica::{
+use peerage_cluster::roster::{self, Roster};
+use peerage_crdt::sync::{SyncFrame, SyncSummary};
+use peerage_crdt::{
     Actor, Edit, GcCertificate, GcRejection, Limits, Membership, Outputs, Path, Replica,
     ReplicaSnapshot, SignedChange,
 };
-use peerage_proto::roster::{self, Roster};
-use peerage_proto::time::Now;
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
 use serde_json::json;
 
 use super::disk::Disk;

@@ -5,10 +5,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use peerage::store::{
-    Damage, Disk, Failure, MemoryDisk, RecoveredState, Report, StoreError, Write,
-};
-use peerage_proto::replica::{ChangeHash, Dot, StoreOp};
+use peerage_crdt::{ChangeHash, Dot, StoreOp};
+use peerage_store::{Damage, Disk, Failure, MemoryDisk, RecoveredState, Report, StoreError, Write};
 
 use crate::injected_bugs::AgentSimBug;
 

@@ -6,30 +6,30 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use peerage::access::{Rights, SignIn};
-use peerage::api::{Agent, ApiResult, Serve, WebStatus};
-use peerage::apply::Programs;
 use peerage::daemon::{AssembledAgent, HostEnv, assemble};
-use peerage::guests::Guests;
-use peerage::helper::HelperClient;
-use peerage::host::clock::Clock;
-use peerage::host::links::{LinkInputs, LinksHandle, META_LINKS};
-use peerage::membership::node_meta::host::Sample;
-use peerage::node::{Node, OwnName};
-use peerage::store::{Disk, Store};
-use peerage_proto::access::{Caller, Process};
-use peerage_proto::api::invites::{CreateInvite, RevokeInvite, Uses};
-use peerage_proto::api::members::{RemoveMember, RenameMember};
-use peerage_proto::api::node::{Create, GetStatus, Join, Leave};
-use peerage_proto::api::settings::{
+use peerage_api::invites::{CreateInvite, RevokeInvite, Uses};
+use peerage_api::members::{RemoveMember, RenameMember};
+use peerage_api::node::{Create, GetStatus, Join, Leave};
+use peerage_api::settings::{
     Conflict, Document, GetHistory, HistoryEntry, ListConflicts, ListDocuments, SetFields,
 };
-use peerage_proto::api::{Span, Wait};
-use peerage_proto::id::NodeId;
-use peerage_proto::identity::Keypair;
-use peerage_proto::isolation::Network;
-use peerage_proto::links::{Link, Priority};
+use peerage_api::{Span, Wait};
+use peerage_helper::HelperClient;
+use peerage_host::clock::Clock;
+use peerage_host::links::{LinkInputs, LinksHandle, META_LINKS};
+use peerage_model::access::{Caller, Process};
+use peerage_node::membership::node_meta::host::Sample;
+use peerage_node::node::{Node, OwnName};
+use peerage_server::api::{Agent, ApiResult, Serve, WebStatus};
+use peerage_services::access::{Rights, SignIn};
+use peerage_services::apply::Programs;
+use peerage_services::guests::Guests;
+use peerage_store::{Disk, Store};
+use peerage_swim::isolation::Network;
 use peerage_tests::sim::rng::SimRng;
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
+use peerage_types::links::{Link, Priority};
 use tokio::sync::mpsc;
 
 use crate::disk::SimulatedDisk;

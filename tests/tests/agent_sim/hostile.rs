@@ -4,22 +4,22 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerage::membership::Membership;
-use peerage::mesh::{read_frame, write_frame};
-use peerage_proto::id::NodeId;
-use peerage_proto::identity::Keypair;
-use peerage_proto::replica::gc_watermark::{ClosedWriter, GcVersion};
-use peerage_proto::replica::sync::{
+use peerage_cluster::wire::StreamKind;
+use peerage_crdt::gc_watermark::{ClosedWriter, GcVersion};
+use peerage_crdt::sync::{
     FRAME_BYTES_MAX, GcRequest, ProvenVector, PushFrame, SyncFrame, SyncSummary,
     watermark_fragments,
 };
-use peerage_proto::replica::{
+use peerage_crdt::{
     Change, Dot, GcCertificate, GcProposal, GcWatermark, Replica, VersionVector, Writer,
 };
-use peerage_proto::time::Hlc;
-use peerage_proto::wire::StreamKind;
+use peerage_mesh::{read_frame, write_frame};
+use peerage_node::membership::Membership;
 use peerage_tests::compromised::sign_change;
 use peerage_tests::sim::rng::SimRng;
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
+use peerage_types::time::Hlc;
 
 /// Timeout for a peer's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,8 +10,8 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use peerage::mesh::{Bind, QuicRuntime, Refusals, Underlay};
-use peerage::resolver::Resolver;
+use peerage_base::resolver::Resolver;
+use peerage_mesh::{Bind, QuicRuntime, Refusals, Underlay};
 use peerage_tests::sim::rng::SimRng;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};

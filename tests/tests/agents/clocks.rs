@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use peerage_proto::wire::{ClockReading, StreamKind};
+use peerage_cluster::wire::{ClockReading, StreamKind};
 use peerage_tests::compromised::{CompromisedMember, DialPolicy, now};
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};

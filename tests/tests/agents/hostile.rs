@@ -1,17 +1,17 @@
 //! Limits on what a compromised member can do to the others. Its floods are in `member_floods`.
 
-use peerage::mesh::{read_frame, write_frame};
-use peerage_proto::id::NodeId;
-use peerage_proto::identity::Keypair;
-use peerage_proto::replica::sync::{
+use peerage_cluster::roster::is_admission;
+use peerage_cluster::wire::{BootId, DuplicateIdentityProof, Refusal, RefusalCode, StreamKind};
+use peerage_crdt::sync::{
     FRAME_BYTES_MAX, ProvenVector, PushFrame, SyncFrame, SyncSummary, verify_changes,
 };
-use peerage_proto::replica::{Change, SignedChange, VersionVector, Writer};
-use peerage_proto::roster::is_admission;
-use peerage_proto::wire::{BootId, DuplicateIdentityProof, Refusal, RefusalCode, StreamKind};
+use peerage_crdt::{Change, SignedChange, VersionVector, Writer};
+use peerage_mesh::{read_frame, write_frame};
 use peerage_tests::compromised::{CompromisedMember, DialPolicy, sign_change};
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
 use serde_bytes::ByteBuf;
 use serde_json::json;
 use tokio::time::timeout;

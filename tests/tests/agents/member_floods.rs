@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use peerage_proto::replica::sync::{PushFrame, chunks};
-use peerage_proto::wire::StreamKind;
+use peerage_cluster::wire::StreamKind;
+use peerage_crdt::sync::{PushFrame, chunks};
 use peerage_tests::Fleet;
 use peerage_tests::compromised::{CompromisedMember, DialPolicy, received_bytes};
 use peerage_tests::process::rss_bytes;

@@ -1,10 +1,10 @@
 //! Forward compatibility with messages from a newer version. Tests with a real older binary are in
 //! `system/versions.rs`.
 
-use peerage_proto::codec;
-use peerage_proto::replica::sync::{PushFrame, chunks};
+use peerage_crdt::sync::{PushFrame, chunks};
 use peerage_tests::Fleet;
 use peerage_tests::compromised::{CompromisedMember, DialPolicy};
+use peerage_types::codec;
 use serde_json::json;
 
 /// An unknown frame kind must not be treated as a protocol violation that closes the connection.

@@ -3,7 +3,7 @@
 //!
 //! Cargo enforces this between crates. This test does so for each module directory inside a crate.
 //! A subdirectory counts as one file. The parent module (`lib.rs`, `mod.rs`, or the file named
-//! after the directory), tests and `compat.rs` are excluded. A name that the parent re-exports is attributed to
+//! after the directory) and tests are excluded. A name that the parent re-exports is attributed to
 //! the file that defines it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,7 +154,6 @@ fn collect_module_dirs(
             let text = fs::read_to_string(&path).unwrap();
             match stem {
                 "lib" | "mod" => parent = Some(text),
-                "compat" => {}
                 _ => files.entry(stem.to_owned()).or_default().push((Vec::new(), text)),
             }
         }

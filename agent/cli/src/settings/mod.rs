@@ -117,9 +117,6 @@ pub enum SettingsCommand {
     /// nearly full disk. Current values and conflicts are kept. Afterwards, `history` and `revert`
     /// have no earlier changes on this node.
     Compact(Confirmation),
-    /// Another top-level command, between the released entry points in [`crate::compat`].
-    #[command(skip)]
-    Wrapped(Box<crate::RootCommand>),
 }
 
 pub(super) async fn run_settings_command(
@@ -173,7 +170,6 @@ async fn dispatch(command: SettingsCommand, client: &Client, console: &mut Conso
             confirmation.ask("Discard the settings history on this node permanently?", console)?;
             compact::compact_settings(client, console).await
         }
-        SettingsCommand::Wrapped(_) => unreachable!("the released entry point unwraps it"),
     }
 }
 

@@ -141,7 +141,7 @@ impl Membership {
         }
         self.vitals.stop().await;
         self.tasks.stop().await;
-        self.notices.forget_topics(&MEMBER_NOTICE_KINDS);
+        self.notices.forget(&MEMBER_NOTICE_KINDS);
     }
 
     /// Sends the node's main task a request to end this membership.

@@ -100,16 +100,16 @@ mod tests {
 
         let write = || vec![Write::Meta { name: "name", value: vec![1] }];
         store.commit(write()).await.unwrap_err();
-        let shown = board.wait_for(|board| board.by_topic().count() == 1).await.unwrap().clone();
-        let (kind, notice) = shown.by_topic().next().unwrap();
+        let shown = board.wait_for(|board| board.active().count() == 1).await.unwrap().clone();
+        let (kind, notice) = shown.active().next().unwrap();
         assert_eq!((kind, notice.times), (NoticeTopic::Disk, 1));
         assert!(notice.message.contains("/data/journal"), "{notice:?}");
         assert!(notice.hint.contains("Free some space"), "{notice:?}");
         assert!(!notice.message.contains("Free some space"), "{notice:?}");
 
-        board.wait_for(|board| board.by_topic().any(|(_, n)| n.times == 3)).await.unwrap();
+        board.wait_for(|board| board.active().any(|(_, n)| n.times == 3)).await.unwrap();
         full.store(false, Ordering::Relaxed);
-        board.wait_for(|board| board.by_topic().count() == 0).await.unwrap();
+        board.wait_for(|board| board.active().count() == 0).await.unwrap();
         let reported = emitted_events(&events).await;
         assert_eq!(reported.len(), 2, "{reported:?}");
         assert_eq!(reported[1], "disk writing to the disk works again");

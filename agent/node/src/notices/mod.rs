@@ -15,14 +15,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use peerage_host::clock::Clock;
-use peerage_types::notice::{ActiveNotices, NoticeKind, NoticeReport, NoticeText, NoticeTopic};
+use peerage_types::notice::{ActiveNotices, NoticeReport, NoticeText, NoticeTopic};
 use peerage_types::time::HumanDuration;
 use serde_json::json;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use crate::feed::Feed;
-use crate::feed::FeedEvent;
+use crate::feed::{Feed, FeedEvent};
 
 pub use descriptors::watch_descriptors;
 pub use disk::watch_disk;
@@ -58,8 +57,7 @@ impl Notices {
 
     /// Sets the notice of this topic, or clears it with `None`. Call it whenever the state may have
     /// changed; an unchanged state is not reported again.
-    pub fn set(&self, topic: impl Into<NoticeTopic>, state: Option<NoticeText>) {
-        let topic: NoticeTopic = topic.into();
+    pub fn set(&self, topic: NoticeTopic, state: Option<NoticeText>) {
         let now = self.clock.now();
         self.update_and_report(topic, |board| board.set(topic, state, now));
     }
@@ -68,13 +66,7 @@ impl Notices {
     /// The notice shows the first
     /// source by name, and lasts while any has a problem. The start of each problem is an event.
     #[doc(hidden)]
-    pub fn set_part(
-        &self,
-        topic: impl Into<NoticeTopic>,
-        source: &'static str,
-        state: Option<(&str, &str)>,
-    ) {
-        let topic: NoticeTopic = topic.into();
+    pub fn set_part(&self, topic: NoticeTopic, source: &'static str, state: Option<(&str, &str)>) {
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         let first =
             |parts: &Parts| parts.iter().find(|part| part.0.0 == topic).map(|part| part.1.clone());
@@ -91,51 +83,40 @@ impl Notices {
     }
 
     /// Shares the current message of a notice with other nodes, which otherwise keep its first one.
-    pub fn share_current(&self, topic: impl Into<NoticeTopic>) {
-        let topic: NoticeTopic = topic.into();
+    pub fn share_current(&self, topic: NoticeTopic) {
         self.active.send_if_modified(|board| board.share_current(topic));
     }
 
     /// Like [`Notices::set`], but logs nothing and emits no event. For conditions that have their
     /// own event kind.
-    pub fn set_silently(&self, topic: impl Into<NoticeTopic>, state: Option<NoticeText>) {
-        let topic: NoticeTopic = topic.into();
+    pub fn set_silently(&self, topic: NoticeTopic, state: Option<NoticeText>) {
         let now = self.clock.now();
         self.active.send_modify(|board| drop(board.set(topic, state, now)));
     }
 
     /// Records an occurrence of a failure and activates its notice. Occurrences are counted.
-    pub fn record_occurrence(&self, topic: impl Into<NoticeTopic>, state: NoticeText) {
-        let topic: NoticeTopic = topic.into();
+    pub fn record_occurrence(&self, topic: NoticeTopic, state: NoticeText) {
         let now = self.clock.now();
         self.update_and_report(topic, |board| board.record_occurrence(topic, state, now));
     }
 
     /// Logs `text` and emits it as an event. Used when the problem behind an active notice starts
     /// to affect one more item.
-    pub fn report_newly_affected(&self, topic: impl Into<NoticeTopic>, text: String) {
-        let topic: NoticeTopic = topic.into();
+    pub fn report_newly_affected(&self, topic: NoticeTopic, text: String) {
         warn!("{text}");
         self.emit_event(topic, text, "begins");
     }
 
     /// Removes notices whose subject no longer exists. The event says that the notice ended, not
     /// that the problem was fixed.
-    pub fn forget(&self, kinds: &[NoticeKind]) {
-        let topics: Vec<NoticeTopic> = kinds.iter().flat_map(|kind| kind.topics()).collect();
-        self.forget_topics(&topics);
-    }
-
-    /// Like [`Notices::forget`], for single topics.
-    #[doc(hidden)]
-    pub fn forget_topics(&self, topics: &[NoticeTopic]) {
+    pub fn forget(&self, topics: &[NoticeTopic]) {
         self.parts
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .retain(|(topic, _), _| !topics.contains(topic));
         let mut stood = Vec::new();
         self.active.send_if_modified(|board| {
-            stood = board.forget_topics(topics);
+            stood = board.forget(topics);
             !stood.is_empty()
         });
         for topic in stood {
@@ -206,7 +187,7 @@ mod tests {
         }
         assert_eq!(emitted_events(&events).await, ["backups a; fix it", "backups b; fix it"]);
         set("b", false);
-        assert_eq!(notices.subscribe().borrow().by_topic().count(), 0);
+        assert_eq!(notices.subscribe().borrow().active().count(), 0);
     }
 
     #[tokio::test]
@@ -216,11 +197,11 @@ mod tests {
         notices.record_occurrence(NoticeTopic::Disk, full());
         notices.record_occurrence(NoticeTopic::Disk, full());
         let shown = notices.subscribe().borrow().clone();
-        let shown: Vec<_> = shown.by_topic().map(|(k, n)| (k, n.times)).collect();
+        let shown: Vec<_> = shown.active().map(|(k, n)| (k, n.times)).collect();
         assert_eq!(shown, [(NoticeTopic::Disk, 2)]);
         notices.set(NoticeTopic::Disk, None);
         notices.set(NoticeTopic::Disk, None);
-        assert_eq!(notices.subscribe().borrow().by_topic().count(), 0);
+        assert_eq!(notices.subscribe().borrow().active().count(), 0);
         let expected =
             ["disk the disk is full; free some space", "disk writing to the disk works again"];
         assert_eq!(emitted_events(&events).await, expected);

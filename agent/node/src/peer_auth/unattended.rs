@@ -78,7 +78,7 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
     while node.membership().is_none() {
         if let Some(notice) = node.notice() {
             info!(notice = notice.message, "not joining by itself");
-            return node.notices().forget_topics(&[NoticeTopic::Joins]);
+            return node.notices().forget(&[NoticeTopic::Joins]);
         }
         let (obstacle, why) = match load_token(&source).await {
             Err(unread) => unread,

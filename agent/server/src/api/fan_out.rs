@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use peerage_api::members::{Member, MemberState};
-use peerage_api::{ApiError, Item, Listed, Operation, Output};
+use peerage_api::{ApiError, Listed, Operation, Output, Restricted};
 use peerage_model::access::Caller;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -82,7 +82,7 @@ impl Agent {
     /// Members that do not respond in time are omitted. Returns nothing if the request was itself
     /// forwarded by another member.
     pub(super) async fn list_from_members<
-        T: Item,
+        T: Restricted,
         O: Operation<Answer = Listed<T>> + Clone + Sync,
     >(
         &self,

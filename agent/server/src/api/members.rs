@@ -176,7 +176,7 @@ impl<'a> MembersSnapshot<'a> {
         if member.is_self {
             features = Some(Features::current().names());
             notice_topics
-                .extend(self.own_notices.by_topic().map(|(topic, _)| topic.as_str().to_owned()));
+                .extend(self.own_notices.active().map(|(topic, _)| topic.as_str().to_owned()));
         } else if let Some(entry) = self.vitals.get(&record.id) {
             features = entry.extension.features.as_ref().map(Features::names);
             notice_topics.clone_from(&entry.extension.notice_topics);
@@ -261,7 +261,7 @@ impl<'a> MembersSnapshot<'a> {
             seen_s: Some(0.0),
             message: join_messages(
                 board
-                    .by_topic()
+                    .active()
                     .filter(|(topic, _)| !ROSTER_NOTICES.contains(topic))
                     .map(|(topic, notice)| {
                         self.filter.redact_message(topic.kind(), &notice.message)

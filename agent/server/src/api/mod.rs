@@ -86,7 +86,6 @@ pub use monitoring::{MetricsSnapshot, NotReadyError};
 pub use node_lookup::NodeOutline;
 pub use offline::{inspect_backup, list_missing_secrets, query_backup};
 pub use peerage_node::feed::FeedEvent;
-pub(crate) use rights::require_allowed;
 pub use rights::{VisibilityFilter, authorize, authorize_operation};
 pub use schema::describe_section;
 pub use serve::{

@@ -71,7 +71,7 @@ impl Agent {
             return Err(NotReadyError::Stopping);
         }
         let board = self.node.notices().subscribe();
-        if board.borrow().by_topic().any(|(topic, _)| topic == NoticeTopic::Disk) {
+        if board.borrow().active().any(|(topic, _)| topic == NoticeTopic::Disk) {
             return Err(NotReadyError::Disk);
         }
         let Some(membership) = self.node.membership() else { return Ok(()) };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use peerage_api::{ApiError, ErrorCode, Item, Operation};
+use peerage_api::{ApiError, ErrorCode, Operation, Restricted};
 use peerage_model::access::{
     Caller, Decision, Forwarded, Policy, Privilege, Requirement, Resource, decide,
 };
@@ -42,7 +42,7 @@ pub fn authorize_operation<O: Operation>(
     request: &O,
 ) -> Result<(), ApiError> {
     authorize(policy, caller, request.requirement())?;
-    if let (false, Caller::Forwarded(Forwarded { by, .. })) = (O::THROUGH_NODES, caller) {
+    if let (false, Caller::Forwarded(Forwarded { by, .. })) = (O::IS_FORWARDABLE, caller) {
         let by = policy.roster.name_of(by);
         let message =
             format!("this command cannot be forwarded from {by}: run it on the target node itself");
@@ -108,7 +108,7 @@ impl VisibilityFilter {
     }
 
     /// Returns whether the caller may see an item.
-    pub fn is_visible(&self, item: &impl Item) -> bool {
+    pub fn is_visible(&self, item: &impl Restricted) -> bool {
         item.is_visible_to(&self.policy, &self.caller)
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::TryFutureExt as _;
 use peerage_api::events::StreamEntry;
 use peerage_api::{
-    ApiError, Item, JsonResponse, Large, Listed, Operation, Part, Raw, RequestError, RequestResult,
-    Shape, Streamed,
+    ApiError, JsonResponse, Large, Listed, Operation, Part, Raw, RequestError, RequestResult,
+    Restricted, Shape, Streamed,
 };
 use peerage_model::access::Caller;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -83,11 +83,11 @@ impl<T: Part> ReplyShape for Large<T> {
     type Reply = Lazy<T>;
 }
 
-impl<T: Item> ReplyShape for Listed<T> {
+impl<T: Restricted> ReplyShape for Listed<T> {
     type Reply = List<T>;
 }
 
-impl<T: Item> ReplyShape for Streamed<T> {
+impl<T: Restricted> ReplyShape for Streamed<T> {
     type Reply = ItemStream<T>;
 }
 

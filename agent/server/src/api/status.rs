@@ -72,7 +72,7 @@ pub(super) async fn collect_node_status(agent: &Agent, filter: NoticeFilter) -> 
     let clock = membership.as_ref().map(|membership| *membership.time.borrow());
     node.update_name_notice();
     let to_api = |(topic, notice): (_, &_)| notice_to_api(topic, notice, filter);
-    let notices: Vec<Notice> = node.notices().subscribe().borrow().by_topic().map(to_api).collect();
+    let notices: Vec<Notice> = node.notices().subscribe().borrow().active().map(to_api).collect();
     let totals = node.mesh().totals();
     Ok(Status {
         datacenter: membership.map(|membership| Named {

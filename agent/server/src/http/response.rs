@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::http::header::{ETAG, HeaderValue};
 use axum::response::Response;
 use peerage_api::{
-    ApiError, Item, JsonResponse, Large, Listed, Operation, Output, Part, Raw, Streamed,
+    ApiError, JsonResponse, Large, Listed, Operation, Output, Part, Raw, Restricted, Streamed,
 };
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -101,7 +101,7 @@ impl<T: Part> HttpReply for Large<T> {
     }
 }
 
-impl<T: Item> HttpReply for Listed<T> {
+impl<T: Restricted> HttpReply for Listed<T> {
     /// A semaphore permit that limits how many list snapshots are taken at once. A snapshot's size
     /// is unknown until it exists, so the permit is held until its bytes are reserved in the memory
     /// budget. `None` for operations that query other nodes, which would otherwise hold the permit
@@ -112,7 +112,11 @@ impl<T: Item> HttpReply for Listed<T> {
         limits: &ResponseLimits,
         _: LimiterKey,
     ) -> Result<Self::Ready, ApiError> {
-        Ok(if O::ASKS_OTHERS { None } else { Some(limits.budget.acquire_snapshot_permit().await) })
+        Ok(if O::IS_AGGREGATED {
+            None
+        } else {
+            Some(limits.budget.acquire_snapshot_permit().await)
+        })
     }
 
     async fn build_response<O: Operation<Answer = Self>>(
@@ -130,7 +134,7 @@ impl<T: Item> HttpReply for Listed<T> {
     }
 }
 
-impl<T: Item> HttpReply for Streamed<T> {
+impl<T: Restricted> HttpReply for Streamed<T> {
     /// The stream's permit.
     type Ready = LimiterPermit;
 

@@ -7,7 +7,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use peerage_api::events::{HEARTBEAT, StreamEntry};
-use peerage_api::{ApiError, ErrorCode, Item};
+use peerage_api::{ApiError, ErrorCode, Restricted};
 use peerage_model::access::{AuthMethod, Caller, Forwarded, OriginalCaller};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -71,7 +71,7 @@ impl StreamLimiter {
 
     /// Returns the SSE response for these items. It ends at the requested limit, when the handler,
     /// the client or the agent closes it, or when there is no memory for the next item.
-    pub(super) fn sse_response<T: Item>(
+    pub(super) fn sse_response<T: Restricted>(
         &self,
         requester: RequestCaller,
         permit: LimiterPermit,
@@ -137,7 +137,7 @@ pub(super) fn forwarded_session_generation(requester: &RequestCaller) -> Option<
         .map(|account| account.generation.clone())
 }
 
-impl<T: Item> SseState<T> {
+impl<T: Restricted> SseState<T> {
     fn is_authorized(&self) -> bool {
         self.requester.is_still_signed_in()
             && forwarded_session_generation(&self.requester) == self.session

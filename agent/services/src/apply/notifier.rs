@@ -12,7 +12,7 @@ use peerage_base::task::spawn_blocking;
 use peerage_cluster::wire::StreamKind;
 use peerage_crdt::{Path, Replica};
 use peerage_mesh::Message;
-use peerage_model::notify::ALL_EVENT_KINDS;
+use peerage_model::notify::EVENT_KINDS;
 use peerage_model::notify::{
     Deduplicator, Dispatch, EventId, Notification, NotificationMessage, Outbox, Pause, Step,
     is_expected_in_maintenance, rank_senders,
@@ -236,7 +236,7 @@ impl Notifier {
     async fn on_event(&mut self, FeedEntry { thing: event, at_ms, .. }: FeedEntry<FeedEvent>) {
         let FeedEvent { kind, node, message, data } = &event;
         debug_assert!(
-            ALL_EVENT_KINDS.contains(kind) || NoticeTopic::kinds().any(|known| known == *kind),
+            EVENT_KINDS.contains(kind) || NoticeTopic::kinds().any(|known| known == *kind),
             "matchers cannot name the kind {kind}"
         );
         let membership = &self.delivery.membership;

@@ -79,7 +79,7 @@ impl Certs {
                     changed = memberships.changed() => if changed.is_err() { return },
                 }
                 web.revert_to_self_signed();
-                node.notices().forget_topics(&[NoticeTopic::Certificates]);
+                node.notices().forget(&[NoticeTopic::Certificates]);
             }
         });
         certs

@@ -69,7 +69,7 @@ impl Resources {
         };
         if active_messages(&store.alerts).is_empty() {
             // Nothing has recovered, so the usual all-clear would be wrong.
-            self.0.node.notices().forget_topics(&[NoticeTopic::Resources]);
+            self.0.node.notices().forget(&[NoticeTopic::Resources]);
         }
         self.publish_notice(&mut store, Vec::new());
         store.save().await

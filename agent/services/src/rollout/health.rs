@@ -140,7 +140,7 @@ fn describe_pending(condition: &HostCondition) -> Option<String> {
 /// Returns the kinds of the active notices that count against the node's health.
 fn health_notices(membership: &Membership) -> Vec<String> {
     let notices = membership.notices.subscribe().borrow().clone();
-    let topics = notices.by_topic().map(|(topic, _)| topic);
+    let topics = notices.active().map(|(topic, _)| topic);
     // The baseline has kinds, because 0.3 may have recorded it before this step upgraded the node.
     topics
         .filter(|topic| HEALTH_NOTICES.contains(topic))

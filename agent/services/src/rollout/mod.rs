@@ -67,7 +67,7 @@ impl Rollouts {
                     never = working => never,
                     changed = memberships.changed() => if changed.is_err() { return },
                 }
-                node.notices().forget_topics(&[NoticeTopic::Rollout]);
+                node.notices().forget(&[NoticeTopic::Rollout]);
             }
         }))
     }

@@ -14,7 +14,6 @@ use super::account::{
     update_inherited_groups,
 };
 use super::caller::Rank;
-use super::compat::{BuiltIn, RoleRef};
 use super::grant::{GRANT, Grant, Grantee};
 use super::names::{
     ID_PREFIX_MIN, Name, Named, find_by_name_or_id, resolve_name_conflicts, same_name,
@@ -24,7 +23,7 @@ use super::privilege_set::PrivilegeSet;
 use super::realm::Realms;
 use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, parse_field};
 use super::resource_path::{ResourcePath, ResourcePathError};
-use super::role::{BuiltInRole, Role};
+use super::role::{BuiltInRole, RoleRef};
 use super::token::{Scope, Token};
 use crate::guests::PveHosts;
 
@@ -56,6 +55,18 @@ pub struct CustomRole {
     pub maybe: PrivilegeSet,
     /// Whether the role was removed.
     pub removed: bool,
+}
+
+impl BuiltInRole {
+    /// Returns the edit that stores a role which 0.4 lacks as a custom role. Without that record, nodes
+    /// of 0.4 would ignore a deny rule with the role. This version never reads the record.
+    pub fn record_edit(self, stamp: &AuditStamp) -> Option<(Path, Edit)> {
+        let id = self.reserved_id().filter(|_| self == Self::StatusViewer)?;
+        let privileges = Some(self.privileges());
+        let edit =
+            CustomRole::update_edit(None, Some(self.name()), Some(self.comment()), privileges);
+        Some((Subject::Role(id).path(), stamp.stamp_creation(edit)))
+    }
 }
 
 impl CustomRole {
@@ -216,7 +227,7 @@ impl Access {
                 );
             }
             // The record of a built-in role is only for older nodes.
-            Subject::Role(id) if matches!(RoleRef::Own(id).resolve(), Role::BuiltIn(_)) => {}
+            Subject::Role(id) if matches!(RoleRef::with_id(id), RoleRef::BuiltIn(_)) => {}
             Subject::Role(id) => {
                 insert_or_remove(
                     &mut self.roles,
@@ -376,13 +387,13 @@ impl Access {
     /// Looks up a role by name or ID.
     pub fn role_named(&self, text: &str) -> Option<RoleRef> {
         let text = text.trim();
-        if let Some(role) = BuiltIn::named(text) {
+        if let Some(role) = BuiltInRole::stored_as(text) {
             return Some(RoleRef::BuiltIn(role));
         }
 
         // A custom role can be older than a built-in role of the same name, and keeps that name.
         if let Some(custom) = find_by_name_or_id(self.custom_roles(), |role| role.id, text) {
-            return Some(RoleRef::Own(custom.id));
+            return Some(RoleRef::Custom(custom.id));
         }
 
         for role in BuiltInRole::ALL {
@@ -397,10 +408,10 @@ impl Access {
 
     /// Returns a role's name.
     pub fn name_of_role(&self, role: &RoleRef) -> String {
-        match role.resolve() {
-            Role::BuiltIn(role) if self.is_shadowed(role) => unique_name(role),
-            Role::BuiltIn(role) => role.name().to_owned(),
-            Role::Custom(id) => {
+        match *role {
+            RoleRef::BuiltIn(role) if self.is_shadowed(role) => unique_name(role),
+            RoleRef::BuiltIn(role) => role.name().to_owned(),
+            RoleRef::Custom(id) => {
                 self.roles.get(&id).map_or_else(|| id.short(), |role| role.name.shown.clone())
             }
         }
@@ -414,9 +425,9 @@ impl Access {
 
     /// Returns the privileges that a grant of the role gives.
     pub(super) fn granted_by(&self, role: &RoleRef) -> PrivilegeSet {
-        match role.resolve() {
-            Role::BuiltIn(role) => role.privileges(),
-            Role::Custom(id) => match self.roles.get(&id) {
+        match *role {
+            RoleRef::BuiltIn(role) => role.privileges(),
+            RoleRef::Custom(id) => match self.roles.get(&id) {
                 Some(role) if !role.removed => role.sure,
                 _ => PrivilegeSet::default(),
             },
@@ -425,9 +436,9 @@ impl Access {
 
     /// Returns the privileges that a deny rule with the role takes away, even if it was removed.
     pub(super) fn denied_by(&self, role: &RoleRef) -> PrivilegeSet {
-        match role.resolve() {
-            Role::BuiltIn(role) => role.denied_privileges(),
-            Role::Custom(id) => self.roles.get(&id).map(|role| role.maybe).unwrap_or_default(),
+        match *role {
+            RoleRef::BuiltIn(role) => role.denied_privileges(),
+            RoleRef::Custom(id) => self.roles.get(&id).map(|role| role.maybe).unwrap_or_default(),
         }
     }
 
@@ -600,7 +611,7 @@ impl Access {
         self.grants().filter(move |grant| {
             let is_named = match (subject, grant.to) {
                 (Subject::Group(_), Grantee::Group(to)) => groups.contains(&to),
-                (Subject::Role(id), _) => grant.role == RoleRef::Own(id),
+                (Subject::Role(id), _) => grant.role == RoleRef::Custom(id),
                 _ => false,
             };
             grant.forbid && is_named
@@ -624,7 +635,7 @@ impl Access {
             (Subject::User(id), Grantee::Token(to)) => {
                 self.token(&to).is_some_and(|token| token.user == id)
             }
-            _ => matches!(subject, Subject::Role(id) if grant.role == RoleRef::Own(id)),
+            _ => matches!(subject, Subject::Role(id) if grant.role == RoleRef::Custom(id)),
         };
         let grants = self.grants().filter(is_for_it).filter_map(|grant| grant.id);
         let grants = grants.map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(stamp)));

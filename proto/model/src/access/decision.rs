@@ -10,14 +10,13 @@ use peerage_types::released;
 
 use super::account::Account;
 use super::caller::{AuthMethod, Caller, Forwarded, OriginalCaller, Process, Rank, User};
-use super::compat::RoleRef;
 use super::grant::{Grant, Grantee};
 use super::policy::Policy;
 use super::pool_membership::Reading;
 use super::privilege::{Privilege, PrivilegeArea, Requirement};
 use super::resource::Resource;
 use super::resource_path::{ResolvedResource, ResourcePath};
-use super::role::{BuiltInRole, Role};
+use super::role::{BuiltInRole, RoleRef};
 use super::token::{Scope, Token};
 
 /// Maximum number of users named in a denial as able to grant the missing right.
@@ -50,7 +49,7 @@ pub fn decide<'a>(
         Decision::Refused(Refusal {
             policy,
             caller,
-            privilege: Some(requirement.privilege),
+            privilege: requirement.privilege,
             on: requirement.on,
             cause,
         })
@@ -93,20 +92,6 @@ pub fn decide<'a>(
         Ok(reason) => Decision::Allowed(reason),
         Err(cause) => refused(cause),
     }
-}
-
-/// Decides on a privilege that does not exist, which only the released API can express.
-pub(super) fn decide_unknown<'a>(
-    policy: &'a Policy,
-    caller: &'a Caller,
-    on: Resource<'a>,
-) -> Decision<'a> {
-    let cause = match RbacPrincipal::from_caller(policy, caller) {
-        Ok(RbacPrincipal::Superuser(reason)) => return Decision::Allowed(reason),
-        Ok(_) => DenyReason::Missing,
-        Err(cause) => cause,
-    };
-    Decision::Refused(Refusal { policy, caller, privilege: None, on, cause })
 }
 
 /// Whether the caller has this privilege on every resource.
@@ -389,10 +374,10 @@ impl<'a> Evaluator<'a> {
             privilege == Privilege::AccessAudit && matches!(on, CheckTarget::Anywhere);
         let has_privilege = |role: &RoleRef| {
             let has = |privilege| access.granted_by(role).contains(privilege);
-            match role.resolve() {
+            match role {
                 // A token must not gain what an upgrade adds to Administrator.
-                Role::BuiltIn(BuiltInRole::Administrator) => !privilege.is_opt_in(),
-                Role::BuiltIn(BuiltInRole::VmUser) if is_preliminary => true,
+                RoleRef::BuiltIn(BuiltInRole::Administrator) => !privilege.is_opt_in(),
+                RoleRef::BuiltIn(BuiltInRole::VmUser) if is_preliminary => true,
                 _ => has(privilege) || is_preliminary && VM_PRIVILEGES.into_iter().any(has),
             }
         };
@@ -526,8 +511,7 @@ enum DenyReason<'a> {
 pub struct Refusal<'a> {
     policy: &'a Policy,
     caller: &'a Caller,
-    /// `None` if the privilege does not exist.
-    privilege: Option<Privilege>,
+    privilege: Privilege,
     on: Resource<'a>,
     cause: DenyReason<'a>,
 }
@@ -545,7 +529,7 @@ impl Refusal<'_> {
 
     /// Returns a hint on how the caller can get the right.
     pub fn hint(&self) -> String {
-        let Some(privilege) = self.privilege else { return "use sudo".to_owned() };
+        let privilege = self.privilege;
         let access = &self.policy.access;
         match (self.cause, self.caller) {
             (DenyReason::Missing, Caller::Process(process)) => {
@@ -723,9 +707,9 @@ impl Refusal<'_> {
     /// roles are preferred.
     fn smallest_role(&self) -> Option<String> {
         let access = &self.policy.access;
-        let privilege = self.privilege?;
+        let privilege = self.privilege;
         let built_in = BuiltInRole::ALL.iter().map(|role| role.reference());
-        let own = access.custom_roles().map(|role| RoleRef::Own(role.id));
+        let own = access.custom_roles().map(|role| RoleRef::Custom(role.id));
         let has = |role: &RoleRef| access.granted_by(role).contains(privilege);
         let roles = built_in.chain(own).filter(has);
         let size = |role: &RoleRef| {
@@ -795,10 +779,7 @@ impl fmt::Display for Refusal<'_> {
             }
             _ => {}
         }
-        let Some(privilege) = self.privilege else {
-            return write!(f, "permission denied for {caller}: no role has this privilege");
-        };
-        let right = privilege.on(self.on);
+        let right = self.privilege.on(self.on);
         write!(f, "permission denied for {caller}: this requires {right}")?;
         match cause {
             DenyReason::Forbidden(grant) => {

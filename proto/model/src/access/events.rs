@@ -60,7 +60,7 @@ impl Access {
             Subject::User(id) => format!("the user {} was {what}", self.name_of(&id)),
             Subject::Group(id) => format!("the group {} was {what}", self.name_of_group(&id)),
             Subject::Role(id) => {
-                format!("the role {} was {what}", self.name_of_role(&super::RoleRef::Own(id)))
+                format!("the role {} was {what}", self.name_of_role(&super::RoleRef::with_id(id)))
             }
             Subject::Token(id) => format!("the token {} was {what}", self.name_of_token(&id)),
             Subject::Grant(id) => {

@@ -11,10 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::caller::Rank;
-use super::compat::RoleRef;
 use super::record::{AuditStamp, Record, parse_field};
 use super::resource_path::ResourcePath;
-use super::role::BuiltInRole;
+use super::role::{BuiltInRole, RoleRef};
 
 /// Field names in a grant's record. A grant's content is immutable: it can only be created,
 /// suspended and revoked.

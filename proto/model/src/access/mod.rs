@@ -14,7 +14,6 @@ mod access_map;
 mod account;
 mod attempts;
 mod caller;
-pub mod compat;
 mod decision;
 mod events;
 mod grant;
@@ -48,7 +47,6 @@ pub use attempts::{Attempt, Attempts, TooManyAttempts};
 pub use caller::{
     AuthMethod, CallHead, Caller, Forwarded, Local, OriginalCaller, Process, Rank, User,
 };
-pub use compat::RoleRef;
 pub use decision::{AllowReason, Decision, Refusal, decide, is_allowed_everywhere};
 pub use grant::{Grant, Grantee, REASON_CHARS_MAX};
 pub use inheritance::inherited_grants;
@@ -69,7 +67,7 @@ pub use record::{AuditStamp, Subject};
 pub use resource::Resource;
 pub use resource_path::{POOLS_PATH, ResourcePath, ResourcePathError, pool_path};
 pub use restore::AccessRestorePlan;
-pub use role::{BuiltInRole, Role};
+pub use role::{BuiltInRole, RoleRef};
 pub use ticket::{Bearer, COOKIE_NAME, IDLE_MAX, SESSION_LIFETIME_MAX, Ticket, TicketError, Times};
 pub use token::{
     ApiToken, LAST_USED_INTERVAL_MS, SCOPES_MAX, Scope, TOKEN_PREFIX, Token, TokenError,

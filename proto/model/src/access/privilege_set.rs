@@ -17,7 +17,6 @@ impl PrivilegeSet {
     pub const ALL: Self = Self((1 << Privilege::COUNT) - 1);
 
     /// Returns the set of these privileges.
-    // A second `FromIterator` would break type inference for the callers of the released one.
     #[doc(hidden)]
     pub fn of(privileges: impl IntoIterator<Item = Privilege>) -> Self {
         Self(privileges.into_iter().fold(0, |bits, privilege| bits | bit_mask(privilege)))

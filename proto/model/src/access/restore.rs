@@ -16,7 +16,7 @@ use super::grant::{Grant, Grantee};
 use super::names::Name;
 use super::realm::RealmTrust;
 use super::record::{AuditStamp, Subject};
-use super::role::{BuiltInRole, Role};
+use super::role::{BuiltInRole, RoleRef};
 use super::totp::TotpState;
 
 /// The edits that restore the RBAC configuration in the new cluster.
@@ -147,7 +147,7 @@ impl Access {
         }
         // Require the role to exist only for active grants, because the role of a revoked grant
         // might have been removed.
-        if let Role::Custom(id) = grant.role.resolve()
+        if let RoleRef::Custom(id) = grant.role
             && !grant.ended
         {
             self.custom_roles().find(|role| role.id == id)?;

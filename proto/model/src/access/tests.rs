@@ -122,7 +122,7 @@ fn restore_keeps_rights_and_disabled_defaults() {
     old.add_grant(&Grant::new(Grantee::User(ALICE), role(BuiltInRole::Operator), on_gone));
     let all = Grantee::Local(Rank::Group, None);
     // This grant's role was removed, which revoked the grant.
-    let of_old = RoleRef::Own(RoleId([5; 16]));
+    let of_old = RoleRef::Custom(RoleId([5; 16]));
     let default = old.add_grant(&Grant::new(all, of_old, ResourcePath::root()));
     old.write_edit(Subject::Grant(default).path(), Grant::revoke_edit(&audit_stamp()));
     let mut new = partition_side_with_founder(2, 2);
@@ -648,7 +648,7 @@ fn deny_rule_outlives_its_role_and_group() {
     assert!(may(&a) && may(&b));
 
     // One side denies the role, the other removes it.
-    let forbid = Grant::new(Grantee::User(ALICE), RoleRef::Own(role), ResourcePath::root());
+    let forbid = Grant::new(Grantee::User(ALICE), RoleRef::Custom(role), ResourcePath::root());
     let forbid = a.add_grant(&Grant { forbid: true, ..forbid });
     let gone = Access::of(&b.replica).remove_edits(&b.replica, Subject::Role(role), &audit_stamp());
     gone.into_iter().for_each(|(path, edit)| b.write_edit(path, edit));
@@ -1234,8 +1234,8 @@ fn vm_administrator_yields_its_name_ignores_its_record_and_is_restored() {
     }
     side.add_grant(&Grant::new(Grantee::User(ALICE), built_in.reference(), ResourcePath::root()));
     let access = Access::of(&side.replica);
-    assert_eq!(access.role_named("vmadministrator"), Some(RoleRef::Own(custom)));
-    assert_eq!(access.granted_by(&RoleRef::Own(custom)).count(), 1);
+    assert_eq!(access.role_named("vmadministrator"), Some(RoleRef::Custom(custom)));
+    assert_eq!(access.granted_by(&RoleRef::Custom(custom)).count(), 1);
     assert_eq!(
         access.role_named(&access.name_of_role(&built_in.reference())),
         Some(built_in.reference())
@@ -1249,19 +1249,5 @@ fn vm_administrator_yields_its_name_ignores_its_record_and_is_restored() {
             |requirement| decide(&policy_of(&side), &user_caller(ALICE), requirement).allows();
         assert!(may(Privilege::GuestCreate.on(Resource::Root)) && !may(WRITE));
         assert!(side.replica.document(&Subject::Role(reserved).path()).is_some());
-    }
-}
-
-#[test]
-fn released_pair_without_a_privilege_is_only_for_root() {
-    let mut side = partition_side(1);
-    side.add_user(ALICE, "alice");
-    side.add_grant(&admin_grant(Grantee::User(ALICE)));
-    let policy = policy_of(&side);
-    let verb = compat::Verb { area: compat::Area::Events, deed: compat::VerbAction::Keys };
-    assert!(!PrivilegeSet::ALL.has(verb));
-    for (caller, is_allowed) in [(process_caller(0, 0, &[]), true), (user_caller(ALICE), false)] {
-        assert_eq!(compat::decide(&policy, &caller, verb.on(Resource::Root)).allows(), is_allowed);
-        assert_eq!(compat::is_allowed_everywhere(&policy, &caller, verb), is_allowed);
     }
 }

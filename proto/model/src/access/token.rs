@@ -9,10 +9,10 @@ use peerage_types::time::is_in_future;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::compat::RoleRef;
 use super::names::{Name, Named};
 use super::record::{AuditStamp, Record, parse_field};
 use super::resource_path::ResourcePath;
+use super::role::RoleRef;
 
 /// Prefix of every token, so that people and secret scanners recognise it.
 pub const TOKEN_PREFIX: &str = "peerage_";

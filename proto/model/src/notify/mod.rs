@@ -28,8 +28,7 @@ pub const SECTION: &str = "notify/";
 
 /// The kinds of event, other than notices, that a matcher can select.
 // A test generates the table in `agent/guide/monitoring.md` from the comment above each kind.
-// A new kind goes at the end, because `EVENT_KINDS` is the start of this list.
-pub const ALL_EVENT_KINDS: &[&str] = &[
+pub const EVENT_KINDS: &[&str] = &[
     // A node that had to be accepted may now admit others.
     "accepted",
     // A user, group, role, permission or API token changed.
@@ -87,9 +86,6 @@ pub const ALL_EVENT_KINDS: &[&str] = &[
     // The state of a member is not known yet. This is never notified.
     "unknown",
 ];
-
-/// The kinds of event, other than notices, that a matcher of 0.3 can select.
-pub const EVENT_KINDS: [&str; 28] = *ALL_EVENT_KINDS.first_chunk().expect("no kind is removed");
 
 /// Maximum length of each string in a notification, in bytes.
 const TEXT_BYTES_MAX: usize = 900;

@@ -1,6 +1,5 @@
 //! References from documents to other documents and to nodes.
 
-use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
 use super::check::{Fields, TYPE};
@@ -129,23 +128,4 @@ pub(super) fn visit_value(
         }
         _ => {}
     }
-}
-
-/// Returns the documents whose secrets a write would redirect to another destination.
-#[deprecated(note = "this cannot see merges and reverts; use `approval::approval_record_edits`")]
-pub fn secrets_given(path: &str, before: &Fields, now: &Fields) -> Vec<String> {
-    let Some(section) = Section::of(path) else { return Vec::new() };
-    if section.name == "templates" {
-        let given = now.get("secrets").and_then(|given| given.as_array()).into_iter().flatten();
-        return given.filter_map(|path| Some(path.as_str()?.to_owned())).collect();
-    }
-    let destination = section.destination_fields().unwrap_or_default();
-    // Look only at encrypted values. A secret that the writer supplies is still plaintext here,
-    // while one restored from history is encrypted.
-    let sealed = now.iter().filter(|(_, value)| is_sealed(value)).map(|(name, _)| name);
-    let sealed: Vec<&&str> = sealed.collect();
-    let differs = |name: &&str| before.get(name) != now.get(name);
-    let is_bound = !sealed.is_empty() && !destination.is_empty();
-    let is_given = is_bound && sealed.into_iter().chain(destination).any(differs);
-    is_given.then(|| path.to_owned()).into_iter().collect()
 }

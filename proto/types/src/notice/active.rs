@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{NoticeKind, NoticeTopic, SharedNotice};
+use super::{NoticeTopic, SharedNotice};
 use crate::log_throttle::RepeatSchedule;
 use crate::redact::redact;
 use crate::time::Now;
@@ -85,11 +85,10 @@ impl ActiveNotices {
     /// anything.
     pub fn set(
         &mut self,
-        topic: impl Into<NoticeTopic>,
+        topic: NoticeTopic,
         state: Option<NoticeText>,
         now: Now,
     ) -> Option<NoticeReport> {
-        let topic: NoticeTopic = topic.into();
         let Some(state) = state else {
             let ended = self.0.remove(&topic)?;
             let lasted = now.mono.saturating_sub(ended.started_at);
@@ -128,11 +127,10 @@ impl ActiveNotices {
     /// reported.
     pub fn record_occurrence(
         &mut self,
-        topic: impl Into<NoticeTopic>,
+        topic: NoticeTopic,
         state: NoticeText,
         now: Now,
     ) -> Option<NoticeReport> {
-        let topic: NoticeTopic = topic.into();
         let was_active = self.0.contains_key(&topic);
         let report = self.set(topic, Some(state), now);
         let Some(notice) = self.0.get_mut(&topic).filter(|_| was_active) else { return report };
@@ -150,21 +148,9 @@ impl ActiveNotices {
         })
     }
 
-    /// Removes all notices of these kinds without reporting their end, for when they no longer
-    /// apply. Returns the kinds that were active.
-    pub fn forget(&mut self, kinds: &[NoticeKind]) -> Vec<NoticeKind> {
-        let mut forgotten = Vec::new();
-        for &kind in kinds {
-            if !self.forget_topics(&kind.topics()).is_empty() {
-                forgotten.push(kind);
-            }
-        }
-        forgotten
-    }
-
-    /// Like [`forget`](Self::forget), for single topics.
-    #[doc(hidden)]
-    pub fn forget_topics(&mut self, topics: &[NoticeTopic]) -> Vec<NoticeTopic> {
+    /// Removes these notices without reporting their end, for when they no longer
+    /// apply. Returns the topics that were active.
+    pub fn forget(&mut self, topics: &[NoticeTopic]) -> Vec<NoticeTopic> {
         let mut forgotten = Vec::new();
         for topic in topics {
             if self.0.remove(topic).is_some() {
@@ -176,13 +162,12 @@ impl ActiveNotices {
 
     /// Iterates over the active notices, most severe first.
     #[doc(hidden)]
-    pub fn by_topic(&self) -> impl Iterator<Item = (NoticeTopic, &Notice)> {
+    pub fn active(&self) -> impl Iterator<Item = (NoticeTopic, &Notice)> {
         self.0.iter().map(|(topic, notice)| (*topic, notice))
     }
 
     /// Makes other nodes see the current message of a notice. Returns whether they saw another.
-    pub fn share_current(&mut self, topic: impl Into<NoticeTopic>) -> bool {
-        let topic: NoticeTopic = topic.into();
+    pub fn share_current(&mut self, topic: NoticeTopic) -> bool {
         let outdated =
             self.0.get_mut(&topic).filter(|notice| notice.reported_message != notice.message);
         outdated.map(|notice| notice.reported_message.clone_from(&notice.message)).is_some()
@@ -192,7 +177,7 @@ impl ActiveNotices {
     /// not its current one, so that a number that keeps changing in the message causes no network
     /// traffic.
     pub fn to_shared(&self) -> Vec<SharedNotice> {
-        self.by_topic()
+        self.active()
             .map(|(topic, notice)| SharedNotice::new(topic, &notice.reported_message))
             .collect()
     }
@@ -224,7 +209,7 @@ mod tests {
             begin_report("full")
         );
         assert_eq!(notices.set(DISK, Some(disk_full_text("fuller")), at_secs(5)), None);
-        let shown: Vec<_> = notices.by_topic().map(|(_, n)| (&*n.message, n.since_ms)).collect();
+        let shown: Vec<_> = notices.active().map(|(_, n)| (&*n.message, n.since_ms)).collect();
         assert_eq!(shown, [("fuller", 0)]);
         assert_eq!(
             notices.to_shared(),
@@ -234,17 +219,6 @@ mod tests {
         let ends = NoticeReport::Ends { times: 1, lasted: Duration::from_secs(9) };
         assert_eq!(notices.set(DISK, None, at_secs(9)), Some(ends));
         assert_eq!(notices.set(DISK, None, at_secs(10)), None);
-    }
-
-    #[test]
-    fn forgetting_a_kind_removes_all_its_topics() {
-        let mut notices = ActiveNotices::default();
-        for topic in [DISK, NoticeTopic::Migration, NoticeTopic::VmRecovery] {
-            notices.set(topic, Some(disk_full_text("x")), at_secs(0));
-        }
-        assert!(notices.forget(&[]).is_empty());
-        assert_eq!(notices.forget(&[NoticeKind::Engines]), [NoticeKind::Engines]);
-        assert_eq!(notices.to_shared(), [SharedNotice::new(DISK, "x")]);
     }
 
     #[test]
@@ -276,7 +250,7 @@ mod tests {
             .collect();
         assert_eq!(counts[..3], [(121, 60), (361, 180), (841, 420)]);
         assert!(counts.len() < 13, "{counts:?}");
-        assert_eq!(notices.by_topic().next().unwrap().1.times, 2 * day);
+        assert_eq!(notices.active().next().unwrap().1.times, 2 * day);
     }
 
     #[test]
@@ -285,9 +259,9 @@ mod tests {
         for topic in [NoticeTopic::Clock, NoticeTopic::Peers, NoticeTopic::Name] {
             notices.set(topic, Some(disk_full_text("x")), at_secs(0));
         }
-        let topics: Vec<_> = notices.by_topic().map(|(topic, _)| topic).collect();
+        let topics: Vec<_> = notices.active().map(|(topic, _)| topic).collect();
         assert_eq!(topics, [NoticeTopic::Peers, NoticeTopic::Clock, NoticeTopic::Name]);
-        let forgotten = notices.forget_topics(&[NoticeTopic::Peers, NoticeTopic::Disk]);
+        let forgotten = notices.forget(&[NoticeTopic::Peers, NoticeTopic::Disk]);
         assert_eq!(forgotten, [NoticeTopic::Peers]);
         assert_eq!(notices.set(NoticeTopic::Peers, None, at_secs(1)), None);
     }

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_proto::id::DataCenterId;
-use peerage_proto::identity::Keypair;
-use peerage_proto::replica::{
+use peerage_crdt::{
     Actor, Edit, GcWatermark, Limits, Replica, SignedChange, StoreOp, VersionVector,
 };
-use peerage_proto::time::Now;
 use peerage_tests::process::rss_bytes;
+use peerage_types::id::DataCenterId;
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
 use serde_json::{Value, json};
 
 /// Number of large documents, each with a string of `LARGE_BYTES` bytes.

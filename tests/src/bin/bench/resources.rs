@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use peerage_model::resources::gossip::{exchange_interval, record_interval};
 use peerage_model::resources::{Figures, FileSystem, Record, StorageUsage, node_prefix};
-use peerage_proto::id::DataCenterId;
-use peerage_proto::identity::Keypair;
 use peerage_services::resources::Gossip;
 use peerage_tests::stats::quantile;
+use peerage_types::id::DataCenterId;
+use peerage_types::identity::Keypair;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 

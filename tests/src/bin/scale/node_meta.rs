@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use peerage::membership::node_meta::{INBOX_LEN, NodeMetaHandle, ReceivedMessage};
-use peerage_proto::id::{DataCenterId, NodeId};
-use peerage_proto::identity::Keypair;
-use peerage_proto::node_meta::NodeMeta;
-use peerage_proto::overlay::Ring;
+use peerage_model::node_meta::NodeMeta;
+use peerage_node::membership::node_meta::{INBOX_LEN, NodeMetaHandle, ReceivedMessage};
+use peerage_swim::overlay::Ring;
 use peerage_tests::process::cpu_seconds;
 use peerage_tests::sim::spread::steady_active_view;
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::identity::Keypair;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, watch};
@@ -119,7 +119,7 @@ async fn simulate_metadata_gossip(
     let (origin, node_meta) = &nodes[0];
     let updated_at = tokio::time::Instant::now();
     node_meta.update(|own| own.cpus = Some(77));
-    let knows = |all: &peerage::membership::node_meta::AllNodeMeta| {
+    let knows = |all: &peerage_node::membership::node_meta::AllNodeMeta| {
         all.get(origin).is_some_and(|vital| vital.vitals.cpus == Some(77))
     };
     let mut knowing = 0;

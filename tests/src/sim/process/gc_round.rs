@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use peerage_proto::id::NodeId;
-use peerage_proto::replica::sync::{GcRequest, GcResponse};
-use peerage_proto::replica::{GcAck, GcCertificate, GcProposal, GcRejection, Membership, Writer};
-use peerage_proto::time::Now;
+use peerage_crdt::sync::{GcRequest, GcResponse};
+use peerage_crdt::{GcAck, GcCertificate, GcProposal, GcRejection, Membership, Writer};
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
 
 use super::{DeferredAction, Effect, Process};
 use crate::sim::injected_bugs::InjectedBug;

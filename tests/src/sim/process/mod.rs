@@ -11,14 +11,14 @@ mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_proto::id::NodeId;
-use peerage_proto::replica::pipeline::{AcceptedWrite, PipelineAction, PostCommit, WritePipeline};
-use peerage_proto::replica::sync::ProvenVector;
-use peerage_proto::replica::{
+use peerage_cluster::roster::{self, MembershipState, Roster};
+use peerage_crdt::pipeline::{AcceptedWrite, PipelineAction, PostCommit, WritePipeline};
+use peerage_crdt::sync::ProvenVector;
+use peerage_crdt::{
     Actor, Commit, Dot, Edit, GcCertificate, Path, Replica, SignedChange, WriteError,
 };
-use peerage_proto::roster::{self, MembershipState, Roster};
-use peerage_proto::time::Now;
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
 
 use self::gc_round::PendingGcRound;
 use self::session::SimSyncSession;

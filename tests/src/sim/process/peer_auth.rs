@@ -1,9 +1,9 @@
 //! Peer authorization and message dispatch in a simulated process.
 
-use peerage_proto::id::NodeId;
-use peerage_proto::replica::SignedChange;
-use peerage_proto::roster::{self, Member, MembershipState};
-use peerage_proto::time::Now;
+use peerage_cluster::roster::{self, Member, MembershipState};
+use peerage_crdt::SignedChange;
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
 
 use super::session::PartHeader;
 use super::{DeferredAction, Effect, Process};

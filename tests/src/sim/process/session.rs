@@ -5,11 +5,11 @@
 
 use std::cmp::Ordering;
 
-use peerage_proto::id::NodeId;
-use peerage_proto::replica::gc_watermark::GcVersion;
-use peerage_proto::replica::sync::{ProvenVector, SyncSummary};
-use peerage_proto::replica::{GcCertificate, ReplicaSnapshot, SignedChange};
-use peerage_proto::time::Now;
+use peerage_crdt::gc_watermark::GcVersion;
+use peerage_crdt::sync::{ProvenVector, SyncSummary};
+use peerage_crdt::{GcCertificate, ReplicaSnapshot, SignedChange};
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
 
 use super::{DeferredAction, Effect, Process};
 use crate::sim::injected_bugs::InjectedBug;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use peerage_proto::replica::{Document, Dot, Field, Path, Replica};
-use peerage_proto::roster::{MembershipState, is_same_name};
+use peerage_cluster::roster::{MembershipState, is_same_name};
+use peerage_crdt::{Document, Dot, Field, Path, Replica};
 
 use super::{Simulation, operators};
 use crate::sim::host::HostState;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use peerage_proto::id::NodeId;
-use peerage_proto::replica::Limits;
+use peerage_crdt::Limits;
+use peerage_types::id::NodeId;
 
 use self::faults::FaultBudget;
 use super::host::{Host, HostState};

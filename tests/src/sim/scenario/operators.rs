@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use peerage_proto::id::NodeId;
-use peerage_proto::replica::{
+use peerage_cluster::roster::{self, MembershipState, NodeName, Roster};
+use peerage_crdt::{
     Document, Edit, Field, Path, QuotaExceeded, Replica, SignedChange, TrialMode, WriteError,
 };
-use peerage_proto::roster::{self, MembershipState, NodeName, Roster};
-use peerage_proto::time::Now;
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
 use serde_json::{Value, json};
 
 use super::{Event, LEAVING_MS, Simulation, final_checks};

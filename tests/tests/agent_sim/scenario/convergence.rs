@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use peerage_proto::api::Wait;
-use peerage_proto::api::invites::Uses;
-use peerage_proto::liveness::State;
-use peerage_proto::notice::NoticeKind;
-use peerage_proto::roster::MembershipState;
+use peerage_api::Wait;
+use peerage_api::invites::Uses;
+use peerage_cluster::roster::MembershipState;
+use peerage_swim::liveness::State;
 use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
+use peerage_types::notice::NoticeTopic;
 
 use super::AgentSimulation;
 use super::faults::HostLifecycle;
@@ -92,7 +92,8 @@ impl AgentSimulation<'_> {
             // few seconds, and that write would break the idle check.
             let node = self.hosts[host].node();
             let board = node.map(|node| node.notices().subscribe().borrow().clone());
-            if board.is_some_and(|board| board.active().any(|(kind, _)| kind == NoticeKind::Disk)) {
+            if board.is_some_and(|board| board.active().any(|(kind, _)| kind == NoticeTopic::Disk))
+            {
                 return Some(format!("the disk of h{host} has not shown that it is well again"));
             }
             let Some(membership) = self.membership(host) else {

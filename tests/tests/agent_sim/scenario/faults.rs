@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerage::store::MemoryDisk;
-use peerage_proto::api::Wait;
+use peerage_api::Wait;
+use peerage_store::MemoryDisk;
 use peerage_tests::sim::invariant::InvariantViolation;
 use peerage_tests::sim::rng::SimRng;
 

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use peerage::membership::Membership;
-use peerage_proto::id::NodeId;
-use peerage_proto::replica::SignedChange;
-use peerage_proto::roster::{MembershipState, Roster};
+use peerage_cluster::roster::{MembershipState, Roster};
+use peerage_crdt::SignedChange;
+use peerage_node::membership::Membership;
 use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
+use peerage_types::id::NodeId;
 
 use super::AgentSimulation;
 use crate::host::SimCommand;

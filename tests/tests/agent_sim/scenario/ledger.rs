@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use peerage_proto::id::NodeId;
+use peerage_types::id::NodeId;
 
 /// An acknowledged write.
 #[derive(Debug, Clone)]

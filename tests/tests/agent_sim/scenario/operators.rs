@@ -3,10 +3,10 @@
 
 use std::ops::Range;
 
-use peerage::api::ApiResult;
-use peerage_proto::api::invites::Uses;
-use peerage_proto::api::{ErrorCode, Wait};
-use peerage_proto::roster::Roster;
+use peerage_api::invites::Uses;
+use peerage_api::{ErrorCode, Wait};
+use peerage_cluster::roster::Roster;
+use peerage_server::api::ApiResult;
 use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
 
 use super::faults::HostLifecycle;

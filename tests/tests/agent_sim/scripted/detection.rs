@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use peerage_proto::liveness::State;
+use peerage_swim::liveness::State;
 
 use super::harness::simulate;
 

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerage::mesh::{Totals, read_frame};
-use peerage_proto::replica::sync::{FRAME_BYTES_MAX, PushFrame, chunks};
-use peerage_proto::replica::{Actor, Edit, Limits, Replica, SignedChange};
-use peerage_proto::wire::StreamKind;
+use peerage_cluster::wire::StreamKind;
+use peerage_crdt::sync::{FRAME_BYTES_MAX, PushFrame, chunks};
+use peerage_crdt::{Actor, Edit, Limits, Replica, SignedChange};
+use peerage_mesh::{Totals, read_frame};
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, TIMEOUT, simulate};

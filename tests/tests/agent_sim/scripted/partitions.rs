@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use peerage_proto::api::ErrorCode;
-use peerage_proto::api::members::{MemberState, RemoveMember};
-use peerage_proto::liveness::State;
+use peerage_api::ErrorCode;
+use peerage_api::members::{MemberState, RemoveMember};
+use peerage_swim::liveness::State;
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, TIMEOUT, simulate};

@@ -7,18 +7,18 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use peerage::guests::Guests;
-use peerage::helper::HelperClient;
-use peerage::node::Node;
+use peerage_api::rollout::{ContinueRollout, GetRollout};
+use peerage_crdt::Actor;
+use peerage_helper::HelperClient;
 use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_model::rollout::{Control, Plan, Rollout, RolloutRecords, RolloutState};
 use peerage_model::updates::{JobStatus, REBOOT, UpdateReport};
-use peerage_proto::api::rollout::{ContinueRollout, GetRollout};
-use peerage_proto::id::NodeId;
-use peerage_proto::liveness::State;
-use peerage_proto::replica::Actor;
+use peerage_node::node::Node;
+use peerage_services::guests::Guests;
 use peerage_services::rollout::{HostCondition, RolloutHost, Rollouts};
+use peerage_swim::liveness::State;
 use peerage_tests::sim::rng::SimRng;
+use peerage_types::id::NodeId;
 
 use super::harness::{Cluster, simulate};
 use crate::env_number;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use peerage_proto::liveness::State;
+use peerage_swim::liveness::State;
 use peerage_tests::unauthenticated::MANY_SOURCES;
 
 use super::harness::{Cluster, Flood, FloodKind, TIMEOUT, log_lines, simulate};

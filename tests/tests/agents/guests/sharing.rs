@@ -134,8 +134,8 @@ fn inventory_replication_cost_is_independent_of_cluster_size() {
 
 #[cfg(feature = "system")]
 mod system {
-    use peerage_proto::guests::{REPLICA_COUNT, replica_holders};
-    use peerage_proto::id::NodeId;
+    use peerage_model::guests::{REPLICA_COUNT, replica_holders};
+    use peerage_types::id::NodeId;
 
     use super::*;
 

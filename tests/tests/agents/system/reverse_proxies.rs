@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::sync::Arc;
 
-use peerage::guide::Topic;
+use peerage_guide::Topic;
 use peerage_tests::acme::{Daemon, Nginx, private_host, temp_dir_with};
 use peerage_tests::helper::HelperProcess;
 use peerage_tests::laptop::{Laptop, create_admin_token};

@@ -200,7 +200,7 @@ impl NodeMetaHandle {
         self.own.send_if_modified(|own| {
             let has_changed = own.meta.notices != notices;
             own.meta.notices = notices;
-            own.notice_topics = active.by_topic().map(|(topic, _)| topic).collect();
+            own.notice_topics = active.active().map(|(topic, _)| topic).collect();
             has_changed
         });
     }

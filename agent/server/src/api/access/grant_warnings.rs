@@ -62,7 +62,8 @@ impl Agent {
             Some(why) => {
                 let error = ApiError::new(ErrorCode::BadRequest, why);
                 if rule.propagate && rule.path.starts_with("/settings/") {
-                    let hint = "correct the path, or create the document before you deny access to it";
+                    let hint =
+                        "correct the path, or create the document before you deny access to it";
                     return Err(error.hint(hint));
                 }
                 Err(error)

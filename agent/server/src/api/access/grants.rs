@@ -1,13 +1,12 @@
 //! Handlers that add, list and remove grants.
 
-use peerage_api::RequestError;
 use peerage_api::access::{self as api, AddGrant, ListGrants, RemoveGrant};
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestError, RequestResult};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
     Access, BuiltInRole, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, ResourcePath,
-    Role, Subject,
+    RoleRef, Subject,
 };
 use peerage_types::id::GrantId;
 
@@ -143,9 +142,9 @@ impl Handle<AddGrant> for Agent {
                     .hint("no change is needed")
                     .into());
             }
-            let definition = match role.resolve() {
-                Role::BuiltIn(role) => role.record_edit(tx.audit_stamp),
-                Role::Custom(_) => None,
+            let definition = match role {
+                RoleRef::BuiltIn(role) => role.record_edit(tx.audit_stamp),
+                RoleRef::Custom(_) => None,
             };
             let mut edits =
                 Vec::from_iter(definition.filter(|(path, _)| tx.replica.document(path).is_none()));

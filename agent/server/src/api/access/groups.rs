@@ -1,14 +1,13 @@
 //! Handlers that list, add, change and remove groups and roles.
 
-use peerage_api::RequestError;
 use peerage_api::access::{
     self as api, AddGroup, AddRole, Gone, ListGroups, ListRoles, RemoveGroup, RemoveRole, SetGroup,
     SetRole,
 };
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestError, RequestResult};
 use peerage_model::access::{
     Access, AccountUpdate, BuiltInRole, COMMENT_CHARS_MAX, Caller, CustomRole, Group, NESTING_MAX,
-    Policy, Privilege, PrivilegeSet, Role, Subject,
+    Policy, Privilege, PrivilegeSet, RoleRef, Subject,
 };
 use peerage_node::replica::Edits;
 use peerage_types::id::{GroupId, RoleId};
@@ -211,12 +210,12 @@ impl Handle<AddRole> for Agent {
 
 /// Looks up a custom role by name. Built-in roles are rejected.
 fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomRole> {
-    match access.role_named(name).map(|role| role.resolve()) {
-        Some(Role::Custom(id)) => access
+    match access.role_named(name) {
+        Some(RoleRef::Custom(id)) => access
             .custom_roles()
             .find(|role| role.id == id)
             .ok_or_else(|| not_found_error("role", name)),
-        Some(Role::BuiltIn(role)) => {
+        Some(RoleRef::BuiltIn(role)) => {
             let message = format!(
                 "the role {} is built in, and cannot be changed",
                 access.name_of_role(&role.reference())

@@ -68,7 +68,7 @@ impl Serve<CheckNode> for Agent {
         let has_document_findings = settings.iter().any(|finding| finding.level != Level::Ok);
         let notices = self.node.notices().subscribe().borrow().clone();
         let filter = self.visibility_filter(caller).notice_filter();
-        for (topic, notice) in notices.by_topic() {
+        for (topic, notice) in notices.active() {
             let (check, level) = match topic {
                 NoticeTopic::Consumers if has_document_findings => continue,
                 NoticeTopic::Vitals

@@ -3,13 +3,13 @@
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use peerage::api::{Agent, ApiResult, Reply, ReplyShape, Serve};
-use peerage::node::Node;
-use peerage_proto::api::invites::CreateInvite;
-use peerage_proto::api::members::{ListMembers, Member};
-use peerage_proto::api::node::{Create, GetStatus, Join};
-use peerage_proto::api::settings::{GetDocument, SetFields};
-use peerage_proto::api::{ErrorCode, Operation};
+use peerage_api::invites::CreateInvite;
+use peerage_api::members::{ListMembers, Member};
+use peerage_api::node::{Create, GetStatus, Join};
+use peerage_api::settings::{GetDocument, SetFields};
+use peerage_api::{ErrorCode, Operation};
+use peerage_node::node::Node;
+use peerage_server::api::{Agent, ApiResult, Reply, ReplyShape, Serve};
 use serde_json::{Value, json};
 
 use super::{Cluster, TIMEOUT};

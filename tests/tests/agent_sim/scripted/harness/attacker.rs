@@ -7,12 +7,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use peerage::mesh::{ClosedGate, Mesh, Router, write_frame};
-use peerage_proto::admission::exchange::JoinerFrame;
-use peerage_proto::admission::verdict::JoinRequest;
-use peerage_proto::id::NodeId;
-use peerage_proto::identity::Keypair;
-use peerage_proto::wire::{CloseCode, WIRE_VERSION};
+use peerage_cluster::admission::exchange::JoinerFrame;
+use peerage_cluster::admission::verdict::JoinRequest;
+use peerage_cluster::wire::{CloseCode, WIRE_VERSION};
+use peerage_mesh::{ClosedGate, Mesh, Router, write_frame};
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
 use quinn::{Connection, ConnectionError};
 use tokio::task::spawn_local;
 use tokio::time::sleep;

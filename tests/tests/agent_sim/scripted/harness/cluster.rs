@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage::node::Node;
-use peerage_proto::overlay::ACTIVE_VIEW_MAX;
+use peerage_node::node::Node;
+use peerage_swim::overlay::ACTIVE_VIEW_MAX;
 use peerage_tests::sim::rng::SimRng;
 use tempfile::TempDir;
 use turmoil::Sim;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use peerage::feed::FeedEvent;
-use peerage_proto::liveness::State;
+use peerage_node::feed::FeedEvent;
+use peerage_swim::liveness::State;
 
 use super::Cluster;
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use peerage::guide::Topic;
+use peerage_guide::Topic;
 use peerage_tests::acme::{Nginx, private_host, temp_dir_with};
 use peerage_tests::browser::DisplayMode;
 use peerage_tests::servers::{Protocol, RecordingServer};

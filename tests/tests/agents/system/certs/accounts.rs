@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use peerage_proto::api::certs::{AccountState, AcmeAccount, CertState};
+use peerage_api::certs::{AccountState, AcmeAccount, CertState};
 use peerage_tests::Agent;
 use peerage_tests::acme::{
     AcmeFault, AcmeResource, AcmeSite, Pebble, PebbleConfig, SiteOptions, cert_serial, poll_slowly,

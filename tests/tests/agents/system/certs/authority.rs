@@ -2,7 +2,7 @@
 
 use std::io;
 
-use peerage_proto::api::certs::{Ca, CertState};
+use peerage_api::certs::{Ca, CertState};
 use peerage_tests::acme::{VerifiedClient, poll_slowly};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet, Lab, Layout};

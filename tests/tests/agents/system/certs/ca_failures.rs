@@ -1,6 +1,6 @@
 //! Requests to a failing or rate-limiting CA stay bounded, regardless of cluster size.
 
-use peerage_proto::api::certs::{Cert, CertState};
+use peerage_api::certs::{Cert, CertState};
 use peerage_tests::acme::{
     AcmeFault, AcmeResource, AcmeSite, Front, PebbleConfig, SiteOptions, now_ms, poll_slowly,
 };

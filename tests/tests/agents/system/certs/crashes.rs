@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use peerage_proto::api::certs::{Cert, Step};
+use peerage_api::certs::{Cert, Step};
 use peerage_tests::acme::{
     AcmeFault, AcmeResource, AcmeSite, CaFeatures, SiteOptions, cert_serial,
 };

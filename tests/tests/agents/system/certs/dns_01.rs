@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use peerage_proto::api::certs::{CertState, Step};
+use peerage_api::certs::{CertState, Step};
 use peerage_tests::acme::{AcmeFault, AcmeResource, AcmeSite, SiteOptions};
 use peerage_tests::wait::{LATER, SOON, until};
 use serde_json::json;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::net::TcpStream;
 
-use peerage_proto::api::certs::CertState;
+use peerage_api::certs::CertState;
 use peerage_tests::acme::{AcmeFault, AcmeResource, AcmeSite, Message, Nginx};
 use peerage_tests::require_programs;
 use peerage_tests::wait::{SOON, until};

@@ -1,16 +1,14 @@
 //! `acme plugin test`: publishes a challenge, checks it from three nodes and withdraws it, all
 //! without a CA.
 
-use std::fs;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::thread;
+use std::{fs, thread};
 
-use serde_json::json;
-
-use peerage_proto::certs::Finding;
+use peerage_model::certs::Finding;
 use peerage_tests::acme::{AcmeSite, Nginx, SiteOptions};
 use peerage_tests::require_programs;
 use peerage_tests::wait::LATER;
+use serde_json::json;
 
 const NAME: &str = "www.example.test";
 const RECORD: &str = "_acme-challenge.www.example.test";

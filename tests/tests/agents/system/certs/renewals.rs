@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use peerage_proto::api::certs::{Cert, CertState};
+use peerage_api::certs::{Cert, CertState};
 use peerage_tests::Agent;
 use peerage_tests::acme::{
     AcmeResource, AcmeSite, CaFeatures, PebbleConfig, SiteOptions, cert_serial, now_ms, poll_slowly,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerage_proto::api::certs::CertState;
+use peerage_api::certs::CertState;
 use peerage_tests::acme::{
     AcmeResource, AcmeSite, CaFeatures, Nginx, PebbleConfig, SiteOptions, VerifiedClient,
     cert_serial, poll_slowly,

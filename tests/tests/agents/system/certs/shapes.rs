@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use peerage_proto::api::certs::CertState;
+use peerage_api::certs::CertState;
 use peerage_tests::acme::{AcmeResource, AcmeSite, IssuedCert, cert_serial, now_ms};
 use peerage_tests::{ProcessOutput, require_programs};
 use serde_json::json;

@@ -5,31 +5,31 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use peerage::mesh::{read_frame, write_frame};
-use peerage_proto::access::{CallHead, Local, OriginalCaller, Rank};
-use peerage_proto::codec;
-use peerage_proto::id::{InviteId, NodeId};
-use peerage_proto::identity::Keypair;
-use peerage_proto::invitation::{Invitation, Terms};
-use peerage_proto::liveness::{Liveness, Outputs};
-use peerage_proto::node_meta::{NodeMeta, NodeMetaTable};
-use peerage_proto::overlay::{ACTIVE_VIEW_MAX, Ring};
-use peerage_proto::replica::gc_watermark::{ClosedWriter, GcCertificate, GcProposal};
-use peerage_proto::replica::sync::{
+use peerage_cluster::invitation::{Invitation, Terms};
+use peerage_cluster::roster::{Roster, datacenter_path, invite_path, member_path};
+use peerage_cluster::wire::{CloseCode, Refusal, RefusalCode, RelayMessage, StreamKind};
+use peerage_crdt::gc_watermark::{ClosedWriter, GcCertificate, GcProposal};
+use peerage_crdt::sync::{
     FRAME_BYTES_MAX, GcRequest, ProvenVector, PushFrame, SyncFrame, SyncSummary, chunks,
 };
-use peerage_proto::replica::{
+use peerage_crdt::{
     Actor, Change, Dot, Edit, Field, Limits, Replica, SignedChange, SignedHead, VersionVector,
     Writer,
 };
-use peerage_proto::roster::{Roster, datacenter_path, invite_path, member_path};
-use peerage_proto::time::{Hlc, Now};
-use peerage_proto::wire::{CloseCode, Refusal, RefusalCode, RelayMessage, StreamKind};
+use peerage_mesh::{read_frame, write_frame};
+use peerage_model::access::{CallHead, Local, OriginalCaller, Rank};
+use peerage_model::node_meta::{NodeMeta, NodeMetaTable};
+use peerage_swim::liveness::{Liveness, Outputs};
+use peerage_swim::overlay::{ACTIVE_VIEW_MAX, Ring};
 use peerage_tests::compromised::{
     CompromisedMember, DialPolicy, lower_thread_priority, now, sign_change,
 };
 use peerage_tests::sim::rng::SimRng;
 use peerage_tests::wait::{LATER, POLL};
+use peerage_types::codec;
+use peerage_types::id::{InviteId, NodeId};
+use peerage_types::identity::Keypair;
+use peerage_types::time::{Hlc, Now};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde::Serialize;
@@ -192,7 +192,7 @@ impl Intruder {
         self.member.connect_to_all();
         self.pull_changes();
         let guests: Vec<_> =
-            (0..peerage_proto::roster::ALONE_MAX).map(|_| self.admit_fake_member()).collect();
+            (0..peerage_cluster::roster::ALONE_MAX).map(|_| self.admit_fake_member()).collect();
         let me = self.own_node_id();
         let mut changes = Vec::new();
         let mut names = Vec::new();

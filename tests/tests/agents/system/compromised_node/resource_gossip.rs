@@ -1,13 +1,13 @@
 //! A compromised member attacks the resource records of the others.
 
+use peerage_cluster::wire::StreamKind;
 use peerage_model::resources::gossip::{Message, MessageKind};
 use peerage_model::resources::{Figure, Figures, Record, SignedRecord, node_prefix};
-use peerage_proto::identity::{Keypair, SIGNATURE_LEN};
-use peerage_proto::wire::StreamKind;
 use peerage_tests::Fleet;
 use peerage_tests::compromised::received_bytes;
 use peerage_tests::process::rss_bytes;
 use peerage_tests::wait::{LATER, until, until_count_reaches};
+use peerage_types::identity::{Keypair, SIGNATURE_LEN};
 
 use super::{CompromisedMember, DialPolicy};
 use crate::resources::gossiped_usage;

@@ -27,7 +27,7 @@ fn upgrade_in_turn(hosts: usize) {
     let newer = newer_package(kit.package(), folder.path());
     let before = site[0].cli(&["status", "--json"]).json()["datacenter"].clone();
     // A local configuration change, which the upgrade must preserve.
-    configured.shell("echo 'log = \"info,peerage::mesh=debug\"' >>/etc/peerage/peerage.toml");
+    configured.shell("echo 'log = \"info,peerage_mesh=debug\"' >>/etc/peerage/peerage.toml");
 
     for (round, host) in site.iter().enumerate() {
         let ran_before = host.unit_property("MainPID");

@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use peerage::guide::Topic;
+use peerage_guide::Topic;
 use peerage_tests::acme::Nginx;
 use peerage_tests::browser::{Browser, DisplayMode};
 use peerage_tests::hosts::{Host, HostKit, Site};

@@ -89,7 +89,17 @@ impl<'a> AccessWriter<'a> {
         let roles = client.call(&ListRoles {}).await?;
         let grants = client.call(&ListGrants {}).await?;
         let history = History::read(client).await?;
-        Ok(Self { config, client, report, history, removed_groups: BTreeSet::new(), users, groups, roles, grants })
+        Ok(Self {
+            config,
+            client,
+            report,
+            history,
+            removed_groups: BTreeSet::new(),
+            users,
+            groups,
+            roles,
+            grants,
+        })
     }
 
     async fn add_groups(&mut self, grantees: &mut Grantees) -> Result<(), ApiError> {
@@ -328,9 +338,10 @@ impl<'a> AccessWriter<'a> {
             return true;
         }
         let Some(user) = to.strip_prefix("user:") else { return false };
-        self.config.groups.iter().any(|(name, group)| {
-            group.users.contains(user) && self.removed_groups.contains(name)
-        })
+        self.config
+            .groups
+            .iter()
+            .any(|(name, group)| group.users.contains(user) && self.removed_groups.contains(name))
     }
 
     /// Reserves a name, or reports why it cannot be used. Unlike Proxmox VE, peerage ignores case.
