@@ -85,7 +85,8 @@ impl Job {
             Err(error) => {
                 let message = redact(&error.message);
                 let hint = error.hint.as_deref().map(redact);
-                let stored = to_bounded_json(&ApiError { code: error.code, message, hint });
+                let stored =
+                    to_bounded_json(&ApiError { hint, ..ApiError::new(error.code, message) });
                 self.update(|task| task.job.get_or_insert_default().error = stored);
                 self.end(failure, &error.message);
                 Err(error)

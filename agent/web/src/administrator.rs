@@ -37,7 +37,7 @@ pub(super) async fn add_administrator(view: View, Form(form): Form<Administrator
     }
     let name = form.name.trim().to_owned();
     let added = async {
-        view.submit(AddUser {
+        view.call(AddUser {
             name: name.clone(),
             password: Some(form.password.clone()),
             ..AddUser::default()
@@ -47,7 +47,7 @@ pub(super) async fn add_administrator(view: View, Form(form): Form<Administrator
         let role = "Administrator".to_owned();
         let path = "/".to_owned();
         let granted = view
-            .submit(AddGrant {
+            .call(AddGrant {
                 to,
                 role,
                 path,

@@ -8,8 +8,8 @@ use peerage_api::audit::{
 };
 use peerage_api::impact::ListImpact;
 use peerage_api::text::url_encoded;
-use peerage_api::{ApiError, ErrorCode, Since, Span, Wait};
-use peerage_server::api::{ApiResult, Lazy};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Since, Span, Wait};
+use peerage_server::api::Lazy;
 use serde::Deserialize;
 
 use super::node::render_member_header;

@@ -6,8 +6,7 @@ use peerage_api::backup_schedule::{
     ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails,
 };
 use peerage_api::settings::ListDocuments;
-use peerage_api::{ApiError, Detailed, ErrorCode, Operation as _, Span};
-use peerage_server::api::ApiResult;
+use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Operation as _, Span};
 use serde::Deserialize;
 
 use super::page::render_field;

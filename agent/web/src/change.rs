@@ -12,9 +12,9 @@ use peerage_api::settings::{
     StampedDocument, WriteOutcome,
 };
 use peerage_api::text::url_encoded;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::settings::{Section, TYPE};
-use peerage_server::api::{ApiResult, Lazy};
+use peerage_server::api::Lazy;
 use peerage_types::sealing::is_sealed;
 use serde::Deserialize;
 

@@ -5,9 +5,9 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::impact::concerns_vms;
 use peerage_api::settings::{Conflict, Edit, ListConflicts, SettleConflict, WrittenChange};
-use peerage_api::{ApiError, ErrorCode, values};
+use peerage_api::{ApiError, ApiResult, ErrorCode, values};
 use peerage_model::access::{Privilege, Resource};
-use peerage_server::api::{ApiResult, Lazy};
+use peerage_server::api::Lazy;
 use serde::Deserialize;
 
 use super::change::redirect_after_write;

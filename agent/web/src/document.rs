@@ -10,11 +10,10 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::settings::{Fields, SetFields, StampedDocument};
 use peerage_api::text::url_encoded;
-use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
 use peerage_crdt::Field;
 use peerage_model::access::{Privilege, Resource};
 use peerage_model::settings::{Section, TYPE, is_secret};
-use peerage_server::api::ApiResult;
 use peerage_types::sealing::is_sealed;
 
 use super::change::{

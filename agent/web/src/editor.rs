@@ -149,7 +149,7 @@ pub(super) async fn review_or_save(
     };
     let outcome = match button == Button::Review || draft.has_overtaken(&changes, &current) {
         true => view.validate_write(request).await.map(|()| None),
-        false => view.submit(request).await.map(Some),
+        false => view.call(request).await.map(Some),
     };
     match outcome {
         Ok(Some(written)) => redirect_after_write(&view, &draft.path(), &written),

@@ -1,7 +1,7 @@
 //! Text inputs for the forms that have no schema, with an API error at the field that it concerns.
 
 use maud::{Markup, html};
-use peerage_api::{ApiError, RequestError};
+use peerage_api::ApiError;
 use peerage_types::released;
 
 use super::page::with_inline_code;
@@ -21,9 +21,9 @@ impl<'e> FieldError<'e> {
 
     /// Finds the input for the field that an error names. `inputs` maps the request's fields to the
     /// form's inputs. An error about any other field is shown above the form.
-    pub(super) fn locate(rejection: &'e RequestError, inputs: &[(&str, &'e str)]) -> Self {
+    pub(super) fn locate(rejection: &'e ApiError, inputs: &[(&str, &'e str)]) -> Self {
         let named = inputs.iter().find(|(field, _)| rejection.field.as_deref() == Some(*field));
-        Self { field: named.map(|(_, input)| *input), error: &rejection.error }
+        Self { field: named.map(|(_, input)| *input), error: rejection }
     }
 
     /// Wraps an error that is about no field.

@@ -97,7 +97,7 @@ pub(super) async fn create_invitation(view: View, Form(invite_form): Form<Invite
             .await;
         }
     };
-    match view.submit(request).await {
+    match view.call(request).await {
         Ok(created) => {
             if let Some(once) = once {
                 let mut forms = submitted_forms();

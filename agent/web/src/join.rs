@@ -9,8 +9,7 @@ use maud::{Markup, html};
 use peerage_api::invites::{Inspect, Inspection};
 use peerage_api::links::{GetLinks, Links};
 use peerage_api::node::{CheckJoin, GetStatus, Join, JoinCheck, JoinChecks, JoinStep};
-use peerage_api::{ApiError, Detailed};
-use peerage_server::api::ApiResult;
+use peerage_api::{ApiError, ApiResult, Detailed};
 use tokio::time::timeout;
 
 use super::own_addresses::OwnAddresses;

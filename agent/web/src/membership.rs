@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::members::{AcceptMember, Member, MemberState, RemoveMember, RenameMember};
 use peerage_api::node::{Departure, Leave, RenameDataCenter};
-use peerage_api::{ApiError, Detailed, ErrorCode, RequestError};
+use peerage_api::{ApiError, Detailed, ErrorCode};
 use peerage_server::http::session_cookie;
 use serde::Deserialize;
 
@@ -156,7 +156,7 @@ pub(super) async fn remove_members(view: View, Form(fields): Form<RemovalFields>
     let force = value("force").is_some();
     for (done, node) in nodes.iter().enumerate() {
         if let Err(error) =
-            view.submit(RemoveMember { node: node.clone(), force, confirm: false }).await
+            view.call(RemoveMember { node: node.clone(), force, confirm: false }).await
         {
             // The nodes before this one were removed successfully, so show the form again for the
             // remaining nodes only.
@@ -167,7 +167,7 @@ pub(super) async fn remove_members(view: View, Form(fields): Form<RemovalFields>
 }
 
 /// Renders an error. Form validation errors are localized, API errors are in English.
-fn render_error(view: &View, error: &RequestError) -> Markup {
+fn render_error(view: &View, error: &ApiError) -> Markup {
     let labels = &view.messages().nodes;
     match error.code {
         ErrorCode::BadRequest if error.field.as_deref() == Some("typed") => {
@@ -176,7 +176,7 @@ fn render_error(view: &View, error: &RequestError) -> Markup {
         // Replace the API's hint, which names the CLI's `--force` flag, with a pointer to this
         // page's checkbox.
         ErrorCode::NeedsForce => html! {
-            (view.render_error(&ApiError { hint: None, ..error.error.clone() }))
+            (view.render_error(&ApiError { hint: None, ..error.clone() }))
             p { (labels.tick_below) }
         },
         _ => view.render_error(error),
@@ -188,11 +188,7 @@ fn selected_nodes(fields: &RemovalFields) -> Vec<String> {
     named.map(|(_, node)| node.clone()).collect()
 }
 
-async fn render_removal_page(
-    view: &View,
-    nodes: &[String],
-    error: Option<&RequestError>,
-) -> Response {
+async fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiError>) -> Response {
     let labels = &view.messages().nodes;
     let members: Result<Vec<&Member>, ApiError> =
         nodes.iter().map(|node| view.find_member(node)).collect();
@@ -256,10 +252,7 @@ async fn render_removal_page(
         }
     };
     let current = members.first().filter(|_| members.len() == 1).map(|member| member.id.as_str());
-    with_error_status(
-        error.map(|rejection| &rejection.error),
-        view.page_with_sidebar(&title, "nodes", current, &content),
-    )
+    with_error_status(error, view.page_with_sidebar(&title, "nodes", current, &content))
 }
 
 #[derive(Default, Deserialize)]
@@ -279,7 +272,7 @@ pub(super) async fn leave_cluster(view: View, Form(submitted): Form<LeaveForm>) 
             ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped).at("typed");
         return render_leave_page(&view, Some(&error)).await;
     }
-    match view.submit(Leave { force: submitted.force.is_some() }).await {
+    match view.call(Leave { force: submitted.force.is_some() }).await {
         Ok(departure) => render_leave_result(&view, &departure),
         Err(error) => render_leave_page(&view, Some(&error)).await,
     }
@@ -313,7 +306,7 @@ fn render_leave_result(view: &View, departure: &Departure) -> Response {
     response
 }
 
-async fn render_leave_page(view: &View, error: Option<&RequestError>) -> Response {
+async fn render_leave_page(view: &View, error: Option<&ApiError>) -> Response {
     let labels = &view.messages().nodes;
     let member = match view.find_member(&view.agent.id()) {
         Ok(member) => member,
@@ -342,8 +335,5 @@ async fn render_leave_page(view: &View, error: Option<&RequestError>) -> Respons
             }
         }
     };
-    with_error_status(
-        error.map(|rejection| &rejection.error),
-        view.page_with_sidebar(&title, "nodes", Some(&member.id), &content),
-    )
+    with_error_status(error, view.page_with_sidebar(&title, "nodes", Some(&member.id), &content))
 }

@@ -5,9 +5,8 @@ use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use peerage_api::links::{ConfirmLinks, GetLinks, Links, RequestedLink, ResetLinks, SetLinks};
-use peerage_api::{ApiError, ErrorCode, Operation as _, Span};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _, Span};
 use peerage_model::access::Resource;
-use peerage_server::api::ApiResult;
 use peerage_types::links::Priority;
 use serde::Deserialize;
 

@@ -7,10 +7,11 @@ use std::num::NonZeroU32;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_api::ApiResult;
 use peerage_api::links::{ListReach, Reach, Reached};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::text::url_encoded;
-use peerage_server::api::{ApiResult, List};
+use peerage_server::api::List;
 use peerage_types::released;
 use serde::Deserialize;
 

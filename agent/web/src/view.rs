@@ -15,11 +15,9 @@ use peerage_api::node::{GetStatus, Status};
 use peerage_api::settings::{Document, Fields, ListDocuments, SetFields};
 use peerage_api::text::url_encoded;
 use peerage_api::vms::{StorageUse, VmStorage};
-use peerage_api::{ApiError, ErrorCode, Listed, Operation, RequestResult, Restricted};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Listed, Operation, Restricted};
 use peerage_model::access::{Caller, Privilege, RealmType, Requirement, Resource, decide};
-use peerage_server::api::{
-    Agent, ApiResult, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter,
-};
+use peerage_server::api::{Agent, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter};
 use peerage_server::http::{cookie_value, require_caller};
 use peerage_services::access::RequestContext;
 use peerage_types::notice::NoticeTopic;
@@ -218,18 +216,9 @@ impl View {
         self.agent.serve_form(&*self.authorized_caller(O::METHOD.is_read_only())?, operation).await
     }
 
-    /// Like [`call`](Self::call), but keeps the field and the cause of an error.
-    pub(super) async fn submit<O>(&self, operation: O) -> RequestResult<Reply<O>>
-    where
-        O: Operation<Answer: ReplyShape>,
-        Agent: Serve<O>,
-    {
-        self.agent.submit_form(&*self.authorized_caller(O::METHOD.is_read_only())?, operation).await
-    }
-
     /// Checks whether a write would be accepted, without making it.
-    pub(super) async fn validate_write(&self, request: SetFields) -> RequestResult<()> {
-        self.agent.validate_with_details(&*self.authorized_caller(false)?, request).await
+    pub(super) async fn validate_write(&self, request: SetFields) -> ApiResult<()> {
+        self.agent.validate_write(&*self.authorized_caller(false)?, request).await
     }
 
     pub(super) fn authorized_caller(&self, read_only: bool) -> ApiResult<Arc<Caller>> {

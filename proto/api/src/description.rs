@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 
 use super::events::Gap;
 use super::{
-    ApiError, ErrorCode, IF_MATCH, Kind, Method, Operation, Outline, ParamLocation, ROOT,
-    RequestError, Shape, operations,
+    ApiError, ErrorCode, IF_MATCH, Kind, Method, Operation, Outline, ParamLocation, ROOT, Shape,
+    operations,
 };
 
 /// The location of shared response schemas in an OpenAPI document.
@@ -89,9 +89,6 @@ impl Descriptions {
         schemas.subschema_for::<ApiError>();
         schemas.subschema_for::<Gap>();
         let mut schemas = schemas.take_definitions(true);
-        if let Some(schema) = schemas.get_mut("ApiError") {
-            RequestError::extend_schema(schema);
-        }
         schemas.values_mut().for_each(clean_descriptions);
         Self { operations: described, schemas }
     }

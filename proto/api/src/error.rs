@@ -1,5 +1,6 @@
 //! The API's error type, with the HTTP status and exit code of each error.
 
+use peerage_model::settings::FieldProblem;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,12 +14,23 @@ pub struct ApiError {
     pub message: String,
     /// What to do about the error, if anything can be done.
     pub hint: Option<String>,
+    /// The field to correct, in the request or in the document that it writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub field: Option<String>,
+    /// Distinguishes errors that share a code, such as `unmanaged_vm`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub cause: Option<ErrorCause>,
 }
+
+/// The result of a request.
+pub type ApiResult<T> = Result<T, ApiError>;
 
 impl ApiError {
     /// Creates an error without a hint.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), hint: None }
+        Self { code, message: message.into(), hint: None, field: None, cause: None }
     }
 
     /// Adds a hint on what to do about the error.
@@ -27,6 +39,53 @@ impl ApiError {
         self.hint = Some(hint.into());
         self
     }
+
+    /// Names the field that this error is about.
+    #[must_use]
+    pub fn at(self, field: impl Into<String>) -> Self {
+        Self { field: Some(field.into()), ..self }
+    }
+
+    /// Adds the cause of this error.
+    #[must_use]
+    pub fn caused_by(self, cause: ErrorCause) -> Self {
+        Self { cause: Some(cause), ..self }
+    }
+}
+
+impl From<FieldProblem> for ApiError {
+    fn from(problem: FieldProblem) -> Self {
+        Self { field: problem.field, ..Self::new(ErrorCode::BadRequest, problem.message) }
+    }
+}
+
+/// Names the field that the error of a result is about.
+pub trait AtField<T> {
+    /// Attributes the error, if there is one, to `field`.
+    fn at_field(self, field: &str) -> ApiResult<T>;
+}
+
+impl<T> AtField<T> for ApiResult<T> {
+    fn at_field(self, field: &str) -> Self {
+        self.map_err(|error| error.at(field))
+    }
+}
+
+/// The causes on which a caller branches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ErrorCause {
+    /// The agent has no such route.
+    UnknownRoute,
+    /// The VM exists, but peerage has neither created nor adopted it.
+    UnmanagedVm,
+    /// A node cannot provide a storage, a network or an operation. The message names that node.
+    UnavailableOnNode,
+    /// No node has an image, so asking another node would only repeat the search for it.
+    ImageOnNoNode,
+    /// A cause that a newer version has introduced.
+    #[serde(other)]
+    Unknown,
 }
 
 /// Error codes. Clients treat an unrecognized code as [`ErrorCode::Unknown`].
@@ -179,9 +238,9 @@ mod tests {
 
     #[test]
     fn unknown_error_code_exits_as_failure() {
-        let text = json!({"code": "quota", "message": "full", "hint": "wait", "more": 1});
+        let text = json!({"code": "quota", "message": "full", "hint": "wait", "cause": "fenced"});
         let error: ApiError = serde_json::from_value(text).unwrap();
-        assert_eq!(error.code, ErrorCode::Unknown);
+        assert_eq!((error.code, error.cause), (ErrorCode::Unknown, Some(ErrorCause::Unknown)));
         assert_eq!(error.code.exit(), Exit::Failed);
     }
 }

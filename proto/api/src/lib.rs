@@ -57,7 +57,6 @@ mod params;
 pub mod pools;
 pub mod realms;
 mod recording;
-mod request_error;
 pub mod resources;
 pub mod rollback;
 pub mod rollout;
@@ -92,7 +91,7 @@ use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize};
 
 pub use detailed::{Detailed, HasDetails};
-pub use error::{ApiError, ErrorCode, Exit};
+pub use error::{ApiError, ApiResult, AtField, ErrorCause, ErrorCode, Exit};
 pub use operation::{
     FiniteResponse, JsonResponse, Kind, Large, Listed, Method, Operation, Output, Part, Raw,
     Restricted, Shape, Streamed,
@@ -104,7 +103,6 @@ pub use peerage_types::size::ByteSize;
 pub use peerage_types::time::HumanDuration;
 pub use peerage_types::{redact, released, text, values};
 pub use recording::{Recording, TaskSpec};
-pub use request_error::{AtField, ErrorCause, RequestError, RequestResult};
 pub use since::Since;
 pub use span::Span;
 pub use wait::{Wait, WaitOutcome};

@@ -13,14 +13,14 @@ use peerage_api::node::{Create, GetStatus, Join, Leave};
 use peerage_api::settings::{
     Conflict, Document, GetHistory, HistoryEntry, ListConflicts, ListDocuments, SetFields,
 };
-use peerage_api::{Span, Wait};
+use peerage_api::{ApiResult, Span, Wait};
 use peerage_helper::HelperClient;
 use peerage_host::clock::Clock;
 use peerage_host::links::{LinkInputs, LinksHandle, META_LINKS};
 use peerage_model::access::{Caller, Process};
 use peerage_node::membership::node_meta::host::Sample;
 use peerage_node::node::{Node, OwnName};
-use peerage_server::api::{Agent, ApiResult, Serve, WebStatus};
+use peerage_server::api::{Agent, Serve, WebStatus};
 use peerage_services::access::{Rights, SignIn};
 use peerage_services::apply::Programs;
 use peerage_services::guests::Guests;

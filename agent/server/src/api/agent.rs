@@ -5,10 +5,8 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
-use futures_util::TryFutureExt as _;
-use peerage_api::RequestError;
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode, Operation, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation};
 use peerage_base::task::spawn;
 use peerage_host::config::Config;
 use peerage_host::links::LinksHandle;
@@ -28,7 +26,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::host_choice::Choice;
 use super::host_description::HostDescriptionCache;
-use super::{ApiResult, Handle, Reply, ReplyShape, Serve, VisibilityFilter, authorize_operation};
+use super::{Reply, ReplyShape, Serve, VisibilityFilter, authorize_operation};
 
 /// Maximum number of concurrent queries that are sent to all members. Each query opens a stream to
 /// every member.
@@ -207,7 +205,7 @@ impl Agent {
         Self: Serve<O>,
     {
         authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
-        self.serve_and_record(caller, request).await.map_err(RequestError::into_plain)
+        self.serve_and_record(caller, request).await
     }
 
     /// Returns the visibility filter for the caller's current privileges.
@@ -218,28 +216,6 @@ impl Agent {
     /// Returns the service that authenticates callers.
     pub fn sign_in(&self) -> &SignIn {
         &self.sign_in
-    }
-}
-
-impl<O: Operation> Serve<O> for Agent
-where
-    O::Answer: ReplyShape,
-    Self: Handle<O>,
-{
-    fn serve(
-        &self,
-        caller: &Caller,
-        operation: O,
-    ) -> impl Future<Output = ApiResult<Reply<O>>> + Send {
-        self.handle(caller, operation).map_err(RequestError::into_plain)
-    }
-
-    fn serve_with_details(
-        &self,
-        caller: &Caller,
-        operation: O,
-    ) -> impl Future<Output = RequestResult<Reply<O>>> + Send {
-        self.handle(caller, operation)
     }
 }
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use peerage_api::alerts::{AcknowledgeAlert, Alert, AlertKind, ListAlerts};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::Caller;
 
-use super::{Agent, ApiResult, Serve, Target};
+use super::{Agent, Serve, Target};
 
 impl Serve<ListAlerts> for Agent {
     async fn serve(&self, caller: &Caller, request: ListAlerts) -> ApiResult<Vec<Alert>> {

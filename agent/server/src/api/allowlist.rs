@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use peerage_api::ApiResult;
 use peerage_api::allowlist::{AllowlistVerdict, CheckAllowlist};
 use peerage_crdt::Path;
 use peerage_model::access::Caller;
@@ -9,7 +10,7 @@ use peerage_model::helper::HostRequest;
 use tokio::time::timeout;
 
 use super::failure::bad_name_error;
-use super::{Agent, ApiResult, List, Serve};
+use super::{Agent, List, Serve};
 
 /// Shorter than the time that another node waits for the answer.
 const HELPER_TIMEOUT: Duration = Duration::from_millis(1500);

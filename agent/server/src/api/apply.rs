@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use peerage_api::RequestError;
 use peerage_api::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::settings::{Document, WrittenChange};
-use peerage_api::{ApiError, WaitOutcome};
+use peerage_api::{ApiError, ApiResult, WaitOutcome};
 use peerage_crdt::{Edit, EditOutcome, Path, Replica, SignedChange};
 use peerage_model::access::Caller;
 use peerage_node::node::Node;
@@ -17,7 +16,7 @@ use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::network_records::with_network_records;
 use super::template_syntax::check_templates;
 use super::write_options::WriteOptions;
-use super::{Agent, ApiResult, Serve, VisibilityFilter, commit, settings, validation};
+use super::{Agent, Serve, VisibilityFilter, commit, settings, validation};
 
 impl Serve<ApplyDocuments> for Agent {
     async fn serve(&self, caller: &Caller, request: ApplyDocuments) -> ApiResult<Applied> {
@@ -32,9 +31,7 @@ async fn apply_documents(
 ) -> ApiResult<Applied> {
     let ApplyDocuments { documents, prune, prune_fields, dry_run, wait, timeout } = request;
     let wanted = documents.into_iter().map(document_edit).collect::<ApiResult<Edits>>()?;
-    check_templates(node, Vec::from_iter(wanted.iter().map(|(path, edit)| (path, edit))))
-        .await
-        .map_err(RequestError::into_plain)?;
+    check_templates(node, Vec::from_iter(wanted.iter().map(|(path, edit)| (path, edit)))).await?;
     let prune_fields = parse_prefix(prune_fields.or_else(|| prune.clone()))?;
     let prune = parse_prefix(prune)?;
     let edits = move |replica: &Replica, visibility: &VisibilityFilter| {

@@ -4,7 +4,7 @@
 use peerage_api::apply_status::{
     ApplyProgress, ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use,
 };
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode};
 use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::approval;
@@ -15,7 +15,7 @@ use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::redaction::HIDDEN;
 use super::settings::no_document_error;
 use super::validation::{dangling_references, stored_problems};
-use super::{Agent, ApiResult, List, Serve, VisibilityFilter};
+use super::{Agent, List, Serve, VisibilityFilter};
 
 /// The `by` of the use which says that a document has no effect.
 pub(super) const STORED_ONLY: &str = "schema";

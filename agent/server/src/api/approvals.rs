@@ -3,7 +3,7 @@
 
 use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
 use peerage_api::settings::WriteOutcome;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Path, Replica, WriteError};
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::approval::Pending;
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::commit::commit_and_wait;
 use super::failure::{bad_name_error, write_error_to_api};
 use super::settings::{fields_to_api, no_document_error};
-use super::{Agent, ApiResult, List, Serve, VisibilityFilter, authorize};
+use super::{Agent, List, Serve, VisibilityFilter, authorize};
 
 impl Serve<ListPendingApprovals> for Agent {
     async fn serve(

@@ -1,10 +1,10 @@
 //! The audit log of one node, based on the changes that it signed. Lists and reverts those changes.
 
-use peerage_api::Named;
 use peerage_api::audit::{
     AuditEntry, AuditEntryKind, ListAuditEntries, NodeRevertOutcome, RevertNodeChanges,
 };
 use peerage_api::wait::Wait;
+use peerage_api::{ApiResult, Named};
 use peerage_cluster::roster::{
     InviteRecord, Roster, invite_path, is_admission, unadmitted_signers,
 };
@@ -15,6 +15,7 @@ use peerage_model::approval;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::{InviteId, NodeId};
 
+use super::agent::run_to_completion;
 use super::commit::{commit_until_unchanged, local_only_wait_outcome};
 use super::failure::{
     bad_name_error, require_membership, resolve_error_to_api, write_error_to_api,
@@ -22,10 +23,7 @@ use super::failure::{
 use super::redaction::RevertReport;
 use super::settings::written_change_to_api;
 use super::write_options::WriteOptions;
-use super::{
-    Agent, ApiResult, Lazy, List, Serve, VisibilityFilter, agent::run_to_completion, authorize,
-    invites, secrets,
-};
+use super::{Agent, Lazy, List, Serve, VisibilityFilter, authorize, invites, secrets};
 
 /// Maximum number of invitations revoked per commit.
 const INVITES_MAX: usize = 1024;

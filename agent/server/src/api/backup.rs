@@ -6,13 +6,13 @@ use data_encoding::BASE64;
 use peerage_api::backup::{
     BackupSent, MakeBackup, MakeEncryptedBackup, PART_BYTES_MAX, Restore, Restored, SendBackup,
 };
-use peerage_api::{ApiError, ErrorCode, Named};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Named};
 use peerage_model::access::{Caller, Privilege, Rank, is_allowed_everywhere};
 use peerage_node::node::NodeError;
 
 use super::agent::run_to_completion;
 use super::failure::{node_error, require_membership};
-use super::{Agent, ApiResult, FileDownload, Serve};
+use super::{Agent, FileDownload, Serve};
 
 /// Privileges that a backup needs on `/` in addition to the operation's own, because it contains
 /// all settings and secrets.

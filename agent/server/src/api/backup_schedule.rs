@@ -6,7 +6,7 @@ use peerage_api::backup_schedule::{
     ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails, ScheduledBackups,
     SetBackupSchedule, StoredBackup,
 };
-use peerage_api::{ApiError, Detailed, ErrorCode, Wait};
+use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Wait};
 use peerage_base::age;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
@@ -20,7 +20,7 @@ use peerage_types::notice::NoticeTopic;
 use super::commit::commit_and_wait;
 use super::failure::{require_membership, write_error_to_api};
 use super::redaction::HIDDEN;
-use super::{Agent, ApiResult, Serve};
+use super::{Agent, Serve};
 
 const DEFAULT_EVERY_S: u64 = 86_400;
 const DEFAULT_AT_S: u64 = 2 * 3600;

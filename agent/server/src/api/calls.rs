@@ -14,8 +14,7 @@ use hyper::{Request, Response};
 use peerage_api::encoding::{EncodedRequest, encode_error};
 use peerage_api::members::MemberState;
 use peerage_api::{
-    ApiError, ErrorCause, ErrorCode, FiniteResponse, HumanDuration, Operation, Output,
-    RequestError, RequestResult,
+    ApiError, ApiResult, ErrorCause, ErrorCode, FiniteResponse, HumanDuration, Operation, Output,
 };
 use peerage_base::http::HttpConnection;
 use peerage_cluster::wire::{StreamCode, StreamKind};
@@ -30,7 +29,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::failure::{require_membership, resolve_error_to_api};
-use super::{Agent, ApiResult, members};
+use super::{Agent, members};
 
 /// Timeout for a node to accept a call.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,13 +104,6 @@ impl OutgoingCall {
     /// # Errors
     /// The error that the node returns, or any error of [`send`](Self::send).
     pub(super) async fn request<O: RemoteOperation>(self, operation: &O) -> ApiResult<Output<O>> {
-        self.request_with_details(operation).await.map_err(RequestError::into_plain)
-    }
-
-    async fn request_with_details<O: RemoteOperation>(
-        self,
-        operation: &O,
-    ) -> RequestResult<Output<O>> {
         let name = self.node.name.clone();
         let body = self.exchange(EncodedRequest::new(operation)?).await?;
         serde_json::from_slice(&body)
@@ -119,7 +111,7 @@ impl OutgoingCall {
     }
 
     /// Returns the body of a successful response. This is not generic, so it is compiled only once.
-    async fn exchange(self, encoded: EncodedRequest) -> RequestResult<Bytes> {
+    async fn exchange(self, encoded: EncodedRequest) -> ApiResult<Bytes> {
         let name = self.node.name.clone();
         let mut request = Request::builder().method(encoded.method.name()).uri(encoded.uri);
         for (name, value) in encoded.headers {
@@ -141,7 +133,7 @@ impl OutgoingCall {
         };
         match head.status.is_success() {
             true => Ok(body),
-            false => Err(RequestError::decode(&body)
+            false => Err(serde_json::from_slice(&body)
                 .unwrap_or_else(|error| unreadable_error(ErrorCode::Failed, &name, &error))),
         }
     }
@@ -245,31 +237,9 @@ impl Agent {
         node: OtherNode,
         operation: &O,
     ) -> ApiResult<Output<O>> {
-        self.call(caller, node).await?.request(operation).await
-    }
-
-    /// Like [`ask`](Self::ask), for an operation that older versions lack.
-    pub(super) async fn ask_upgraded<O: RemoteOperation>(
-        &self,
-        caller: &Caller,
-        node: OtherNode,
-        operation: &O,
-    ) -> ApiResult<Output<O>> {
-        self.forward(caller, node, operation).await.map_err(RequestError::into_plain)
-    }
-
-    /// Like [`ask_upgraded`](Self::ask_upgraded), but keeps the field and the cause of an error.
-    pub(super) async fn forward<O: RemoteOperation>(
-        &self,
-        caller: &Caller,
-        node: OtherNode,
-        operation: &O,
-    ) -> RequestResult<Output<O>> {
         let name = node.name.clone();
-        let call = self.call(caller, node).await?;
-        call.request_with_details(operation)
-            .await
-            .map_err(|error| explain_missing_route(error, &name))
+        let result = self.call(caller, node).await?.request(operation).await;
+        result.map_err(|error| explain_missing_route(error, &name))
     }
 
     /// Points to `guest recover` if a call about a libvirt VM has failed because its node is down.
@@ -316,19 +286,17 @@ impl Agent {
     }
 }
 
-fn explain_missing_route(error: RequestError, name: &str) -> RequestError {
+fn explain_missing_route(error: ApiError, name: &str) -> ApiError {
     if error.cause != Some(ErrorCause::UnknownRoute) {
         return error;
     }
-    ApiError::new(
-        ErrorCode::Refused,
-        format!("{name} runs an older version, which does not support this"),
-    )
-    .hint(format!("upgrade peerage on {name}"))
-    .caused_by(ErrorCause::UnavailableOnNode)
+    let message = format!("{name} runs an older version, which does not support this");
+    ApiError::new(ErrorCode::Refused, message)
+        .hint(format!("upgrade peerage on {name}"))
+        .caused_by(ErrorCause::UnavailableOnNode)
 }
 
-fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> RequestError {
+fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> ApiError {
     ApiError::new(code, format!("the answer of {name} cannot be read: {error}")).into()
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_api::settings::WriteOutcome;
-use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult, Span, Wait, WaitOutcome};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Span, Wait, WaitOutcome};
 use peerage_cluster::roster::{Member, Roster};
 use peerage_crdt::{EditOutcome, Replica};
 use peerage_model::access::Policy;
@@ -13,9 +13,9 @@ use peerage_node::node::Node;
 use peerage_node::replica::{AcknowledgedWrite, Edits, TransactionError, Views};
 use tokio::time::Instant;
 
+use super::VisibilityFilter;
 use super::failure::require_membership;
 use super::members::replication_lag;
-use super::{ApiResult, VisibilityFilter};
 
 /// Default timeout of `--wait`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(10);
@@ -44,26 +44,19 @@ pub(super) async fn commit_and_wait(
     timeout: Option<Span>,
     decide: impl FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
 ) -> ApiResult<CommitOutcome> {
-    let decide: Decision =
-        Box::new(move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
-            decide(replica, views, visibility).map_err(RequestError::from)
-        });
-    commit_with_details(node, visibility, wait, timeout, decide)
-        .await
-        .map_err(RequestError::into_plain)
+    commit_boxed(node, visibility, wait, timeout, Box::new(decide)).await
 }
 
-type Decision = Box<dyn FnOnce(&Replica, &Views, &VisibilityFilter) -> RequestResult<Edits> + Send>;
+type Decision = Box<dyn FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send>;
 
-/// Like [`commit_and_wait`], but keeps the field of an error. This is not generic, so it is
-/// compiled only once.
-pub(super) async fn commit_with_details(
+/// Like [`commit_and_wait`], but not generic, so it is compiled only once.
+pub(super) async fn commit_boxed(
     node: &Node,
     visibility: &VisibilityFilter,
     wait: Wait,
     timeout: Option<Span>,
     decide: Decision,
-) -> RequestResult<CommitOutcome> {
+) -> ApiResult<CommitOutcome> {
     let membership = require_membership(node)?;
     let member_count = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
     if wait.needed(member_count) > member_count.max(1) {
@@ -86,7 +79,7 @@ pub(super) async fn commit_with_details(
         transacted.map_err(|error| match error {
             TransactionError::Decided(error) => error,
             TransactionError::Failed(failure) => {
-                RequestError::from(visibility.redacted_write_error(failure))
+                ApiError::from(visibility.redacted_write_error(failure))
             }
         })?;
     let has_changes = written.iter().any(|written| written.change.is_some());

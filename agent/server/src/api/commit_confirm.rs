@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use peerage_api::commit_confirm::ConfirmTrial;
 use peerage_api::settings::{Fields, WriteOutcome, WrittenChange};
-use peerage_api::{ApiError, ErrorCode};
-use peerage_crdt::{self as replica, Field, Path, Replica, SignedChange};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_crdt as replica;
+use peerage_crdt::{Field, Path, Replica, SignedChange};
 use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
@@ -13,7 +14,7 @@ use peerage_node::replica::Views;
 use super::commit::{commit_and_wait, single_write_outcome};
 use super::failure::bad_name_error;
 use super::write_options::WriteOptions;
-use super::{Agent, ApiResult, Serve, VisibilityFilter, secrets};
+use super::{Agent, Serve, VisibilityFilter, secrets};
 
 impl Serve<ConfirmTrial> for Agent {
     async fn serve(&self, caller: &Caller, request: ConfirmTrial) -> ApiResult<WriteOutcome> {

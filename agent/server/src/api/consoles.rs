@@ -12,7 +12,7 @@ use peerage_api::consoles::{
     ConsoleRequest, GuestConsole, ListConsoles, OpenGuestConsole, OpenNodeShell, console_error,
 };
 use peerage_api::duplex::{Control, Message, ProtocolError};
-use peerage_api::{ApiError, ErrorCode, Operation as _};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
 use peerage_console::{MessageSocket, RelayEnd, Role, SocketError, Traffic, relay};
 use peerage_helper::ConsoleTarget;
 use peerage_host::config::WEB_LIBRARIES;
@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use super::calls::OtherNode;
 use super::duplex::{DuplexClient, DuplexReply};
-use super::{Agent, ApiResult, Serve, Target, authorize};
+use super::{Agent, Serve, Target, authorize};
 
 /// How long a client may take to send its first message.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);

@@ -17,7 +17,7 @@ use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use peerage_api::duplex::{Duplex, MESSAGE_BYTES_MAX};
 use peerage_api::encoding::{EncodedRequest, encode_error};
-use peerage_api::{ApiError, ErrorCode, Operation};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation};
 use peerage_console::{Connection, MessageSocket, Reconnect, Role, Traffic, handshake, resumable};
 use peerage_model::access::Caller;
 use peerage_types::id::NodeId;
@@ -25,8 +25,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use super::Agent;
 use super::calls::{CallStream, OtherNode};
-use super::{Agent, ApiResult};
 
 /// The header with the stream's number, which is random.
 pub(crate) const STREAM_HEADER: &str = "x-peerage-stream";

@@ -1,12 +1,13 @@
 //! Handler that lists the documents which name former members.
 
+use peerage_api::ApiResult;
 use peerage_api::former_nodes::{FormerNodes, ListFormerNodes};
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
 use peerage_model::settings::{documents_with_nodes, former_nodes};
 
 use super::failure::write_error_to_api;
-use super::{Agent, ApiResult, List, Serve};
+use super::{Agent, List, Serve};
 
 impl Serve<ListFormerNodes> for Agent {
     async fn serve(&self, _: &Caller, _: ListFormerNodes) -> ApiResult<List<FormerNodes>> {

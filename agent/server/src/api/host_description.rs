@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use peerage_api::vms::VmHost;
-use peerage_api::{ApiError, ErrorCode, RequestError};
+use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn;
 use peerage_guest::vm::VmContext;
 use peerage_model::guests::Kind;
@@ -53,8 +53,7 @@ impl HostDescriptionCache {
 
         // The task outlives a caller that stops waiting, so that the next one gets its result.
         let task = spawn(async move {
-            let result =
-                vms.describe_host(Kind::Vm, context).await.map_err(RequestError::into_plain);
+            let result = vms.describe_host(Kind::Vm, context).await;
             let lifetime = if result.is_ok() { LIFETIME } else { FAILURE_LIFETIME };
             let expires = Instant::now() + lifetime;
             *cached = Some(Description { inputs, result: result.clone(), expires });

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use peerage_api::host_setup::{HostRegistration, RegisterHost, RegisteredPart, RegistrationAction};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_model::access::{Caller, Process};
 use peerage_model::host_setup::{
@@ -22,7 +22,7 @@ use super::failure::{require_membership, write_error_to_api};
 use super::host_choice::Choice;
 use super::network_records::with_network_records;
 use super::write_options::WriteOptions;
-use super::{Agent, ApiResult, Serve, validation};
+use super::{Agent, Serve, validation};
 
 /// The shortest time between two checks, in which concurrent registrations can arrive.
 const CHECK_DELAY: Duration = Duration::from_secs(1);

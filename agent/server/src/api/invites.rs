@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 
 use peerage_api::invites::{
-    CreateInvite, CreatedInvite, Inspect, Inspection, Invite, ListInvites, RevokeInvite,
+    self as api, CreateInvite, CreatedInvite, Inspect, Inspection, Invite, ListInvites,
+    RevokeInvite,
 };
-use peerage_api::{ApiError, ErrorCode, Named, RequestResult, Span, invites as api};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Named, Span};
 use peerage_cluster::invitation::{Invitation, JoinInformation, SEEDS_MAX, Secret, Seed, Terms};
 use peerage_cluster::roster::{InviteRecord, Roster, invite_path};
 use peerage_crdt::Replica;
@@ -21,7 +22,7 @@ use peerage_types::links::{best_of, move_to_front};
 use peerage_types::time::HumanDuration;
 
 use super::failure::{require_membership, transaction_error_to_api, write_error_to_api};
-use super::{Agent, ApiResult, Handle, List, Serve, members};
+use super::{Agent, List, Serve, members};
 
 /// Default lifetime of an invitation, in seconds.
 const TTL_DEFAULT_S: u64 = 24 * 3600;
@@ -36,8 +37,8 @@ const OPEN: &str = "open";
 /// Maximum length of the node name pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 128;
 
-impl Handle<CreateInvite> for Agent {
-    async fn handle(&self, caller: &Caller, request: CreateInvite) -> RequestResult<CreatedInvite> {
+impl Serve<CreateInvite> for Agent {
+    async fn serve(&self, caller: &Caller, request: CreateInvite) -> ApiResult<CreatedInvite> {
         create_invite(&self.node, &self.links.own(), caller, request).await
     }
 }
@@ -47,7 +48,7 @@ async fn create_invite(
     links: &OwnLinks,
     caller: &Caller,
     request: CreateInvite,
-) -> RequestResult<CreatedInvite> {
+) -> ApiResult<CreatedInvite> {
     let membership = require_membership(node)?;
     let CreateInvite { ttl, uses, node_name, strict, no_secret } = request;
     let bad = |message: &str| ApiError::new(ErrorCode::BadRequest, message);

@@ -4,7 +4,7 @@ use peerage_api::jobs::{CancelTask, FollowTask, TaskCancellation, TaskDetails};
 use peerage_api::members::Member;
 use peerage_api::migration::MigrationResult;
 use peerage_api::tasks::GetTask;
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode};
 use peerage_jobs::CancelError;
 use peerage_model::access::Caller;
 use peerage_model::tasks::{JobState, TaskEntry, TaskStatus};
@@ -12,7 +12,7 @@ use peerage_types::id::NodeId;
 use serde::Deserialize as _;
 
 use super::tasks::{no_task_error, to_task};
-use super::{Agent, ApiResult, Serve, Target, authorize};
+use super::{Agent, Serve, Target, authorize};
 
 impl Serve<FollowTask> for Agent {
     async fn serve(&self, caller: &Caller, request: FollowTask) -> ApiResult<TaskDetails> {

@@ -10,7 +10,7 @@ use peerage_api::links::{
     RequestedLink, ResetLinks, SetLinks,
 };
 use peerage_api::members::{Member, MemberState};
-use peerage_api::{ApiError, ErrorCode, Operation};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation};
 use peerage_host::clock::rfc3339;
 use peerage_host::links::{LinksError, LinksHandle, Origin};
 use peerage_mesh::PeerStatus;
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::failure::{require_membership, resolve_error_to_api, standalone_error};
 use super::settings::parse_trial_duration;
-use super::{Agent, ApiResult, List, Serve, members};
+use super::{Agent, List, Serve, members};
 
 /// Timeout for dialling a member in order to measure its link.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(2);

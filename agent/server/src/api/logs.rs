@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerage_api::logs::{GetAgentLog, GetGuestLog};
-use peerage_api::{ApiError, ErrorCode, JsonResponse, Operation, Since};
+use peerage_api::{ApiError, ApiResult, ErrorCode, JsonResponse, Operation, Since};
 use peerage_host::log;
 use peerage_model::access::{Caller, Privilege};
 use peerage_model::guests::GuestKey;
@@ -13,7 +13,7 @@ use peerage_types::redact::redact;
 use tokio::time::timeout;
 
 use super::calls::OtherNode;
-use super::{Agent, ApiResult, Serve, Target, authorize};
+use super::{Agent, Serve, Target, authorize};
 
 const DEFAULT_TAIL: usize = 100;
 const CURSOR_BYTES_MAX: usize = 512;

@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use peerage_api::Detailed;
 use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberDetails, MemberState};
 use peerage_api::node::MemberCounts;
+use peerage_api::{ApiResult, Detailed};
 use peerage_cluster::roster::{self, MembershipState, Roster};
 use peerage_host::clock::rfc3339;
 use peerage_mesh::{Path, PeerStatus};
@@ -30,7 +30,7 @@ use peerage_types::notice::{ActiveNotices, NoticeTopic, SharedNotice};
 use peerage_types::released;
 
 use super::redaction::NoticeFilter;
-use super::{Agent, ApiResult, List, Serve, authorize_operation, partition_guard};
+use super::{Agent, List, Serve, authorize_operation, partition_guard};
 
 impl Serve<ListMembers> for Agent {
     async fn serve(&self, caller: &Caller, _: ListMembers) -> ApiResult<List<Member>> {

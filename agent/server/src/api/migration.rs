@@ -13,7 +13,7 @@ use peerage_api::migration::{
     ResolveMigration, ResolvedMigration, explain_no_target,
 };
 use peerage_api::vms::vm_resource;
-use peerage_api::{ApiError, ErrorCode, Operation as _};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::{Engine, GuestKey};
 use peerage_services::vms::{MigrationOrder, Search};
@@ -23,7 +23,7 @@ use super::agent::run_to_completion;
 use super::failure::require_membership;
 use super::fan_out::{FanOut, MemberError};
 use super::members::list_members;
-use super::{Agent, ApiResult, Serve, Target, VisibilityFilter};
+use super::{Agent, Serve, Target, VisibilityFilter};
 
 const AUDIT: Privilege = Privilege::GuestAudit;
 
@@ -44,7 +44,7 @@ impl Serve<MigrateGuest> for Agent {
                 ..request
             };
             let source = other.id;
-            let started = self.ask_upgraded(caller, other, &request).await;
+            let started = self.ask(caller, other, &request).await;
             return started.map_err(|error| self.suggest_recovery(error, source, request.engine));
         }
 
@@ -168,7 +168,7 @@ impl Serve<ResolveMigration> for Agent {
     ) -> ApiResult<ResolvedMigration> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = ResolveMigration { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let visibility = self.visibility_filter(caller);

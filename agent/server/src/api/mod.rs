@@ -88,9 +88,7 @@ pub use offline::{inspect_backup, list_missing_secrets, query_backup};
 pub use peerage_node::feed::FeedEvent;
 pub use rights::{VisibilityFilter, authorize, authorize_operation};
 pub use schema::describe_section;
-pub use serve::{
-    ApiResult, FileDownload, Handle, ItemStream, Reply, ReplyShape, Serve, StreamLimits, StreamStep,
-};
+pub use serve::{FileDownload, ItemStream, Reply, ReplyShape, Serve, StreamLimits, StreamStep};
 
 pub(crate) use calls::CallStream;
 pub(crate) use duplex::{DuplexClient, DuplexReply};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_api::ApiResult;
 use peerage_api::members::Member;
 use peerage_api::node::Status;
 use peerage_mesh::Totals;
@@ -13,7 +14,7 @@ use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
 
 use super::redaction::NoticeFilter;
-use super::{Agent, ApiResult, WebStatus, members, status};
+use super::{Agent, WebStatus, members, status};
 
 /// Timeout for the readiness check's read of the settings. If the read takes longer, the node is
 /// reported as not ready.

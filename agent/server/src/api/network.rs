@@ -6,7 +6,7 @@ use peerage_api::network::{
     AttachedGuests, Interface, LinkState, ListAttachedGuests, ListInterfaces,
 };
 use peerage_api::target::Target as Selector;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::task::spawn_blocking;
 use peerage_crdt::{Path, Replica};
 use peerage_host::links::{Device, learned_macs, list_devices};
@@ -15,7 +15,7 @@ use peerage_model::network::{Host, SECTION, guest_bridges, read_documents};
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::rights::authorize;
-use super::{Agent, ApiResult, List, Serve, Target};
+use super::{Agent, List, Serve, Target};
 
 impl Serve<ListInterfaces> for Agent {
     async fn serve(&self, caller: &Caller, request: ListInterfaces) -> ApiResult<Vec<Interface>> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Path, Replica};
 use peerage_model::network::{Documents, SECTION, find_conflicts};
 use serde_json::Value;
@@ -15,7 +15,7 @@ pub(super) fn check_network(
     replica: &Replica,
     after: &BTreeMap<Path, BTreeMap<String, Value>>,
     visibility: &VisibilityFilter,
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     let id = |path: &Path| path.as_str().strip_prefix(SECTION).map(str::to_owned);
     let written = Documents::from_iter(
         after.iter().filter_map(|(path, fields)| Some((id(path)?, fields.clone()))),
@@ -48,7 +48,7 @@ pub(super) fn check_network(
     let error =
         ApiError::new(ErrorCode::BadRequest, message).hint("`peerage guide network` has the rules");
     if is_visible && written.contains_key(&conflict.document) {
-        return Err(RequestError::new(error, conflict.field));
+        return Err(ApiError { field: conflict.field, ..error });
     }
     Err(error.into())
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use peerage_api::backup::BackupContents;
 use peerage_api::settings::{GetDocument, GetHistory, ListDocuments, StampedDocument};
-use peerage_api::{ApiError, ErrorCode, Operation, Outline, is_sealed};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, Outline, is_sealed};
 use peerage_crdt as replica;
 use peerage_node::backup::Backup;
 use serde::Serialize;
@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::failure::{backup_error, bad_name_error};
-use super::{ApiResult, settings};
+use super::settings;
 
 /// Returns a summary of a backup's contents.
 ///

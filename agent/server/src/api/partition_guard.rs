@@ -1,12 +1,10 @@
 //! Messages and checks for a node that may itself be partitioned from the cluster. Such a node does
 //! not claim that other members are gone, and removes a member only with `--force`.
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_node::membership::IsolationDetector;
 use peerage_swim::isolation::{Connectivity, RECONNECT_HINT};
 use peerage_swim::liveness::{MemberStatus, StateReason};
-
-use super::ApiResult;
 
 /// Checks that this node is connected well enough to remove a member without `--force`.
 ///

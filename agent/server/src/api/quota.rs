@@ -1,14 +1,14 @@
 //! Quota usage of the settings on this node, and compaction.
 
 use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::ReplicaHandle;
 
 use super::failure::{require_membership, write_error_to_api};
-use super::{Agent, ApiResult, Serve};
+use super::{Agent, Serve};
 
 /// Returns a replica's quota usage, including the size of its journal.
 pub(super) fn settings_usage(replica: &Replica, journal_bytes: u64) -> SettingsUsage {

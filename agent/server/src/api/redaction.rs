@@ -4,14 +4,14 @@
 //! which the caller did not supply: errors, dry runs, notices and their events.
 
 use peerage_api::audit::{LostField, RevertedDocument};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Field, Path, WriteError};
 use peerage_model::access::{Privilege, Resource, decide, is_allowed_everywhere};
 use peerage_node::replica::WriteFailure;
 use peerage_types::notice::{NoticeTopic, SharedNotice};
 
 use super::failure::write_error_to_api;
-use super::{ApiResult, VisibilityFilter, authorize};
+use super::{VisibilityFilter, authorize};
 
 /// Placeholder for the path of a document that the caller may not read.
 pub(super) const HIDDEN: &str = "(hidden)";

@@ -9,7 +9,7 @@ use peerage_api::resources::{
     GetClusterHistory, GetGuestHistory, GetHost, GetNodeHistory, GetStorageHistory, Host,
     ListUsage, NodeUsage, Range, UsageHistory,
 };
-use peerage_api::{ApiError, ErrorCode, JsonResponse, Operation, Output};
+use peerage_api::{ApiError, ApiResult, ErrorCode, JsonResponse, Operation, Output};
 use peerage_base::task::spawn;
 use peerage_model::access::Caller;
 use peerage_model::guests::GuestKey;
@@ -21,7 +21,7 @@ use super::calls::RemoteOperation;
 use super::failure::require_membership;
 use super::fan_out::FanOut;
 use super::members::list_members;
-use super::{Agent, ApiResult, List, Serve, Target};
+use super::{Agent, List, Serve, Target};
 
 /// A larger cluster is never asked for live values, since that would connect to every node.
 const LIVE_NODES_MAX: usize = 64;

@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_node::membership::Membership;
 use peerage_node::replica::AcknowledgedWrite;
 use peerage_types::id::NodeId;
 use tokio::time::Instant;
-
-use super::ApiResult;
 
 /// How long another node may take to store a revocation.
 const TIMEOUT: Duration = Duration::from_secs(5);

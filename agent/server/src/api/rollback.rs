@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerage_api::rollback::{
     RevertSettings, RollbackOutcome, Verified, VerifyHistory, WrongChange,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::task::spawn_blocking;
 use peerage_cluster::roster::{Roster, unadmitted_signers};
 use peerage_crdt::{
@@ -24,7 +24,7 @@ use super::commit::{commit_until_unchanged, local_only_wait_outcome};
 use super::failure::{require_membership, write_error_to_api};
 use super::redaction::RevertReport;
 use super::write_options::WriteOptions;
-use super::{Agent, ApiResult, Serve, VisibilityFilter, secrets, validation};
+use super::{Agent, Serve, VisibilityFilter, secrets, validation};
 
 /// Maximum number of invalid changes listed in a verification report.
 const INVALID_CHANGES_MAX: usize = 100;

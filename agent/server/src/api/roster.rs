@@ -7,7 +7,7 @@ use peerage_api::members::{
     AcceptMember, Accepted, MemberState, RemoveMember, Removed, RenameMember, Renamed,
 };
 use peerage_api::node::{RenameDataCenter, RenamedDataCenter};
-use peerage_api::{ApiError, ErrorCode, Named};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Named};
 use peerage_cluster::roster::{
     self, Member, MembershipState, NodeName, Roster, datacenter_name, datacenter_path, member_path,
 };
@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::agent::run_to_completion;
 use super::failure::{require_membership, resolve_error_to_api, transaction_error_to_api};
-use super::{Agent, ApiResult, Serve, partition_guard};
+use super::{Agent, Serve, partition_guard};
 
 /// Maximum time to wait for a member's removal to replicate to the online members, including the
 /// removed node.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use peerage_api::schema::{ListSections, SectionInfo};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::Caller;
 use peerage_model::settings::{SECTIONS, Section};
 use serde_json::json;
 
-use super::{Agent, ApiResult, List, Serve};
+use super::{Agent, List, Serve};
 
 impl Serve<ListSections> for Agent {
     async fn serve(&self, _: &Caller, request: ListSections) -> ApiResult<List<SectionInfo>> {

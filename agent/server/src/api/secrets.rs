@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::secrets::{ExposedSecret, ListExposed, USER_PATH_PREFIX};
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{self, DecryptError, Sealer, SecretExposure};
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::failure::write_error_to_api;
 use super::write_options::{RevertScope, WriteOptions};
-use super::{Agent, ApiResult, List, Serve, VisibilityFilter, authorize};
+use super::{Agent, List, Serve, VisibilityFilter, authorize};
 
 /// Maximum number of key holders listed in a message.
 const HOLDERS_LISTED_MAX: usize = 3;

@@ -7,7 +7,7 @@ use peerage_api::section_status::{
     DocumentOnNode, DocumentState, DocumentStatus, ListSectionStatus,
 };
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::network;
@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::apply_status::{STORED_ONLY, redact_hidden_documents};
 use super::failure::{require_membership, write_error_to_api};
-use super::{Agent, ApiResult, List, Serve};
+use super::{Agent, List, Serve};
 
 impl Serve<ListSectionStatus> for Agent {
     async fn serve(

@@ -5,11 +5,9 @@ use std::future::Future;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use futures_util::TryFutureExt as _;
 use peerage_api::events::StreamEntry;
 use peerage_api::{
-    ApiError, JsonResponse, Large, Listed, Operation, Part, Raw, RequestError, RequestResult,
-    Restricted, Shape, Streamed,
+    ApiResult, JsonResponse, Large, Listed, Operation, Part, Raw, Restricted, Shape, Streamed,
 };
 use peerage_model::access::Caller;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -33,37 +31,7 @@ where
         caller: &Caller,
         operation: O,
     ) -> impl Future<Output = ApiResult<Reply<O>>> + Send;
-
-    /// Like [`serve`](Self::serve), but keeps the field and the cause of an error.
-    #[doc(hidden)]
-    fn serve_with_details(
-        &self,
-        caller: &Caller,
-        operation: O,
-    ) -> impl Future<Output = RequestResult<Reply<O>>> + Send {
-        self.serve(caller, operation).err_into::<RequestError>()
-    }
 }
-
-/// A handler whose errors can name a field or a cause, which the released [`Serve`] cannot return.
-/// An operation implements one of the two traits.
-pub trait Handle<O: Operation>
-where
-    O::Answer: ReplyShape,
-{
-    /// Runs the operation, under the same conditions as [`Serve::serve`].
-    ///
-    /// # Errors
-    /// A user-facing error if the operation fails.
-    fn handle(
-        &self,
-        caller: &Caller,
-        operation: O,
-    ) -> impl Future<Output = RequestResult<Reply<O>>> + Send;
-}
-
-/// The result of an API handler.
-pub type ApiResult<T> = Result<T, ApiError>;
 
 /// The type that the handler of an operation returns.
 pub type Reply<O> = <<O as Operation>::Answer as ReplyShape>::Reply;

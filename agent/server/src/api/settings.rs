@@ -4,19 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::RequestError;
 use peerage_api::commit_confirm::UnconfirmedChange;
 use peerage_api::settings::{
     Conflict, Document, Edit, FieldMeta, Fields, GetDocument, GetHistory, HistoryEntry,
     ListConflicts, ListDocuments, LosingEdit, RemoveDocument, Revert, SetFields, SettleConflict,
     StampedDocument, WriteOutcome, WrittenChange,
 };
-use peerage_api::{ApiError, ErrorCode, RequestResult, Span};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
 use peerage_cluster::roster::Roster;
+use peerage_crdt as replica;
 use peerage_crdt::change::INLINE_BYTES_MAX;
-use peerage_crdt::{
-    self as replica, Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, TrialMode,
-};
+use peerage_crdt::{Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, TrialMode};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::Caller;
 use peerage_model::settings;
@@ -27,12 +25,12 @@ use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
-use super::commit::{commit_and_wait, commit_with_details, single_write_outcome};
+use super::commit::{commit_and_wait, commit_boxed, single_write_outcome};
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::network_records::with_network_records;
 use super::template_syntax::check_templates;
 use super::write_options::{RevertScope, WriteOptions};
-use super::{Agent, ApiResult, Handle, Lazy, List, Serve, VisibilityFilter, secrets, validation};
+use super::{Agent, Lazy, List, Serve, VisibilityFilter, secrets, validation};
 
 /// Estimated size of one field's metadata (author and time), in bytes.
 const META_BYTES: usize = 160;
@@ -226,8 +224,8 @@ fn document_as_of(
     Ok(Lazy::from_value(document))
 }
 
-impl Handle<SetFields> for Agent {
-    async fn handle(&self, caller: &Caller, request: SetFields) -> RequestResult<WriteOutcome> {
+impl Serve<SetFields> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetFields) -> ApiResult<WriteOutcome> {
         set_fields(&self.node, &self.visibility_filter(caller), request).await
     }
 }
@@ -236,7 +234,7 @@ async fn set_fields(
     node: &Node,
     visibility: &VisibilityFilter,
     request: SetFields,
-) -> RequestResult<WriteOutcome> {
+) -> ApiResult<WriteOutcome> {
     let wait = request.wait;
     let timeout = request.timeout;
     let secret = request.secret;
@@ -244,10 +242,10 @@ async fn set_fields(
     let underlay = HostUnderlay(require_membership(node)?);
     let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
         let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
-        let edits = validation::prepare_with_details(replica, vec![edit], options)?;
+        let edits = validation::prepare_edits(replica, vec![edit], options)?;
         Ok(with_network_records(edits, replica, views, &underlay))
     };
-    let outcome = commit_with_details(node, visibility, wait, timeout, Box::new(decide)).await?;
+    let outcome = commit_boxed(node, visibility, wait, timeout, Box::new(decide)).await?;
     Ok(single_write_outcome(outcome)?)
 }
 
@@ -257,19 +255,6 @@ impl Agent {
     /// # Errors
     /// The write would be rejected.
     pub async fn validate_write(&self, caller: &Caller, request: SetFields) -> ApiResult<()> {
-        self.validate_with_details(caller, request).await.map_err(RequestError::into_plain)
-    }
-
-    /// Like [`validate_write`](Self::validate_write), with an error that names its field.
-    ///
-    /// # Errors
-    /// The write would be rejected.
-    #[doc(hidden)]
-    pub async fn validate_with_details(
-        &self,
-        caller: &Caller,
-        request: SetFields,
-    ) -> RequestResult<()> {
         super::rights::authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
         let visibility = self.visibility_filter(caller);
         let secret = request.secret;
@@ -280,13 +265,13 @@ impl Agent {
                 dry_run: true,
                 ..WriteOptions::new(&visibility)
             };
-            validation::prepare_with_details(replica, vec![edit], options).map(drop)
+            validation::prepare_edits(replica, vec![edit], options).map(drop)
         };
         require_membership(&self.node)?.replica.read(validate).await.map_err(write_error_to_api)?
     }
 }
 
-async fn parse_edit(node: &Node, request: SetFields) -> RequestResult<(Path, replica::Edit)> {
+async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica::Edit)> {
     let SetFields { path, set, unset, if_match, try_for, .. } = request;
     if set.is_empty() && unset.is_empty() {
         return Err(ApiError::new(
@@ -429,7 +414,7 @@ async fn resolve_conflict(
         set: value.iter().map(|value| (field.clone(), value.clone())).collect(),
         ..replica::Edit::default()
     };
-    check_templates(node, [(&at, &given)]).await.map_err(RequestError::into_plain)?;
+    check_templates(node, [(&at, &given)]).await?;
     let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
         let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
         let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);

@@ -3,18 +3,18 @@
 use peerage_api::snapshots::{
     AcceptedJob, AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SnapshotList,
 };
-use peerage_api::{Operation as _, RequestResult};
+use peerage_api::{ApiResult, Operation as _};
 use peerage_guest::vm::snapshot::SnapshotChange;
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::GuestKey;
 
-use super::{Agent, ApiResult, Handle, Serve, Target};
+use super::{Agent, Serve, Target};
 
-impl Handle<ListSnapshots> for Agent {
-    async fn handle(&self, caller: &Caller, request: ListSnapshots) -> RequestResult<SnapshotList> {
+impl Serve<ListSnapshots> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListSnapshots) -> ApiResult<SnapshotList> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = ListSnapshots { node: other.id.to_string(), ..request };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
         let ListSnapshots { engine, key, .. } = request;
         self.vms.list_snapshots(&self.guests.local_guest(&GuestKey { engine, key }).await?).await
@@ -25,7 +25,7 @@ impl Serve<AddSnapshot> for Agent {
     async fn serve(&self, caller: &Caller, request: AddSnapshot) -> ApiResult<AcceptedJob> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = AddSnapshot { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
         let AddSnapshot { engine, key, snapshot: name, description, memory, .. } = request;
         self.change_snapshots(
@@ -42,7 +42,7 @@ impl Serve<RollBackSnapshot> for Agent {
         self.visibility_filter(caller).authorize(Privilege::GuestPower.on(request.resource()))?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = RollBackSnapshot { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
         let RollBackSnapshot { engine, key, snapshot: name, discard, .. } = request;
         let change = if discard.is_empty() {
@@ -58,7 +58,7 @@ impl Serve<RemoveSnapshot> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveSnapshot) -> ApiResult<AcceptedJob> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = RemoveSnapshot { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
         let RemoveSnapshot { engine, key, snapshot, .. } = request;
         self.change_snapshots(caller, GuestKey { engine, key }, SnapshotChange::Remove(snapshot))

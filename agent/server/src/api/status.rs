@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use peerage_api::node::{
-    CheckJoin, ClockStatus, Create, CreateDataCenter, Created, Departure, GetStatus, IdentityReset,
-    Join, JoinCheck, JoinChecks, JoinStep, Joined, Leave, Meet, Notice, ReconnectOutcome,
-    ResetIdentity, SettingsSummary, Status, Traffic, UnreachedSeed, Web,
+    self as api, CheckJoin, ClockStatus, Create, CreateDataCenter, Created, Departure, GetStatus,
+    IdentityReset, Join, JoinCheck, JoinChecks, JoinStep, Joined, Leave, Meet, Notice,
+    ReconnectOutcome, ResetIdentity, SettingsSummary, Status, Traffic, UnreachedSeed, Web,
 };
-use peerage_api::{ApiError, ErrorCode, Named, node as api};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Named};
 use peerage_cluster::admission::check::Check;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_crdt::Actor;
@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use super::agent::run_to_completion;
 use super::failure::{node_error, require_membership, write_error_to_api};
 use super::redaction::NoticeFilter;
-use super::{Agent, ApiResult, Serve, VisibilityFilter, WebStatus, members, quota};
+use super::{Agent, Serve, VisibilityFilter, WebStatus, members, quota};
 
 /// How long the status waits for the end of a membership to complete.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(8);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use peerage_api::ApiResult;
 use peerage_api::storage::{ListStorage, StorageOnNode, StorageState, StorageStatus};
 use peerage_cluster::roster::{Member, Roster};
 use peerage_crdt::{Document, Path, Replica};
@@ -10,7 +11,7 @@ use peerage_model::settings::{TYPE, applies_to_node, effective_fields};
 use peerage_types::id::NodeId;
 
 use super::failure::{require_membership, write_error_to_api};
-use super::{Agent, ApiResult, List, Serve};
+use super::{Agent, List, Serve};
 
 const SECTION: &str = "storage/";
 

@@ -5,14 +5,13 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::Span;
 use peerage_api::events::{Event, FollowEvents, StreamEntry, WatchSettings, WatchedChange};
+use peerage_api::{ApiResult, Span};
 use peerage_base::task::spawn;
 use peerage_crdt::SignedChange;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::Caller;
-use peerage_node::feed::FeedEvent;
-use peerage_node::feed::{FeedEntry, FeedMessage, FeedSubscription};
+use peerage_node::feed::{FeedEntry, FeedEvent, FeedMessage, FeedSubscription};
 use peerage_node::node::Node;
 use peerage_node::tasks::StoredEvent;
 use tokio::sync::mpsc;
@@ -26,8 +25,7 @@ use super::settings::{
     written_change_to_api,
 };
 use super::{
-    Agent, ApiResult, ItemStream, Lazy, Serve, StreamLimits, StreamStep, VisibilityFilter,
-    authorize_operation,
+    Agent, ItemStream, Lazy, Serve, StreamLimits, StreamStep, VisibilityFilter, authorize_operation,
 };
 
 /// Maximum number of stream items queued for one client. The limit is low because each item retains

@@ -7,8 +7,7 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use peerage_api::RequestError;
-use peerage_api::{ApiError, ErrorCode, Operation, RequestResult, TaskSpec};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, TaskSpec};
 use peerage_model::access::{Caller, Privilege, PrivilegeArea, Requirement, Resource, decide};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::tasks::RunningTask;
@@ -16,7 +15,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::rights::authorize_operation;
-use super::{Agent, ApiResult, Reply, ReplyShape, Serve};
+use super::{Agent, Reply, ReplyShape, Serve};
 
 /// The fields that name what an operation on users and permissions applies to.
 const ACCESS_TARGETS: [&str; 10] =
@@ -51,7 +50,7 @@ impl Agent {
         &'a self,
         caller: &'a Caller,
         request: O,
-    ) -> BoxFuture<'a, RequestResult<Reply<O>>>
+    ) -> BoxFuture<'a, ApiResult<Reply<O>>>
     where
         O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
@@ -65,29 +64,13 @@ impl Agent {
     /// # Errors
     /// Any error of the authorization or of the operation.
     #[doc(hidden)]
-    pub async fn submit_form<O>(&self, caller: &Caller, request: O) -> RequestResult<Reply<O>>
-    where
-        O: Operation<Answer: ReplyShape>,
-        Self: Serve<O>,
-    {
-        authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
-        self.serve_and_record_unless(caller, request, &REFUSED_ENTRY).await
-    }
-
-    /// Like [`submit_form`](Self::submit_form), without the field and the cause of an error.
-    ///
-    /// # Errors
-    /// Any error of the authorization or of the operation.
-    #[doc(hidden)]
     pub async fn serve_form<O>(&self, caller: &Caller, request: O) -> ApiResult<Reply<O>>
     where
         O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
     {
         authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
-        self.serve_and_record_unless(caller, request, &REFUSED_ENTRY)
-            .await
-            .map_err(RequestError::into_plain)
+        self.serve_and_record_unless(caller, request, &REFUSED_ENTRY).await
     }
 
     /// This is compiled for each operation, so all that does not depend on its type is in
@@ -97,7 +80,7 @@ impl Agent {
         caller: &'a Caller,
         request: O,
         unrecorded: &'static [ErrorCode],
-    ) -> BoxFuture<'a, RequestResult<Reply<O>>>
+    ) -> BoxFuture<'a, ApiResult<Reply<O>>>
     where
         O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
@@ -114,7 +97,7 @@ impl Agent {
             };
             let mut reply = None;
             let handler = async {
-                reply = Some(self.serve_with_details(caller, request).await?);
+                reply = Some(self.serve(caller, request).await?);
                 Ok(())
             };
             run_and_record(Box::pin(handler), recorded, unrecorded).await?;
@@ -197,10 +180,10 @@ impl Agent {
 
 /// Runs a handler, and ends the request's task with the result. The `unrecorded` errors discard it.
 async fn run_and_record(
-    handler: BoxFuture<'_, RequestResult<()>>,
+    handler: BoxFuture<'_, ApiResult<()>>,
     recorded: Option<RecordedRequest>,
     unrecorded: &[ErrorCode],
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     let Some(RecordedRequest { mut task, fields, is_rate_limited }) = recorded else {
         return handler.await;
     };

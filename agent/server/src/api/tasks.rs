@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use peerage_api::jobs::{TaskDetails, TaskDetailsPage};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
-use peerage_api::{ApiError, Detailed, ErrorCode, Output, Since};
+use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Output, Since};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Caller, Privilege, Resource, decide};
 use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::calls::RemoteOperation;
 use super::fan_out::{FanOut, MemberError};
 use super::members::list_members;
-use super::{Agent, ApiResult, Serve, Target, VisibilityFilter};
+use super::{Agent, Serve, Target, VisibilityFilter};
 
 const DEFAULT_LIMIT: u32 = 50;
 

@@ -2,7 +2,7 @@
 //!
 //! This cannot be part of the transaction, because untrusted templates are compiled in a subprocess.
 
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_node::node::Node;
 use peerage_services::apply::find_syntax_error;
@@ -14,7 +14,7 @@ use super::failure::{require_membership, write_error_to_api};
 pub(super) async fn check_templates<'e>(
     node: &Node,
     edits: impl IntoIterator<Item = (&'e Path, &'e Edit)>,
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     let text_of = |(path, edit): (&Path, &Edit)| {
         let text = edit.set.get("text").filter(|_| path.begins_with("templates/"))?;
         Some((path.clone(), text.as_str()?.to_owned()))

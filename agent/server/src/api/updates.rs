@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::StreamExt as _;
 use peerage_api::members::Member;
 use peerage_api::updates::{GetUpdates, ListUpdates, NODES_TIMEOUT, NodeUpdates, UpdateDetails};
-use peerage_api::{ApiError, Detailed, ErrorCode, Operation as _};
+use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Operation as _};
 use peerage_model::access::{Caller, Resource};
 use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_types::features::Feature;
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::failure::require_membership;
 use super::fan_out::{FanOut, MemberError};
 use super::members::list_members;
-use super::{Agent, ApiResult, List, Serve, Target, authorize};
+use super::{Agent, List, Serve, Target, authorize};
 
 /// Many nodes are asked at once, since each may take seconds to read its package lists.
 const LIMITS: FanOut = FanOut { asks_suspects: true, ..FanOut::new(128, NODES_TIMEOUT) };

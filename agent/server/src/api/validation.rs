@@ -5,7 +5,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
 use peerage_model::settings::{self, FieldProblem, Section, Violation, ViolationKind};
@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::network_validation::check_network;
 use super::redaction::hidden_document_error;
 use super::write_options::{RevertScope, WriteOptions};
-use super::{ApiResult, VisibilityFilter, secrets};
+use super::{VisibilityFilter, secrets};
 
 /// Maximum number of violations or referring documents listed in one error message.
 const LISTED_MAX: usize = 8;
@@ -37,15 +37,6 @@ pub(super) fn prepare_edits(
     edits: Edits,
     options: WriteOptions,
 ) -> ApiResult<Edits> {
-    prepare_with_details(replica, edits, options).map_err(RequestError::into_plain)
-}
-
-/// Like [`prepare_edits`], with an error that names its field.
-pub(super) fn prepare_with_details(
-    replica: &Replica,
-    edits: Edits,
-    options: WriteOptions,
-) -> RequestResult<Edits> {
     let visibility = options.visibility;
     let edits: Edits = edits
         .into_iter()
@@ -212,7 +203,7 @@ pub(super) fn dangling_references(
 
 /// Validates edits against user-defined schemas, including schemas that the same write sets.
 /// Violations that a document already had are tolerated.
-fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> RequestResult<()> {
+fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> ApiResult<()> {
     let is_own = |path: &Path| !path.is_reserved() && settings::may_hold_schema(path.as_str());
     let own = || edits.iter().filter(|(path, _)| is_own(path));
     let Ok(field) = Field::named(settings::SCHEMA) else { return Ok(()) };
@@ -287,7 +278,7 @@ fn check_usable(
     path: &Path,
     before: &settings::Fields,
     now: &settings::Fields,
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     let problems_of = |fields: &settings::Fields| {
         // The placeholders of a webhook need the names of its secrets, but not their values.
         let opened = fields
@@ -404,7 +395,7 @@ pub(super) fn fields_after_edit(
 pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
     path: &Path,
     violations: &[V],
-) -> RequestError {
+) -> ApiError {
     let first: Option<FieldProblem> = violations.first().cloned().map(Into::into);
     let listed = violations
         .iter()
@@ -422,7 +413,7 @@ pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
     };
     let prefix = document_prefix(path.as_str());
     let error = ApiError::new(ErrorCode::BadRequest, format!("{prefix}{listed}{more}")).hint(hint);
-    RequestError::new(error, first.and_then(|problem| problem.field))
+    ApiError { field: first.and_then(|problem| problem.field), ..error }
 }
 
 fn still_referenced_error(

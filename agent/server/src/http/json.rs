@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use peerage_api::{ApiError, RequestError};
+use peerage_api::ApiError;
 use serde::Serialize;
 
 /// Serializes a value to JSON.
@@ -22,14 +22,8 @@ pub(super) fn write_json(bytes: &mut Vec<u8>, value: &impl Serialize) {
 pub(super) fn json_response(status: StatusCode, body: Body) -> Response {
     (status, [(CONTENT_TYPE, "application/json")], body).into_response()
 }
-
 /// Converts an API error to an HTTP response.
 pub fn error_response(error: &ApiError) -> Response {
-    request_error_response(&error.clone().into())
-}
-
-/// Converts an error to an HTTP response that includes its field and its cause.
-pub(super) fn request_error_response(error: &RequestError) -> Response {
     let mut bytes = to_json_bytes(error);
     bytes.push(b'\n');
     let status = StatusCode::from_u16(error.code.http_status());

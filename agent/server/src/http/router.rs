@@ -15,7 +15,7 @@ use peerage_api::images::{SendImage, UploadImage};
 use peerage_api::openapi::OPENAPI;
 use peerage_api::vm_import::UploadVm;
 use peerage_api::{
-    ApiError, ErrorCause, ErrorCode, Method, Operation, Outline, ROOT, RequestResult, operations,
+    ApiError, ApiResult, ErrorCause, ErrorCode, Method, Operation, Outline, ROOT, operations,
 };
 use peerage_model::access::Privilege;
 use serde_json::Value;
@@ -26,7 +26,7 @@ use tower_http::compression::CompressionLayer;
 use super::duplex::DuplexRoutes;
 use super::forward::{ForwardLimiters, forwarding_routes};
 use super::identify::identify_caller;
-use super::json::{error_response, request_error_response};
+use super::json::error_response;
 use super::memory_budget::MemoryBudget;
 use super::request::{
     RawRequest, RequestCaller, decode_and_authorize, limit_page_memory, read_request,
@@ -117,7 +117,7 @@ impl RouterState {
         &self,
         requester: &RequestCaller,
         fields: Value,
-    ) -> RequestResult<Response>
+    ) -> ApiResult<Response>
     where
         Agent: Serve<O>,
     {
@@ -130,7 +130,7 @@ impl RouterState {
 
 /// The type-erased handler of one operation.
 type ErasedHandler =
-    for<'a> fn(&'a RouterState, &'a RequestCaller, Value) -> BoxFuture<'a, RequestResult<Response>>;
+    for<'a> fn(&'a RouterState, &'a RequestCaller, Value) -> BoxFuture<'a, ApiResult<Response>>;
 
 /// Adds a route for a type-erased handler.
 fn add_route(
@@ -159,7 +159,7 @@ fn add_route(
             .await?;
             handle_operation(&router_state, &requester, fields).await
         };
-        answered.await.unwrap_or_else(|error| request_error_response(&error))
+        answered.await.unwrap_or_else(|error| error_response(&error))
     };
     let route = on(filter, handler);
     let router = match PATH_ALIASES.iter().find(|(path, _)| *path == outline.path) {
@@ -178,7 +178,7 @@ async fn path_not_found_response(uri: Uri) -> Response {
          upgrade this node"
     );
     let error = ApiError::new(ErrorCode::NotFound, message).hint(hint);
-    request_error_response(&error.caused_by(ErrorCause::UnknownRoute))
+    error_response(&error.caused_by(ErrorCause::UnknownRoute))
 }
 
 async fn method_not_allowed_response(request: Request) -> Response {

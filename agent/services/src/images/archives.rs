@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use peerage_api::ApiError;
 use peerage_api::archives::{Archive, ArchiveList, ArchiveName, UploadArchive};
 use peerage_api::images::StorageId;
-use peerage_api::{ApiError, RequestError};
 use peerage_guest::vm::import::{ArchiveScope, ImportRequest};
 use peerage_guest::vm::{VmContext, VmOutcome, VmRequest, VmResult};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
@@ -33,7 +33,7 @@ impl Images {
     pub async fn list_archives(&self, scope: ArchiveScope) -> Result<ArchiveList, ApiError> {
         let (location, context) = self.find_archive_storage(&scope.storage).await?;
         let outcome = self.vms.query(VmRequest::Import(ImportRequest::List(scope)), context).await;
-        match outcome.map_err(RequestError::into_plain)? {
+        match outcome? {
             VmOutcome::Archives(archives) => Ok(ArchiveList { location, archives }),
             _ => Err(unexpected_outcome()),
         }
@@ -94,7 +94,7 @@ impl Images {
         let summary =
             format!("removed the archive {}/{name} on {}", location.storage, location.node);
         let request = VmRequest::Import(ImportRequest::Remove(location.storage, name));
-        self.vms.query(request.clone(), context.clone()).await.map_err(RequestError::into_plain)?;
+        self.vms.query(request.clone(), context.clone()).await?;
 
         let vms = self.vms.clone();
         let waiter = self.jobs.start(spec, |job| async move {

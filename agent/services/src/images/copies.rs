@@ -8,7 +8,7 @@ use bytes::Bytes;
 use peerage_api::images::{
     Checksum, Image, ImageName, ImageRef, ImageTask, StorageId, UPLOAD_CHUNK_BYTES,
 };
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{ImageImport, VmEvent, VmRequest};
 use peerage_helper::{VmEvents, VmInput};
 use peerage_jobs::JobContext;
@@ -166,7 +166,7 @@ impl Images {
     ///
     /// # Errors
     /// The image would not fit, or the helper refuses.
-    pub async fn check_room(&self, image: &ImageRef, size: u64) -> RequestResult<()> {
+    pub async fn check_room(&self, image: &ImageRef, size: u64) -> ApiResult<()> {
         let storage = self.find_storage(&image.storage().to_owned().into()).await?;
         let order = ImageImport { size: Some(size), ..storage.order(image.name().as_str()) };
         match self.vms.query(VmRequest::ImportImage(order), storage.context).await {

@@ -12,7 +12,6 @@ mod writer;
 
 use std::sync::Arc;
 
-use peerage_api::RequestError;
 use peerage_api::images::{
     FileName, Image, ImageList, ImageLocation, ImageName, ImageRef, ImageTask, StorageId,
     StoredImage, UploadImage,
@@ -84,7 +83,7 @@ impl Images {
                 }
                 outcome => outcome,
             };
-        let VmOutcome::Images(all) = outcome.map_err(RequestError::into_plain)? else {
+        let VmOutcome::Images(all) = outcome? else {
             return Err(unexpected_outcome());
         };
         let (container_images, images) = all.into_iter().partition(|image| image.name.is_rootfs());

@@ -27,7 +27,7 @@ impl PendingCheck for WeakVms {
         match vms.query_vm(VmRequest::Show(id.clone()), context).await {
             Ok(vm) => Ok(!vm.pending.is_empty()),
             Err(error) if error.cause == Some(ErrorCause::UnmanagedVm) => Ok(false),
-            Err(error) if vms.0.health.is_managed(&id) => Err(error.into_plain()),
+            Err(error) if vms.0.health.is_managed(&id) => Err(error),
             // A host that does not allow VMs, or has no helper, manages none.
             Err(_) => Ok(false),
         }
@@ -40,7 +40,7 @@ impl PendingCheck for WeakVms {
         // The dry run of a change takes the lock. Its other objections do not concern a start.
         let context = vms.settings().await?.context();
         match vms.query(VmRequest::Change(id, Box::default()), context).await {
-            Err(error) if error.code == ErrorCode::Busy => Err(error.into_plain()),
+            Err(error) if error.code == ErrorCode::Busy => Err(error),
             _ => Ok(()),
         }
     }

@@ -3,9 +3,8 @@
 //! A *worker* is a privileged process that carries out one request about a libvirt VM. An *engine*
 //! is the software that runs a guest, such as libvirt or Incus.
 
-use peerage_api::RequestError;
 use peerage_api::snapshots::SNAPSHOT_ENGINES;
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::snapshot::{SnapshotChange, SnapshotList};
 use peerage_guest::vm::{VmDetails, VmId, VmOutcome, VmRequest};
 use peerage_guest::{EngineSnapshot, GuestError, GuestOperation, GuestOutcome};
@@ -25,7 +24,7 @@ impl Vms {
     ///
     /// # Errors
     /// The guest's engine has no snapshots, or root does not allow them.
-    pub async fn list_snapshots(&self, guest: &Guest) -> RequestResult<SnapshotList> {
+    pub async fn list_snapshots(&self, guest: &Guest) -> ApiResult<SnapshotList> {
         let Guest { engine, name, .. } = guest;
         if !SNAPSHOT_ENGINES.contains(engine) {
             let message = format!("{engine} guests have no snapshots");
@@ -61,11 +60,7 @@ impl Vms {
         change: SnapshotChange,
     ) -> Result<VmDetails, ApiError> {
         let context = self.settings().await?.context();
-        into_vm(
-            self.query(VmRequest::ChangeSnapshots(id, change), context)
-                .await
-                .map_err(RequestError::into_plain)?,
-        )
+        into_vm(self.query(VmRequest::ChangeSnapshots(id, change), context).await?)
     }
 
     /// Checks a change, starts its job, and returns the task ID.
@@ -116,7 +111,7 @@ impl Vms {
         if let Some(id) = vm_id(guest) {
             self.plan_snapshot_change(id, change.clone()).await?;
         } else {
-            let snapshots = self.list_snapshots(guest).await.map_err(RequestError::into_plain)?;
+            let snapshots = self.list_snapshots(guest).await?;
             snapshots.check(change).map_err(vm_error)?;
         }
 

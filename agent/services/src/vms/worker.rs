@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use peerage_api::vm_recovery::LEASE_BREAK_TIMEOUT;
-use peerage_api::{ApiError, ErrorCause, ErrorCode, HumanDuration, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode, HumanDuration};
 use peerage_base::task::spawn;
 use peerage_guest::GuestError;
 use peerage_guest::vm::failover::FailoverRequest;
@@ -88,7 +88,7 @@ impl Vms {
     ///
     /// # Errors
     /// The worker's error, or a timeout.
-    pub async fn query(&self, request: VmRequest, context: VmContext) -> RequestResult<VmOutcome> {
+    pub async fn query(&self, request: VmRequest, context: VmContext) -> ApiResult<VmOutcome> {
         let limit = match &request {
             VmRequest::Ownership(OwnershipRequest::TakeOver(_)) => LEASE_BREAK_TIMEOUT,
             _ if request.is_read_only() => READ_TIMEOUT,
@@ -106,7 +106,7 @@ impl Vms {
         request: VmRequest,
         context: VmContext,
         limit: Duration,
-    ) -> RequestResult<VmOutcome> {
+    ) -> ApiResult<VmOutcome> {
         self.query_and_send(request, context, limit, None).await
     }
 
@@ -119,7 +119,7 @@ impl Vms {
         request: ImportRequest,
         context: VmContext,
         head: Option<&[u8]>,
-    ) -> RequestResult<VmOutcome> {
+    ) -> ApiResult<VmOutcome> {
         self.query_and_send(VmRequest::Import(request), context, DRY_RUN_TIMEOUT, head).await
     }
 
@@ -129,7 +129,7 @@ impl Vms {
         mut context: VmContext,
         limit: Duration,
         data: Option<&[u8]>,
-    ) -> RequestResult<VmOutcome> {
+    ) -> ApiResult<VmOutcome> {
         context.is_dry_run = !request.is_read_only();
         match timeout(limit, self.run_query_worker(request, context, data)).await {
             Ok(result) => result,
@@ -142,7 +142,7 @@ impl Vms {
         request: VmRequest,
         context: VmContext,
         data: Option<&[u8]>,
-    ) -> RequestResult<VmOutcome> {
+    ) -> ApiResult<VmOutcome> {
         let permit = self.0.query_limits.semaphore_for(&request).acquire_owned().await;
         if request.transfers_backup() {
             let result = Box::pin(self.restore_from_peer(request, context, None)).await?;
@@ -166,7 +166,7 @@ impl Vms {
         result.map_err(request_error)
     }
 
-    fn query_timeout_error(&self, limit: Duration) -> RequestError {
+    fn query_timeout_error(&self, limit: Duration) -> ApiError {
         let node = self.0.node.name();
         let limit = HumanDuration(limit);
         let message = format!(
@@ -182,11 +182,7 @@ impl Vms {
     ///
     /// # Errors
     /// The worker's error, or a timeout.
-    pub async fn query_vm(
-        &self,
-        request: VmRequest,
-        context: VmContext,
-    ) -> RequestResult<VmDetails> {
+    pub async fn query_vm(&self, request: VmRequest, context: VmContext) -> ApiResult<VmDetails> {
         Ok(into_vm(self.query(request, context).await?)?)
     }
 
@@ -194,7 +190,7 @@ impl Vms {
     ///
     /// # Errors
     /// The worker's error, or a timeout.
-    pub async fn describe_host(&self, kind: Kind, context: VmContext) -> RequestResult<VmHost> {
+    pub async fn describe_host(&self, kind: Kind, context: VmContext) -> ApiResult<VmHost> {
         let request = match kind {
             Kind::Vm => VmRequest::DescribeHost,
             Kind::Container => VmRequest::DescribeContainerHost,
@@ -308,7 +304,7 @@ pub fn vm_error(VmError { kind, message, .. }: VmError) -> ApiError {
 }
 
 /// Converts the error of a worker, and keeps its field and its cause.
-fn request_error(error: VmError) -> RequestError {
+fn request_error(error: VmError) -> ApiError {
     if error.kind == VmErrorKind::Unmanaged {
         return vm_error(error).caused_by(ErrorCause::UnmanagedVm);
     }

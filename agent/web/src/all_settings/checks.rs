@@ -2,10 +2,9 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::Operation as _;
 use peerage_api::members::{Lag, ListLag};
 use peerage_api::rollback::{Verified, VerifyHistory};
-use peerage_server::api::ApiResult;
+use peerage_api::{ApiResult, Operation as _};
 
 use super::render_all_settings_page;
 use crate::view::View;

@@ -6,10 +6,9 @@ use maud::html;
 use peerage_api::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::formats::parse_detecting_format;
 use peerage_api::impact::ListImpact;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::task::spawn_blocking;
 use peerage_model::access::{Privilege, Resource};
-use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
 use super::{

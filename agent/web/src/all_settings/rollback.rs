@@ -10,8 +10,7 @@ use peerage_api::impact::ListImpact;
 use peerage_api::rollback::{RevertSettings, RollbackOutcome};
 use peerage_api::settings::{Document, Fields, ListDocuments};
 use peerage_api::since::SinceError;
-use peerage_api::{ApiError, ErrorCode, Since, Wait};
-use peerage_server::api::ApiResult;
+use peerage_api::{ApiError, ApiResult, ErrorCode, Since, Wait};
 use serde::Deserialize;
 
 use super::{

@@ -9,7 +9,7 @@ use peerage_api::certs::{
     RolloverAccount, UpdateAccount,
 };
 use peerage_api::text::url_encoded;
-use peerage_api::{ApiError, ErrorCode, RequestError};
+use peerage_api::{ApiError, ErrorCode};
 use peerage_model::certs::open_directories;
 use serde::Deserialize;
 
@@ -20,8 +20,7 @@ use super::{
 };
 use crate::icons::Icon;
 use crate::input::{FieldError, Input};
-use crate::page::render_field;
-use crate::page::with_error_status;
+use crate::page::{render_field, with_error_status};
 use crate::table::{Column, SortKey};
 use crate::view::View;
 
@@ -75,7 +74,7 @@ pub(super) async fn add_account(view: View, Form(submitted): Form<AcmeAccountFor
         eab_hmac_key: given(&submitted.eab_hmac_key),
         ca: given(&submitted.ca),
     };
-    match view.submit(request).await {
+    match view.call(request).await {
         Ok(_) => Redirect::to(ACCOUNTS).into_response(),
         Err(error) if error.code == ErrorCode::NeedsForce => {
             render_account_form(&view, &submitted, Some(&error.message), None)
@@ -249,7 +248,7 @@ fn render_account_form(
     view: &View,
     submitted: &AcmeAccountForm,
     terms: Option<&str>,
-    rejection: Option<&RequestError>,
+    rejection: Option<&ApiError>,
 ) -> Response {
     let labels = &view.messages().certs;
     let directory = if submitted.directory == CUSTOM { "custom" } else { "directory" };
@@ -316,10 +315,7 @@ fn render_account_form(
             div.foot { button.btn.primary { (labels.add_account) } a.btn href=(ACCOUNTS) { (view.messages().shell.cancel) } }
         }
     };
-    with_error_status(
-        rejection.map(|rejection| &rejection.error),
-        render_form_page(view, labels.add_account, None, &form),
-    )
+    with_error_status(rejection, render_form_page(view, labels.add_account, None, &form))
 }
 
 fn directory_title(name: &str) -> &str {

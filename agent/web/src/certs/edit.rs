@@ -57,12 +57,12 @@ pub(super) async fn handle_cert_form(
     let mut fields = changes.set.clone();
     let unset = changes.unset.clone();
     let outcome = if button == Button::Save && !draft.has_overtaken(&changes, &current) {
-        view.submit(SetCert { name, fields, unset })
+        view.call(SetCert { name, fields, unset })
             .await
             .map(|cert| Redirect::to(&item_path(CERTS, &cert.name)).into_response())
     } else {
         fields.extend(unset.into_iter().map(|field| (field, serde_json::Value::Null)));
-        view.submit(PlanCert { name, fields, count: None }).await.map(|plan| {
+        view.call(PlanCert { name, fields, count: None }).await.map(|plan| {
             let changes = render_changes(&view, &mut draft, &changes, &current);
             page.render_around(&view, &draft, true, &render_plan_panel(&view, &changes, &plan))
         })

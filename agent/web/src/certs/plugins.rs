@@ -96,7 +96,7 @@ pub(super) async fn save_plugin(view: View, Form(pairs): Form<Vec<(String, Strin
     }
     if errors.is_empty() {
         match view
-            .submit(SetPlugin { name: draft.id.clone(), fields: changes.set, unset: changes.unset })
+            .call(SetPlugin { name: draft.id.clone(), fields: changes.set, unset: changes.unset })
             .await
         {
             Ok(_) => return Redirect::to(PLUGINS).into_response(),

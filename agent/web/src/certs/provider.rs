@@ -6,7 +6,7 @@ use axum::extract::{Form, Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::certs::{AcmePlugin, ListPlugins, SetPlugin};
-use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::certs::{DnsProvider, ProviderVariable};
 use peerage_model::settings::{TYPE, is_provider_variable};
 use serde_json::json;
@@ -76,7 +76,7 @@ fn unknown_provider(view: &View) -> Response {
 }
 
 impl ProviderForm {
-    async fn save(&self, view: &View) -> RequestResult<()> {
+    async fn save(&self, view: &View) -> ApiResult<()> {
         if let Err(error) = self.provider.check_data(&self.data) {
             let rejection = ApiError::new(ErrorCode::BadRequest, error.to_string());
             return Err(rejection.at(error.variable()));
@@ -91,12 +91,10 @@ impl ProviderForm {
             }
             fields.insert(TYPE.to_owned(), self.provider.name().into());
         }
-        view.submit(SetPlugin { name: self.name.clone(), fields, unset: Vec::new() })
-            .await
-            .map(drop)
+        view.call(SetPlugin { name: self.name.clone(), fields, unset: Vec::new() }).await.map(drop)
     }
 
-    fn render(&self, view: &View, rejection: Option<&RequestError>) -> Response {
+    fn render(&self, view: &View, rejection: Option<&ApiError>) -> Response {
         let labels = &view.messages().certs;
         let field_inputs = Vec::from_iter(
             self.provider
@@ -136,7 +134,7 @@ impl ProviderForm {
             }
         };
         with_error_status(
-            rejection.map(|rejection| &rejection.error),
+            rejection,
             render_form_page(
                 view,
                 if self.is_new { labels.add_plugin } else { &self.name },

@@ -11,9 +11,9 @@ use peerage_api::consoles::{
     ConsoleKind, GuestConsole, ListConsoles, UnsupportedError, console_error,
 };
 use peerage_api::guests::{Engine, GetGuest, Guest, State};
-use peerage_api::{ApiError, ROOT};
+use peerage_api::{ApiError, ApiResult, ROOT};
 use peerage_model::access::{Privilege, Requirement, Resource};
-use peerage_server::api::{Agent, ApiResult, authorize};
+use peerage_server::api::{Agent, authorize};
 use peerage_server::http::{ConsolePage, require_caller};
 
 use self::libraries::Library;

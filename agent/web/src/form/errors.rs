@@ -1,7 +1,7 @@
 //! Validates a draft, and attributes each error to a field.
 
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode, RequestError};
+use peerage_api::{ApiError, ErrorCode};
 use peerage_model::settings::{self, FieldProblem, Kind, Violation, ViolationKind, Widget};
 use peerage_model::validation::find_problems;
 use peerage_types::released::document_prefix;
@@ -86,7 +86,7 @@ impl FormErrors {
     }
 
     /// Returns the errors for a write that the API rejected.
-    pub(crate) fn rejected(draft: &Draft, error: RequestError) -> Self {
+    pub(crate) fn rejected(draft: &Draft, error: ApiError) -> Self {
         let mut errors = Self::default();
         errors.add_api_error(draft, error);
         errors
@@ -112,13 +112,13 @@ impl FormErrors {
         self.fields.push(FieldError { name: name.to_owned(), text: ErrorText::Localized(text) });
     }
 
-    fn add_api_error(&mut self, draft: &Draft, rejection: RequestError) {
+    fn add_api_error(&mut self, draft: &Draft, rejection: ApiError) {
         let has_id_input = draft.is_new && draft.section.id.is_some();
         let name = match rejection.field.as_deref() {
             Some(field) if draft.rules().into_iter().any(|rule| rule.name == field) => field,
             Some("name") if has_id_input => ID,
             _ => {
-                self.general = Some(rejection.error);
+                self.general = Some(rejection);
                 return;
             }
         };

@@ -16,10 +16,10 @@ use peerage_api::migration::MigrateGuest;
 use peerage_api::snapshots::AddSnapshot;
 use peerage_api::text::url_encoded;
 use peerage_api::vm_backups::BackUpVm;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::task::spawn;
 use peerage_model::access::Caller;
-use peerage_server::api::{Agent, ApiResult};
+use peerage_server::api::Agent;
 use serde::de::IgnoredAny;
 use tokio::time::sleep;
 

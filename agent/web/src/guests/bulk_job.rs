@@ -8,9 +8,8 @@ use peerage_api::members::MemberState;
 use peerage_api::migration::MigrateGuest;
 use peerage_api::snapshots::{AddSnapshot, SNAPSHOT_ENGINES};
 use peerage_api::vm_backups::BackUpVm;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::Privilege;
-use peerage_server::api::ApiResult;
 
 use super::batch::{self, ActionLabel, JobRequest};
 use super::components::{Rows, Statistics, TOPIC, guest_list_url, render_guest_table};

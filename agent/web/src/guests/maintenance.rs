@@ -4,12 +4,12 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_api::ApiResult;
 use peerage_api::guests::{
     DrainDetails, DrainReport, EndMaintenance, Engine, StartDrain, StepOutcome,
 };
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Privilege, Resource};
-use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
 use super::components::TOPIC;

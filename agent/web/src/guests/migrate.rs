@@ -10,9 +10,9 @@ use peerage_api::images::ListImageStorages;
 use peerage_api::migration::{
     CheckKind, CheckResult, MigrateGuest, MigrationCandidate, MigrationCheck, MigrationTask,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
-use peerage_server::api::{ApiResult, NodeOutline};
+use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 
 use super::vms::follow_job;

@@ -6,9 +6,8 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::guests::{Action, Guest, PowerRequirement, Powered};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::Privilege;
-use peerage_server::api::ApiResult;
 
 use super::components::{
     Rows, Statistics, TOPIC, action_label, guest_list_url, render_guest_table,

@@ -6,9 +6,8 @@ use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 use peerage_api::guests::{Action, Guest, PowerRequirement, ResetGuest};
 use peerage_api::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::Privilege;
-use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
 use super::power_runner::{new_operation_id, run_on_one_guest};

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use peerage_api::ErrorCode;
 use peerage_api::guests::{Action, Guest, PowerGuest, Powered, StartPowerTask};
 use peerage_api::jobs::FollowTask;
 use peerage_api::tasks::TaskStatus;
+use peerage_api::{ApiResult, ErrorCode};
 use peerage_base::task::spawn;
 use peerage_model::access::Caller;
-use peerage_server::api::{Agent, ApiResult};
+use peerage_server::api::Agent;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -11,9 +11,10 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::get;
 use maud::{Markup, html};
+use peerage_api::ApiResult;
 use peerage_api::guests::{Engine, GetGuest, Guest};
 use peerage_api::logs::{GetAgentLog, GetGuestLog, LINES_MAX, LogLine, LogPage};
-use peerage_server::api::{Agent, ApiResult};
+use peerage_server::api::Agent;
 
 use super::menu::Page;
 use super::page::with_error_status;

@@ -5,7 +5,7 @@ use peerage_api::access::{
     RemoveRole, RemoveUser, RevokeToken, SetGroup, SetRole, SetUser, SignOut,
 };
 use peerage_api::realms::RemoveRealm;
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult, Span};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode, Span};
 
 use super::can_i::normalize_path;
 use super::draft::{SubmittedFields, original_field_name};
@@ -27,7 +27,7 @@ pub(super) async fn run_form_action(
     action: &str,
     current_page: &PermissionsPage,
     submitted: &SubmittedFields,
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     check_repeated(
         view,
         submitted.field_value("password"),
@@ -60,7 +60,7 @@ pub(super) async fn run_form_action(
             let rights = (rights.join(" ")
                 != submitted.field_value(&original_field_name("rights")))
             .then_some(rights);
-            view.submit(SetRole { role, name, comment, rights }).await.map(drop)
+            view.call(SetRole { role, name, comment, rights }).await.map(drop)
         }
         _ => run_add_action(view, action, submitted).await,
     }
@@ -71,23 +71,19 @@ async fn run_remove_action(
     action: &str,
     id: String,
     try_for: Option<Span>,
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     match action {
-        "end" => view.submit(RemoveGrant { id, try_for }).await.map(drop),
-        "revoke" => view.submit(RevokeToken { token: id }).await.map(drop),
-        "remove-user" => view.submit(RemoveUser { user: id }).await.map(drop),
-        "remove-group" => view.submit(RemoveGroup { group: id }).await.map(drop),
-        "remove-role" => view.submit(RemoveRole { role: id }).await.map(drop),
-        "remove-realm" => view.submit(RemoveRealm { realm: id }).await.map(drop),
+        "end" => view.call(RemoveGrant { id, try_for }).await.map(drop),
+        "revoke" => view.call(RevokeToken { token: id }).await.map(drop),
+        "remove-user" => view.call(RemoveUser { user: id }).await.map(drop),
+        "remove-group" => view.call(RemoveGroup { group: id }).await.map(drop),
+        "remove-role" => view.call(RemoveRole { role: id }).await.map(drop),
+        "remove-realm" => view.call(RemoveRealm { realm: id }).await.map(drop),
         _ => Err(unknown_form_error(action).into()),
     }
 }
 
-async fn run_add_action(
-    view: &View,
-    action: &str,
-    submitted: &SubmittedFields,
-) -> RequestResult<()> {
+async fn run_add_action(view: &View, action: &str, submitted: &SubmittedFields) -> ApiResult<()> {
     let name = submitted.non_empty_value("name").unwrap_or_default();
     let comment = submitted.non_empty_value("comment");
     match action {
@@ -103,19 +99,19 @@ async fn run_add_action(
                 reason: submitted.non_empty_value("reason"),
                 forbid: submitted.non_empty_value("forbid").is_some(),
             };
-            view.submit(request).await.map(drop)
+            view.call(request).await.map(drop)
         }
         "user" => {
             let password =
                 Some(submitted.field_value("password").to_owned()).filter(|text| !text.is_empty());
             let groups = submitted.all_values_owned("groups");
             let request = AddUser { name, password, groups, ..AddUser::default() };
-            view.submit(request).await.map(drop)
+            view.call(request).await.map(drop)
         }
-        "group" => view.submit(AddGroup { name, comment, ..AddGroup::default() }).await.map(drop),
+        "group" => view.call(AddGroup { name, comment, ..AddGroup::default() }).await.map(drop),
         "role" => {
             let rights = submitted.all_values_owned("rights");
-            view.submit(AddRole { name, comment, rights }).await.map(drop)
+            view.call(AddRole { name, comment, rights }).await.map(drop)
         }
         _ => Err(unknown_form_error(action).into()),
     }
@@ -129,7 +125,7 @@ async fn run_user_action(
     user: &str,
     id: String,
     submitted: &SubmittedFields,
-) -> Option<RequestResult<()>> {
+) -> Option<ApiResult<()>> {
     let user = user.to_owned();
     let update = match action {
         "disable" => SetUser { enabled: Some(false), ..SetUser::default() },
@@ -152,15 +148,15 @@ async fn run_user_action(
             let password = submitted.field_value("password").to_owned();
             let revoke_tokens = submitted.non_empty_value("revoke_tokens").is_some();
             let request = ChangePassword { user, password, current, revoke_tokens };
-            return Some(view.submit(request).await.map(drop));
+            return Some(view.call(request).await.map(drop));
         }
-        "sign-out" => return Some(view.submit(SignOut { user }).await.map(drop)),
+        "sign-out" => return Some(view.call(SignOut { user }).await.map(drop)),
         "end-session" => {
-            return Some(view.submit(EndSession { id, user: Some(user) }).await.map(drop));
+            return Some(view.call(EndSession { id, user: Some(user) }).await.map(drop));
         }
         _ => return None,
     };
-    Some(view.submit(SetUser { user, ..update }).await.map(drop))
+    Some(view.call(SetUser { user, ..update }).await.map(drop))
 }
 
 /// Runs an action submitted from a group's page. `id` names a user or a group. Returns `None` if
@@ -171,23 +167,23 @@ async fn run_group_action(
     group: &str,
     id: String,
     submitted: &SubmittedFields,
-) -> Option<RequestResult<()>> {
+) -> Option<ApiResult<()>> {
     let (join, quit) = match action {
         "join" | "nest" => (vec![group.to_owned()], Vec::new()),
         _ => (Vec::new(), vec![group.to_owned()]),
     };
     Some(match action {
         "join" | "quit" => {
-            view.submit(SetUser { user: id, join, quit, ..SetUser::default() }).await.map(drop)
+            view.call(SetUser { user: id, join, quit, ..SetUser::default() }).await.map(drop)
         }
         "nest" | "unnest" => {
-            view.submit(SetGroup { group: id, join, quit, ..SetGroup::default() }).await.map(drop)
+            view.call(SetGroup { group: id, join, quit, ..SetGroup::default() }).await.map(drop)
         }
         "set-group" => {
             let name = submitted.changed_value("name");
             let comment = submitted.changed_value("comment");
             let group = group.to_owned();
-            view.submit(SetGroup { group, name, comment, ..SetGroup::default() }).await.map(drop)
+            view.call(SetGroup { group, name, comment, ..SetGroup::default() }).await.map(drop)
         }
         _ => return None,
     })

@@ -1,8 +1,8 @@
 //! The Effective Permissions panel: checks whether a user has a privilege on a path.
 
 use maud::{Markup, html};
+use peerage_api::ApiResult;
 use peerage_api::access::{CanUser, Verdict};
-use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
 use super::choices::{PATHS, RIGHTS, USERS};

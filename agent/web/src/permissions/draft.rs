@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use maud::{Markup, html};
-use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult, Span};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
 use serde::Deserialize;
 
 use super::return_to::PermissionsPage;
@@ -46,7 +46,7 @@ impl SubmittedFields {
     }
 
     /// Parses a field as a duration. Returns `None` if it is empty.
-    pub(super) fn parse_duration_field(&self, name: &str) -> RequestResult<Option<Span>> {
+    pub(super) fn parse_duration_field(&self, name: &str) -> ApiResult<Option<Span>> {
         let wrong = |error| ApiError::new(ErrorCode::BadRequest, format!("{error}")).at(name);
         self.non_empty_value(name).map(|text| text.parse().map_err(wrong)).transpose()
     }
@@ -75,13 +75,14 @@ pub(super) struct RejectedForm {
 }
 
 impl RejectedForm {
-    pub(super) fn new(
-        form_name: String,
-        submitted: SubmittedFields,
-        rejection: RequestError,
-    ) -> Self {
-        let RequestError { error, field, .. } = rejection;
-        Self { form_name, submitted, error, field, is_shown: AtomicBool::new(false) }
+    pub(super) fn new(form_name: String, submitted: SubmittedFields, rejection: ApiError) -> Self {
+        Self {
+            form_name,
+            submitted,
+            field: rejection.field.clone(),
+            error: rejection,
+            is_shown: AtomicBool::new(false),
+        }
     }
 
     /// Returns the error with the input that it is about.

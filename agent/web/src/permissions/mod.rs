@@ -105,7 +105,7 @@ pub(super) async fn handle_permissions_form(
                 &action,
                 submitted.field_value("id"),
                 &return_page,
-                Some(&error.error),
+                Some(&error),
             )
             .await
         }

@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse as _, Redirect, Response};
 use peerage_api::guests::GetGuest;
 use peerage_api::pools::{AddPool, AddPoolGuest, RemovePool, RemovePoolGuest, SetPool};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 
 use super::draft::SubmittedFields;
 use super::return_to::PermissionsPage;
@@ -23,12 +23,12 @@ pub(super) async fn run_form_action(
     view: &View,
     action: &str,
     submitted: &SubmittedFields,
-) -> Option<RequestResult<Response>> {
+) -> Option<ApiResult<Response>> {
     Some(match (action, submitted.return_page()) {
         (ADD, _) => add_pool(view, submitted).await,
         (SET, PermissionsPage::Pool(pool)) => set_pool(view, pool, submitted).await,
         (REMOVE, PermissionsPage::Pool(pool)) => {
-            let removed = view.submit(RemovePool { pool }).await;
+            let removed = view.call(RemovePool { pool }).await;
             removed.map(|_| Redirect::to(Page::Pools.path()).into_response())
         }
         (ADD_GUEST | REMOVE_GUEST, PermissionsPage::Pool(pool)) => {
@@ -46,29 +46,20 @@ pub(super) fn parse_guest(guest: &str) -> Option<GetGuest> {
     Some(GetGuest { node: node.to_owned(), engine, key: key.to_owned() })
 }
 
-async fn add_pool(view: &View, submitted: &SubmittedFields) -> RequestResult<Response> {
+async fn add_pool(view: &View, submitted: &SubmittedFields) -> ApiResult<Response> {
     let name = submitted.non_empty_value("name").unwrap_or_default();
-    let pool = view.submit(AddPool { name, comment: submitted.non_empty_value("comment") }).await?;
+    let pool = view.call(AddPool { name, comment: submitted.non_empty_value("comment") }).await?;
     Ok(Redirect::to(&pool_url(&pool.id)).into_response())
 }
 
-async fn set_pool(
-    view: &View,
-    pool: String,
-    submitted: &SubmittedFields,
-) -> RequestResult<Response> {
+async fn set_pool(view: &View, pool: String, submitted: &SubmittedFields) -> ApiResult<Response> {
     let name = submitted.changed_value("name");
     let comment = submitted.changed_value("comment");
-    let pool = view.submit(SetPool { pool, name, comment }).await?;
+    let pool = view.call(SetPool { pool, name, comment }).await?;
     Ok(Redirect::to(&pool_url(&pool.id)).into_response())
 }
 
-async fn move_guest(
-    view: &View,
-    action: &str,
-    pool: String,
-    guest: &str,
-) -> RequestResult<Response> {
+async fn move_guest(view: &View, action: &str, pool: String, guest: &str) -> ApiResult<Response> {
     let Some(GetGuest { node, engine, key }) = parse_guest(guest) else {
         let message = view.messages().forms.choose_one;
         return Err(ApiError::new(ErrorCode::BadRequest, message).at("id"));
@@ -76,9 +67,9 @@ async fn move_guest(
     let next = pool_url(&pool);
     let moved = if action == ADD_GUEST {
         // The list of choices says which guests are in another pool.
-        view.submit(AddPoolGuest { pool, node, engine, key, allow_move: true }).await?
+        view.call(AddPoolGuest { pool, node, engine, key, allow_move: true }).await?
     } else {
-        view.submit(RemovePoolGuest { pool, node, engine, key }).await?
+        view.call(RemovePoolGuest { pool, node, engine, key }).await?
     };
     Ok(view.continue_after_warnings(&moved.warnings, &next))
 }

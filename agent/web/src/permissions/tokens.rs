@@ -3,7 +3,7 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::RequestResult;
+use peerage_api::ApiResult;
 use peerage_api::access::{CreateToken, Token};
 use peerage_model::access::{Privilege, Resource};
 
@@ -132,10 +132,7 @@ fn needs_password(view: &View, user: Option<&str>) -> bool {
 }
 
 /// Creates a token and returns its secret.
-pub(super) async fn create_token(
-    view: &View,
-    submitted: &SubmittedFields,
-) -> RequestResult<String> {
+pub(super) async fn create_token(view: &View, submitted: &SubmittedFields) -> ApiResult<String> {
     let user = submitted.non_empty_value("user").unwrap_or_default();
     let request = CreateToken {
         name: submitted.non_empty_value("name").unwrap_or_default(),
@@ -145,7 +142,7 @@ pub(super) async fn create_token(
         current: Some(submitted.field_value("current").to_owned())
             .filter(|current| !current.is_empty()),
     };
-    Ok(view.submit(request).await?.token)
+    Ok(view.call(request).await?.token)
 }
 
 /// Renders the page that shows a new token. It cannot be displayed again.

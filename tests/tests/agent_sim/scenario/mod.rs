@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_server::api::ApiResult;
+use peerage_api::ApiResult;
 use peerage_swim::overlay::{ACTIVE_VIEW_MAX, ACTIVE_VIEW_MIN};
 use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
 use peerage_tests::sim::log::EventLog;

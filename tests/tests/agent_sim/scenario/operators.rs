@@ -4,9 +4,8 @@
 use std::ops::Range;
 
 use peerage_api::invites::Uses;
-use peerage_api::{ErrorCode, Wait};
+use peerage_api::{ApiResult, ErrorCode, Wait};
 use peerage_cluster::roster::Roster;
-use peerage_server::api::ApiResult;
 use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};
 
 use super::faults::HostLifecycle;

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants};
 use peerage_api::guests::Guest;
 use peerage_api::target::Target;
-use peerage_api::{ApiError, Detailed, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_model::access::{
     Caller, Grantee, KnownObjects, Privilege, Resource, is_mistyped_path, unmatched_path_warning,
 };
 use peerage_model::guests::{Engine, Health};
 
-use crate::api::{Agent, ApiResult, Handle, List, Serve, VisibilityFilter};
+use crate::api::{Agent, List, Serve, VisibilityFilter};
 
 /// The objects that a caller may see.
 struct VisibleObjects {
@@ -39,13 +39,13 @@ impl Serve<Detailed<ListGrants>> for Agent {
     }
 }
 
-impl Handle<Detailed<AddGrant>> for Agent {
-    async fn handle(
+impl Serve<Detailed<AddGrant>> for Agent {
+    async fn serve(
         &self,
         caller: &Caller,
         Detailed(request): Detailed<AddGrant>,
-    ) -> RequestResult<CheckedGrant> {
-        let grant = self.handle(caller, request).await?;
+    ) -> ApiResult<CheckedGrant> {
+        let grant = self.serve(caller, request).await?;
         let objects = self.objects_for(caller, &[&grant.path]).await;
         Ok(objects.check(grant))
     }

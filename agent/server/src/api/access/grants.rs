@@ -1,7 +1,7 @@
 //! Handlers that add, list and remove grants.
 
 use peerage_api::access::{self as api, AddGrant, ListGrants, RemoveGrant};
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
@@ -15,7 +15,7 @@ use super::write::{
 };
 use crate::api::failure::resolve_error_to_api;
 use crate::api::settings::parse_trial_duration;
-use crate::api::{Agent, ApiResult, Handle, List, Serve};
+use crate::api::{Agent, List, Serve};
 
 /// Prefix of the IDs of default grants.
 const DEFAULT_ID_PREFIX: &str = "default:";
@@ -98,8 +98,8 @@ fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Gran
     }
 }
 
-impl Handle<AddGrant> for Agent {
-    async fn handle(&self, caller: &Caller, mut request: AddGrant) -> RequestResult<api::Grant> {
+impl Serve<AddGrant> for Agent {
+    async fn serve(&self, caller: &Caller, mut request: AddGrant) -> ApiResult<api::Grant> {
         check_length("the reason", request.reason.as_deref(), REASON_CHARS_MAX)
             .at_field("reason")?;
         if request.until.is_some_and(|span| span.duration().is_zero()) {
@@ -199,9 +199,6 @@ impl Serve<RemoveGrant> for Agent {
                 api::Grant { rests_until: until_ms.map(rfc3339), ..grant_to_api(grant, policy) };
             Ok((removed, vec![(path, ending)]))
         };
-        Ok(commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?
-            .0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }

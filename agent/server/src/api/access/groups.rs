@@ -4,7 +4,7 @@ use peerage_api::access::{
     self as api, AddGroup, AddRole, Gone, ListGroups, ListRoles, RemoveGroup, RemoveRole, SetGroup,
     SetRole,
 };
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_model::access::{
     Access, AccountUpdate, BuiltInRole, COMMENT_CHARS_MAX, Caller, CustomRole, Group, NESTING_MAX,
     Policy, Privilege, PrivilegeSet, RoleRef, Subject,
@@ -17,7 +17,7 @@ use super::write::{
     AccessTxContext, check_length, check_no_deny_rules, commit_access_edits, not_found_error,
     removal_edits, resolve_groups, resolve_groups_to_leave, validate_new_name,
 };
-use crate::api::{Agent, ApiResult, Handle, List, Serve};
+use crate::api::{Agent, List, Serve};
 
 impl Serve<ListGroups> for Agent {
     async fn serve(&self, _: &Caller, _: ListGroups) -> ApiResult<List<api::Group>> {
@@ -50,8 +50,8 @@ fn updated_group_to_api((id, policy): (GroupId, Policy)) -> ApiResult<api::Group
         .ok_or_else(|| not_found_error("group", &id.short()))
 }
 
-impl Handle<AddGroup> for Agent {
-    async fn handle(&self, caller: &Caller, request: AddGroup) -> RequestResult<api::Group> {
+impl Serve<AddGroup> for Agent {
+    async fn serve(&self, caller: &Caller, request: AddGroup) -> ApiResult<api::Group> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
             .at_field("comment")?;
         let id = GroupId(rand::random());
@@ -69,8 +69,8 @@ impl Handle<AddGroup> for Agent {
     }
 }
 
-impl Handle<SetGroup> for Agent {
-    async fn handle(&self, caller: &Caller, request: SetGroup) -> RequestResult<api::Group> {
+impl Serve<SetGroup> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetGroup) -> ApiResult<api::Group> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
             .at_field("comment")?;
         let decide = |tx: &AccessTxContext<'_>, request| {
@@ -124,10 +124,7 @@ impl Serve<RemoveGroup> for Agent {
             let id = group.id.to_string();
             Ok((Gone { name, id, ended }, edits))
         };
-        Ok(commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?
-            .0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }
 
@@ -190,8 +187,8 @@ fn role_names<'a>(
     built_in.map(|role| -> &'a str { role.name() }).chain(own)
 }
 
-impl Handle<AddRole> for Agent {
-    async fn handle(&self, caller: &Caller, request: AddRole) -> RequestResult<api::Role> {
+impl Serve<AddRole> for Agent {
+    async fn serve(&self, caller: &Caller, request: AddRole) -> ApiResult<api::Role> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
             .at_field("comment")?;
         let id = RoleId(rand::random());
@@ -227,8 +224,8 @@ fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomR
     }
 }
 
-impl Handle<SetRole> for Agent {
-    async fn handle(&self, caller: &Caller, request: SetRole) -> RequestResult<api::Role> {
+impl Serve<SetRole> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetRole) -> ApiResult<api::Role> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
             .at_field("comment")?;
         let privileges = request.rights.as_deref().map(parse_privileges).transpose()?;
@@ -265,9 +262,6 @@ impl Serve<RemoveRole> for Agent {
             let id = role.id.to_string();
             Ok((Gone { name, id, ended }, edits))
         };
-        Ok(commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?
-            .0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }

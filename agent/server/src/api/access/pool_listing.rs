@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_api::ApiResult;
 use peerage_api::guests::{Branch, Guest};
 use peerage_api::pools::{self as api, GetPool, ListPools, PoolGuest};
 use peerage_api::target::Target;
@@ -10,7 +11,7 @@ use peerage_model::guests::State;
 use peerage_types::id::{NodeId, PoolId};
 
 use super::write::not_found_error;
-use crate::api::{Agent, ApiResult, List, Serve, VisibilityFilter};
+use crate::api::{Agent, List, Serve, VisibilityFilter};
 
 const AUDIT: Privilege = Privilege::GuestAudit;
 

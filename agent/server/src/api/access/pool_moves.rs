@@ -4,7 +4,7 @@
 //! change would need it if it were made with grants, so it is no way around that privilege.
 
 use peerage_api::pools::{AddPoolGuest, PoolMove, RemovePoolGuest};
-use peerage_api::{ApiError, ErrorCode, RequestError};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::{Caller, GuestPools, Policy, Privilege, Resource};
 use peerage_model::guests::{Engine, GuestKey};
 use peerage_node::replica::Edits;
@@ -12,7 +12,7 @@ use peerage_types::id::{NodeId, PoolId};
 
 use super::pools::find_pool;
 use super::write::{AccessTxContext, commit_access_edits_unchecked};
-use crate::api::{Agent, ApiResult, Serve, authorize};
+use crate::api::{Agent, Serve, authorize};
 
 const MODIFY: Privilege = Privilege::PoolModify;
 
@@ -83,7 +83,7 @@ impl Agent {
         };
         let commit = async {
             let committed = commit_access_edits_unchecked(self, &caller, decide).await;
-            committed.map_err(RequestError::into_plain)
+            committed
         };
         let outcome = self.compare_selections(&caller, &node, commit).await?;
         let ((pool, changed), policy) = outcome.result;

@@ -3,7 +3,7 @@
 use peerage_api::access::Gone;
 use peerage_api::pools::{self as api, AddPool, GetPool, RemovePool, SetPool};
 use peerage_api::vm_backups::JobFilter;
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_model::access::{
     COMMENT_CHARS_MAX, Caller, ExpectedVm, Grant, POOLS_MAX, POOLS_PATH, Policy, Pool, Privilege,
     Resource, Subject,
@@ -16,15 +16,15 @@ use peerage_types::id::PoolId;
 use super::write::{
     AccessTxContext, check_length, commit_access_edits, not_found_error, validate_new_name,
 };
-use crate::api::{Agent, ApiResult, Handle, Serve, VisibilityFilter, authorize};
+use crate::api::{Agent, Serve, VisibilityFilter, authorize};
 
 const MODIFY: Privilege = Privilege::PoolModify;
 
 /// Maximum number of nodes that a warning names.
 const NODES_LISTED_MAX: usize = 5;
 
-impl Handle<AddPool> for Agent {
-    async fn handle(&self, caller: &Caller, request: AddPool) -> RequestResult<api::Pool> {
+impl Serve<AddPool> for Agent {
+    async fn serve(&self, caller: &Caller, request: AddPool) -> ApiResult<api::Pool> {
         check_comment(request.comment.as_deref())?;
         let id = PoolId(rand::random());
         let requester = caller.clone();
@@ -45,8 +45,8 @@ impl Handle<AddPool> for Agent {
     }
 }
 
-impl Handle<SetPool> for Agent {
-    async fn handle(&self, caller: &Caller, request: SetPool) -> RequestResult<api::Pool> {
+impl Serve<SetPool> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetPool) -> ApiResult<api::Pool> {
         check_comment(request.comment.as_deref())?;
         let requester = caller.clone();
         let decide = move |tx: &AccessTxContext<'_>, SetPool { pool, name, comment }| {
@@ -79,7 +79,7 @@ impl Serve<RemovePool> for Agent {
             Ok((Gone { name: pool.name.shown.clone(), id: pool.id.to_string(), ended }, edits))
         };
         let committed = commit_access_edits(self, caller, request, decide).await;
-        Ok(committed.map_err(RequestError::into_plain)?.0)
+        Ok(committed?.0)
     }
 }
 
@@ -135,7 +135,7 @@ pub(super) fn find_pool<'p>(
     Ok(pool)
 }
 
-fn check_comment(comment: Option<&str>) -> RequestResult<()> {
+fn check_comment(comment: Option<&str>) -> ApiResult<()> {
     check_length("the comment", comment, COMMENT_CHARS_MAX).at_field("comment")
 }
 

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use peerage_api::RequestError;
 use peerage_api::access::{
     self as api, CallerInfo, EndSession, GetSelf, HeldPrivilege, LinkMade, ListSessions, MakeLink,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
@@ -23,7 +22,7 @@ use super::write::{
     AccessTxContext, commit_access_edits, commit_access_edits_unchecked, not_found_error,
 };
 use crate::api::members::host_in_url;
-use crate::api::{Agent, ApiResult, List, Serve, WebStatus};
+use crate::api::{Agent, List, Serve, WebStatus};
 
 impl Serve<GetSelf> for Agent {
     async fn serve(&self, caller: &Caller, _: GetSelf) -> ApiResult<CallerInfo> {
@@ -220,8 +219,7 @@ impl Serve<EndSession> for Agent {
             commit_access_edits(self, caller, request, move |tx, _| {
                 Ok(((), vec![end_session_edit(tx, user, id)]))
             })
-            .await
-            .map_err(RequestError::into_plain)?;
+            .await?;
         }
         self.sign_in.end_session(id);
         Ok(session)

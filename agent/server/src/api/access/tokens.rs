@@ -1,8 +1,7 @@
 //! Handlers that create, list and revoke API tokens.
 
-use peerage_api::RequestError;
 use peerage_api::access::{self as api, CreateToken, CreatedToken, ListTokens, RevokeToken};
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult, Span};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode, Span};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Access, ApiToken, Caller, Policy, SCOPES_MAX, Scope, Subject, Token};
@@ -11,7 +10,7 @@ use peerage_types::id::TokenId;
 use super::write::{
     AccessTxContext, commit_access_edits, expiry_ms, find_user, not_found_error, validate_new_name,
 };
-use crate::api::{Agent, ApiResult, Handle, List, Serve};
+use crate::api::{Agent, List, Serve};
 
 /// Default lifetime of a token, in seconds.
 const DEFAULT_TTL_S: u64 = 90 * 24 * 3600;
@@ -63,12 +62,8 @@ fn parse_scope(text: &str, access: &Access, roster: &Roster) -> ApiResult<Scope>
     Ok(Scope::Role(role, place))
 }
 
-impl Handle<CreateToken> for Agent {
-    async fn handle(
-        &self,
-        caller: &Caller,
-        mut request: CreateToken,
-    ) -> RequestResult<CreatedToken> {
+impl Serve<CreateToken> for Agent {
+    async fn serve(&self, caller: &Caller, mut request: CreateToken) -> ApiResult<CreatedToken> {
         if request.scopes.len() > SCOPES_MAX {
             let message = format!("a token can have at most {SCOPES_MAX} scopes");
             return Err(ApiError::new(ErrorCode::BadRequest, message).at("scopes"));
@@ -118,9 +113,6 @@ impl Serve<RevokeToken> for Agent {
             let edit = Token::revoke_edit(tx.audit_stamp);
             Ok((token_to_api(token, tx.policy), vec![(Subject::Token(token.id).path(), edit)]))
         };
-        Ok(commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?
-            .0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }

@@ -1,8 +1,7 @@
 //! Enables and disables TOTP for users.
 
-use peerage_api::RequestError;
 use peerage_api::access::{SetTotp, TotpStatus};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::secrets::Sealer;
 use peerage_model::access::{
     Account, Caller, RECOVERY_CODES, Subject, TotpKey, TotpState, recovery_code,
@@ -12,7 +11,7 @@ use serde_json::json;
 
 use super::users::{is_own_session, sign_out_update, user_edit};
 use super::write::{AccessTxContext, commit_access_edits, find_user};
-use crate::api::{Agent, ApiResult, Serve};
+use crate::api::{Agent, Serve};
 
 impl Serve<SetTotp> for Agent {
     async fn serve(&self, caller: &Caller, mut request: SetTotp) -> ApiResult<TotpStatus> {
@@ -74,10 +73,7 @@ impl Agent {
         })?;
         let policy = self.sign_in.rights().policy();
         check_can_enable_totp(caller, find_user(&policy.access, &request.user)?)?;
-        let name = self
-            .reauthenticate(caller, &mut request.user, request.current.take())
-            .await
-            .map_err(RequestError::into_plain)?;
+        let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let recovery: Vec<String> =
             (0..RECOVERY_CODES).map(|_| recovery_code(rand::random())).collect();
         let recovery_codes = recovery.clone();
@@ -102,18 +98,13 @@ impl Agent {
             edit.set.extend(user_edit(tx, account.id, &sign_out_update()).1.set);
             Ok(((), [(path, edit)].into_iter().chain(sealer.into_new_epoch()).collect()))
         };
-        commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?;
+        commit_access_edits(self, caller, request, decide).await?;
         Ok(TotpStatus { name, in_force: true, key: None, url: None, recovery })
     }
 
     /// Disables TOTP, so that the user signs in with the password alone.
     async fn disable_totp(&self, caller: &Caller, mut request: SetTotp) -> ApiResult<TotpStatus> {
-        let name = self
-            .reauthenticate(caller, &mut request.user, request.current.take())
-            .await
-            .map_err(RequestError::into_plain)?;
+        let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let policy = self.sign_in.rights().policy();
         let account = find_user(&policy.access, &request.user)?;
         if account.codes.is_some() && is_own_session(caller, account) {
@@ -135,9 +126,7 @@ impl Agent {
             })?;
             Ok(((), vec![(Subject::User(account.id).path(), codes.disable_edit())]))
         };
-        commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?;
+        commit_access_edits(self, caller, request, decide).await?;
         Ok(TotpStatus { name, in_force: false, key: None, url: None, recovery: Vec::new() })
     }
 }

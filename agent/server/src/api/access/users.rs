@@ -2,12 +2,11 @@
 
 use std::mem;
 
-use peerage_api::RequestError;
 use peerage_api::access::{
     self as api, AddUser, CanUser, ChangePassword, Gone, ListUsers, PasswordChanged, RemoveUser,
     SetPassword, SetUser, SignOut, SignedOut, Verdict,
 };
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
@@ -22,7 +21,7 @@ use super::write::{
     AccessTxContext, bad_name_error, check_length, commit_access_edits, expiry_ms, find_user,
     not_found_error, removal_edits, resolve_groups, resolve_groups_to_leave, validate_new_name,
 };
-use crate::api::{Agent, ApiResult, Handle, List, Serve};
+use crate::api::{Agent, List, Serve};
 
 impl Serve<ListUsers> for Agent {
     async fn serve(&self, _: &Caller, _: ListUsers) -> ApiResult<List<api::User>> {
@@ -75,7 +74,7 @@ fn taken_user_names(access: &Access, excluded: Option<UserId>) -> impl Iterator<
 
 impl Agent {
     /// Checks the strength of a new password and hashes it.
-    async fn hash_new_password(&self, password: String, user: &str) -> RequestResult<String> {
+    async fn hash_new_password(&self, password: String, user: &str) -> ApiResult<String> {
         let policy = self.sign_in.rights().policy();
         let names = [user, &policy.roster.datacenter_name, &policy.roster.name_of(&policy.me)];
         check_password(&password, &names).map_err(|weak| {
@@ -86,8 +85,8 @@ impl Agent {
     }
 }
 
-impl Handle<AddUser> for Agent {
-    async fn handle(&self, caller: &Caller, mut request: AddUser) -> RequestResult<api::User> {
+impl Serve<AddUser> for Agent {
+    async fn serve(&self, caller: &Caller, mut request: AddUser) -> ApiResult<api::User> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
             .at_field("comment")?;
         check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)
@@ -118,8 +117,8 @@ impl Handle<AddUser> for Agent {
     }
 }
 
-impl Handle<SetUser> for Agent {
-    async fn handle(&self, caller: &Caller, request: SetUser) -> RequestResult<api::User> {
+impl Serve<SetUser> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetUser) -> ApiResult<api::User> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
             .at_field("comment")?;
         check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)
@@ -185,10 +184,7 @@ impl Serve<RemoveUser> for Agent {
             let id = account.id.to_string();
             Ok((Gone { name, id, ended }, edits))
         };
-        Ok(commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?
-            .0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }
 
@@ -200,12 +196,12 @@ impl Serve<SetPassword> for Agent {
     }
 }
 
-impl Handle<ChangePassword> for Agent {
-    async fn handle(
+impl Serve<ChangePassword> for Agent {
+    async fn serve(
         &self,
         caller: &Caller,
         mut request: ChangePassword,
-    ) -> RequestResult<PasswordChanged> {
+    ) -> ApiResult<PasswordChanged> {
         let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let hash = self.hash_new_password(mem::take(&mut request.password), &name).await?;
         let revokes = request.revoke_tokens;
@@ -257,7 +253,7 @@ impl Agent {
         caller: &Caller,
         user: &mut String,
         current: Option<String>,
-    ) -> RequestResult<String> {
+    ) -> ApiResult<String> {
         let access = self.sign_in.rights().policy().access;
         let account = find_user(&access, user).at_field("user")?;
         *user = account.id.to_string();
@@ -306,10 +302,7 @@ impl Serve<SignOut> for Agent {
             let name = account.name.shown.clone();
             Ok((SignedOut { name }, vec![user_edit(tx, account.id, &sign_out_update())]))
         };
-        Ok(commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?
-            .0)
+        Ok(commit_access_edits(self, caller, request, decide).await?.0)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use peerage_api::{ApiError, ErrorCode, Operation, RequestError, RequestResult, Span};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, Span};
 use peerage_crdt::Replica;
 use peerage_model::access::{
     Access, Account, AuditStamp, BadName, Caller, Groups, Policy, Rank, Subject, access_name,
@@ -15,7 +15,7 @@ use peerage_types::time::Hlc;
 
 use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::revocation::wait_for_second_node;
-use crate::api::{Agent, ApiResult, authorize_operation};
+use crate::api::{Agent, authorize_operation};
 
 /// The state that an access-control transaction reads.
 pub(super) struct AccessTxContext<'a> {
@@ -33,8 +33,8 @@ pub(super) async fn commit_access_edits<O: Operation, T: Send + 'static>(
     agent: &Agent,
     caller: &Caller,
     request: O,
-    decide: impl FnOnce(&AccessTxContext<'_>, O) -> RequestResult<(T, Edits)> + Send + 'static,
-) -> RequestResult<(T, Policy)> {
+    decide: impl FnOnce(&AccessTxContext<'_>, O) -> ApiResult<(T, Edits)> + Send + 'static,
+) -> ApiResult<(T, Policy)> {
     let requester = caller.clone();
     let checked = move |tx: &AccessTxContext<'_>| {
         authorize_operation(tx.policy, &requester, &request)?;
@@ -48,8 +48,8 @@ pub(super) async fn commit_access_edits<O: Operation, T: Send + 'static>(
 pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
     agent: &Agent,
     caller: &Caller,
-    decide: impl FnOnce(&AccessTxContext<'_>) -> RequestResult<(T, Edits)> + Send + 'static,
-) -> RequestResult<(T, Policy)> {
+    decide: impl FnOnce(&AccessTxContext<'_>) -> ApiResult<(T, Edits)> + Send + 'static,
+) -> ApiResult<(T, Policy)> {
     let membership = require_membership(&agent.node)?;
     let actor = caller.actor();
     let policy = agent.sign_in.rights().policy();
@@ -76,7 +76,7 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
     });
     let ((answer, is_revocation), write) = transacted.await.map_err(|error| match error {
         TransactionError::Decided(error) => error,
-        TransactionError::Failed(failure) => RequestError::from(write_error_to_api(failure)),
+        TransactionError::Failed(failure) => ApiError::from(write_error_to_api(failure)),
     })?;
     if is_revocation {
         wait_for_second_node(&membership, &write).await?;

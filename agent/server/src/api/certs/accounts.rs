@@ -1,11 +1,10 @@
 //! Handlers for ACME accounts.
 
-use peerage_api::RequestError;
 use peerage_api::certs::{
     AccountState, AcmeAccount, AddAccount, DeactivateAccount, Dropped, GetAccount, ListAccounts,
     RemoveAccount, RolloverAccount, UpdateAccount,
 };
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
 use peerage_model::certs::{
@@ -20,7 +19,7 @@ use super::documents::{
 };
 use crate::api::agent::run_to_completion;
 use crate::api::failure::{require_membership, write_error_to_api};
-use crate::api::{Agent, ApiResult, Handle, List, Serve};
+use crate::api::{Agent, List, Serve};
 
 /// Error hint for when the account key has been stored but the CA has not responded.
 const RETRY_HINT: &str = "the nodes keep retrying: `peerage acme account list` shows the status";
@@ -47,8 +46,8 @@ impl Serve<GetAccount> for Agent {
     }
 }
 
-impl Handle<AddAccount> for Agent {
-    async fn handle(&self, caller: &Caller, request: AddAccount) -> RequestResult<AcmeAccount> {
+impl Serve<AddAccount> for Agent {
+    async fn serve(&self, caller: &Caller, request: AddAccount) -> ApiResult<AcmeAccount> {
         let context = self.cert_context()?;
         let name = request.name.clone();
         document_path(ACCOUNTS, &name).at_field("name")?;
@@ -127,7 +126,7 @@ impl Handle<AddAccount> for Agent {
 }
 
 /// Returns the ACME directory URL for a request, resolving the names of well-known CAs.
-fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> RequestResult<String> {
+fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> ApiResult<String> {
     let name_or_url =
         request.directory.as_deref().or(before.map(|account| account.directory.as_str()));
     let name_or_url = name_or_url.unwrap_or(DIRECTORIES[0].0);
@@ -195,7 +194,7 @@ impl Serve<RolloverAccount> for Agent {
                 let begun = replica.document(&path).and_then(|document| document.value("next-key"));
                 Ok(begun.is_none().then_some((path, edit)).into_iter().collect())
             };
-            self.commit_cert_edits(caller, unless_begun).await.map_err(RequestError::into_plain)?;
+            self.commit_cert_edits(caller, unless_begun).await?;
         }
         let old = self.acme_account(&name)?.key;
         let settled = context.reconcile_account(&name).await;
@@ -257,7 +256,7 @@ impl Agent {
         fields: Value,
     ) -> ApiResult<AcmeAccount> {
         let edits = vec![(document_path(ACCOUNTS, name)?, json_to_edit(fields)?)];
-        self.commit_cert_edits(caller, |_, _| Ok(edits)).await.map_err(RequestError::into_plain)?;
+        self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
         self.account_to_api(caller, name).await
     }
 

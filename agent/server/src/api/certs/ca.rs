@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use peerage_api::RequestError;
 use peerage_api::certs::{Ca, CaRoot, GetCa, InitCa, RotateCa};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::secrets::{SecretExposure, exposed_secrets};
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
@@ -17,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::documents::{bad_request, document_path, failed_error, json_to_edit, refused_error};
 use crate::api::failure::{require_membership, write_error_to_api};
-use crate::api::{Agent, ApiResult, Serve};
+use crate::api::{Agent, Serve};
 
 /// Name of the certificate for the web UI.
 const WEB_UI_CERT: &str = "pages";
@@ -192,7 +191,7 @@ impl Agent {
                 .then_some(edits)
                 .ok_or_else(|| refused_error("the CA was just changed by someone else").into())
         });
-        stored.await.map_err(RequestError::into_plain)?;
+        stored.await?;
         self.serve(caller, GetCa {}).await
     }
 

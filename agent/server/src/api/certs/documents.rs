@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use peerage_api::RequestError;
 use peerage_api::certs::Dropped;
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode, RequestResult, Wait, is_sealed};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Wait, is_sealed};
 use peerage_crdt::{Edit, Field, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::settings::{Section, TYPE};
@@ -17,9 +16,9 @@ use peerage_services::certs::CertContext;
 use crate::api::failure::{
     bad_name_error, require_membership, standalone_error, write_error_to_api,
 };
-use crate::api::validation::prepare_with_details;
+use crate::api::validation::prepare_edits;
 use crate::api::write_options::{RevertScope, WriteOptions};
-use crate::api::{Agent, ApiResult, VisibilityFilter, commit, settings};
+use crate::api::{Agent, VisibilityFilter, commit, settings};
 
 impl Agent {
     pub(super) fn cert_context(&self) -> ApiResult<Arc<CertContext>> {
@@ -51,16 +50,16 @@ impl Agent {
     pub(super) async fn commit_cert_edits(
         &self,
         caller: &Caller,
-        decide: impl FnOnce(&Replica, &Views) -> RequestResult<Edits> + Send + 'static,
-    ) -> RequestResult<()> {
+        decide: impl FnOnce(&Replica, &Views) -> ApiResult<Edits> + Send + 'static,
+    ) -> ApiResult<()> {
         let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
             // Relax validation so that the `type` field of a certificate or plugin, which is
             // normally immutable, can be changed.
             let options =
                 WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(visibility) };
-            prepare_with_details(replica, decide(replica, views)?, options)
+            prepare_edits(replica, decide(replica, views)?, options)
         };
-        commit::commit_with_details(
+        commit::commit_boxed(
             &self.node,
             &self.visibility_filter(caller),
             Wait::Local,
@@ -84,7 +83,7 @@ impl Agent {
             replica.document(&path).filter(|document| document.exists()).ok_or(missing)?;
             Ok(vec![(path, Edit { remove: true, ..Edit::default() })])
         };
-        self.commit_cert_edits(caller, removal).await.map_err(RequestError::into_plain)?;
+        self.commit_cert_edits(caller, removal).await?;
         Ok(Dropped { name })
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use peerage_api::settings::Fields;
-use peerage_api::{AtField as _, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, AtField as _};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_model::access::{Caller, Policy, Privilege, Resource};
 use peerage_model::certs::{CERTS, Catalog, Fleet, Issuer, Spec};
@@ -12,7 +12,7 @@ use peerage_model::settings::{self, FieldProblem, TYPE, deserialize_document};
 use serde_json::Value;
 
 use super::documents::{bad_request, build_edit, document_path, refused_error};
-use crate::api::{ApiResult, authorize, validation};
+use crate::api::{authorize, validation};
 
 /// An edit, and the certificate spec that results from it.
 pub(super) struct Draft {
@@ -35,7 +35,7 @@ impl Draft {
         name: &str,
         (mut set, unset): (Fields, &[String]),
         purpose: Purpose,
-    ) -> RequestResult<Self> {
+    ) -> ApiResult<Self> {
         let path = document_path(CERTS, name).at_field("name")?;
         let catalog = &fleet.catalog;
         let document = replica.document(&path);
@@ -80,7 +80,7 @@ impl Draft {
         let draft = Self { edit: (path, edit), spec };
         if purpose == Purpose::Write {
             draft.validate_spec(fleet, name).map_err(|FieldProblem { field, message: why }| {
-                RequestError::new(refused_error(format!("{CERTS}{name}: {why}")), field)
+                ApiError { field, ..refused_error(format!("{CERTS}{name}: {why}")) }
             })?;
         }
         Ok(draft)

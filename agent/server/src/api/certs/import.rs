@@ -1,12 +1,11 @@
 //! Imports a certificate that another program ordered. Its configuration and the certificate itself
 //! are written in one commit, so that no node starts a new order in between.
 
-use peerage_api::RequestError;
+use peerage_api::ApiResult;
 use peerage_api::certs::{Cert, ImportCert};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::Caller;
-use peerage_model::certs::Issued;
-use peerage_model::certs::{Entry, Key, Shape, Slot, Source};
+use peerage_model::certs::{Entry, Issued, Key, Shape, Slot, Source};
 use peerage_services::certs::KeyAndChain;
 use peerage_services::certs::x509::Chain;
 use serde_json::json;
@@ -14,7 +13,7 @@ use serde_json::json;
 use super::documents::{bad_request, failed_error, refused_error};
 use super::draft::{Draft, Purpose};
 use crate::api::failure::{require_membership, write_error_to_api};
-use crate::api::{Agent, ApiResult, Serve};
+use crate::api::{Agent, Serve};
 
 impl Serve<ImportCert> for Agent {
     async fn serve(&self, caller: &Caller, request: ImportCert) -> ApiResult<Cert> {
@@ -50,9 +49,7 @@ impl Serve<ImportCert> for Agent {
         let (draft, fleet, name) = drafted.await.map_err(write_error_to_api)?;
         let before = fleet.catalog.spec(&name).ok();
         let policy = self.sign_in.rights().policy();
-        let Draft { edit, spec } = draft
-            .map_err(RequestError::into_plain)?
-            .authorize_host_effects(before, &policy, caller)?;
+        let Draft { edit, spec } = draft?.authorize_host_effects(before, &policy, caller)?;
         let slot = Slot { name, node: (spec.shape != Shape::Shared).then_some(fleet.me) };
         let case = fleet.case_with(&slot, &spec).filter(|case| case.nodes.contains(&fleet.me));
         let case = case.ok_or_else(|| {
@@ -80,9 +77,7 @@ impl Serve<ImportCert> for Agent {
                 "keeps the certificate with serial {kept}, because the imported \
                  one ({older}) is older"
             );
-            self.commit_cert_edits(caller, |_, _| Ok(vec![edit]))
-                .await
-                .map_err(RequestError::into_plain)?;
+            self.commit_cert_edits(caller, |_, _| Ok(vec![edit])).await?;
             context.emit_event(&slot.name, &what);
             return self.cert_to_api(&slot.name).await;
         }
@@ -95,7 +90,7 @@ impl Serve<ImportCert> for Agent {
         let issued =
             case.issued_entry(leaf, Key { kind: None, ..key }, Source::Imported, fleet.now_ms);
         let edits = vec![edit, slot.edit([Entry::Issued(issued.into(), material)])];
-        self.commit_cert_edits(caller, |_, _| Ok(edits)).await.map_err(RequestError::into_plain)?;
+        self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
         context.emit_event(&slot.name, &what);
         self.cert_to_api(&slot.name).await
     }

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_api::RequestError;
-use peerage_api::RequestResult;
+use peerage_api::ApiResult;
 use peerage_api::certs::{
     Cert, Dropped, GetCert, ListCerts, OrderCert, Plan, PlanCert, RemoveCert, RevokeCert, SetCert,
 };
@@ -18,7 +17,7 @@ use tokio::time::timeout;
 use super::documents::{bad_request, failed_error, not_found_error, refused_error};
 use super::draft::{Draft, Purpose};
 use crate::api::failure::{require_membership, resolve_error_to_api, write_error_to_api};
-use crate::api::{Agent, ApiResult, Handle, List, Serve};
+use crate::api::{Agent, List, Serve};
 
 /// Maximum number of nodes in a plan.
 const PLAN_NODES_MAX: u32 = 10_000;
@@ -50,12 +49,12 @@ impl Serve<GetCert> for Agent {
     }
 }
 
-impl Handle<SetCert> for Agent {
-    async fn handle(
+impl Serve<SetCert> for Agent {
+    async fn serve(
         &self,
         caller: &Caller,
         SetCert { name, fields, unset }: SetCert,
-    ) -> RequestResult<Cert> {
+    ) -> ApiResult<Cert> {
         let fleet = self.cert_context()?.fleet();
         let own = name.clone();
         let policy = self.sign_in.rights().policy();
@@ -71,12 +70,12 @@ impl Handle<SetCert> for Agent {
     }
 }
 
-impl Handle<PlanCert> for Agent {
-    async fn handle(
+impl Serve<PlanCert> for Agent {
+    async fn serve(
         &self,
         _: &Caller,
         PlanCert { name, fields, count }: PlanCert,
-    ) -> RequestResult<Plan> {
+    ) -> ApiResult<Plan> {
         if count.is_some_and(|count| count > PLAN_NODES_MAX) {
             return Err(bad_request(format!(
                 "a certificate plan can cover at most {PLAN_NODES_MAX} nodes"
@@ -126,9 +125,7 @@ impl Serve<OrderCert> for Agent {
         let slot =
             Slot { name: name.clone(), node: on.and(slots.first()).and_then(|slot| slot.node) };
         let edit = slot.edit([if renew { Entry::Renew(at_ms) } else { Entry::Retry(at_ms) }]);
-        self.commit_cert_edits(caller, |_, _| Ok(vec![edit]))
-            .await
-            .map_err(RequestError::into_plain)?;
+        self.commit_cert_edits(caller, |_, _| Ok(vec![edit])).await?;
         if renew {
             context
                 .emit_event(&name, &format!("is renewed at the request of {}", caller.actor().who));
@@ -173,7 +170,7 @@ impl Serve<RevokeCert> for Agent {
             .iter()
             .map(|(slot, revocation)| slot.edit([Entry::Revocation(revocation.clone())]))
             .collect();
-        self.commit_cert_edits(caller, |_, _| Ok(edits)).await.map_err(RequestError::into_plain)?;
+        self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
         context.emit_event(
             &name,
             &format!("is to be revoked at the request of {}", caller.actor().who),

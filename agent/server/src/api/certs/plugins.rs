@@ -6,7 +6,7 @@ use data_encoding::BASE64URL_NOPAD;
 use peerage_api::certs::{
     AcmePlugin, Dropped, ListPlugins, PluginTest, RemovePlugin, SetPlugin, TestPlugin,
 };
-use peerage_api::{AtField as _, RequestResult};
+use peerage_api::{ApiResult, AtField as _};
 use peerage_model::access::Caller;
 use peerage_model::certs::{Challenge, Issuer, PLUGINS, Plugin};
 use peerage_services::challenges::Claim;
@@ -16,7 +16,7 @@ use super::documents::{
     bad_request, build_edit, document_path, failed_error, not_found_error, refused_error,
 };
 use crate::api::agent::run_to_completion;
-use crate::api::{Agent, ApiResult, Handle, List, Serve};
+use crate::api::{Agent, List, Serve};
 
 /// How long a test waits for its challenge to be visible, in seconds. DNS needs time to propagate,
 /// HTTP does not.
@@ -34,8 +34,8 @@ impl Serve<ListPlugins> for Agent {
     }
 }
 
-impl Handle<SetPlugin> for Agent {
-    async fn handle(&self, caller: &Caller, request: SetPlugin) -> RequestResult<AcmePlugin> {
+impl Serve<SetPlugin> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetPlugin) -> ApiResult<AcmePlugin> {
         let SetPlugin { name, fields, unset } = request;
         let path = document_path(PLUGINS, &name).at_field("name")?;
         let stored = self.commit_cert_edits(caller, move |replica, _| {

@@ -8,6 +8,7 @@ mod vms;
 use std::path::Path;
 use std::time::Duration;
 
+use peerage_api::ApiResult;
 use peerage_api::doctor::{CheckNode, Finding, Level};
 use peerage_api::node::{GetStatus, Status};
 use peerage_api::section_status::{DocumentState, ListSectionStatus};
@@ -17,7 +18,7 @@ use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
 
 use super::status::notice_to_api;
-use super::{Agent, ApiResult, Serve, WebStatus};
+use super::{Agent, Serve, WebStatus};
 
 /// The sections whose documents a node applies to its host.
 const APPLIED_SECTIONS: [&str; 9] = [

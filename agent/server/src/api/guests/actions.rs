@@ -1,7 +1,7 @@
 //! Handlers for the tags of guests and nodes.
 
 use peerage_api::guests::{TagGuest, TagNode, Tagged};
-use peerage_api::{ApiError, ErrorCode, Wait};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
 use peerage_crdt::Replica;
 use peerage_model::access::{Caller, Privilege, Resource, decide};
 use peerage_model::guests::pve_origins::VMID_TAG_PREFIX;
@@ -10,7 +10,7 @@ use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 use peerage_types::released;
 
-use crate::api::{Agent, ApiResult, Serve, commit};
+use crate::api::{Agent, Serve, commit};
 
 impl Serve<TagNode> for Agent {
     async fn serve(

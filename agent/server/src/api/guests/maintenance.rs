@@ -5,7 +5,7 @@ use peerage_api::guests::{
     DrainDetails, DrainNode, DrainReport, DrainStep, EndMaintenance, ResumeNode, StartDrain,
     StepOutcome,
 };
-use peerage_api::{ApiError, ErrorCode, Output, Wait};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Wait};
 use peerage_crdt::Replica;
 use peerage_jobs::JobWaiter;
 use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
@@ -20,7 +20,7 @@ use crate::api::agent::run_to_completion;
 use crate::api::calls::RemoteOperation;
 use crate::api::failure::require_membership;
 use crate::api::rights::authorize;
-use crate::api::{Agent, ApiResult, FeedEvent, Serve, commit};
+use crate::api::{Agent, FeedEvent, Serve, commit};
 
 impl Serve<DrainNode> for Agent {
     async fn serve(&self, caller: &Caller, request: DrainNode) -> ApiResult<DrainReport> {

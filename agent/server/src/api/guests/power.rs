@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peerage_api::guests::{PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask};
 use peerage_api::snapshots::AcceptedJob;
-use peerage_api::{ApiError, ErrorCode, Output, Span};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Span};
 use peerage_model::access::Caller;
 use peerage_model::guests::{DEADLINE_MAX, GuestKey};
 use peerage_services::guests::PowerRequest;
@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::api::calls::{OutgoingCall, RemoteOperation, Target};
-use crate::api::{Agent, ApiResult, FeedEvent, Serve};
+use crate::api::{Agent, FeedEvent, Serve};
 
 /// Maximum length of an operation ID, in bytes.
 const ID_BYTES_MAX: usize = 64;
@@ -68,7 +68,7 @@ impl Serve<ResetGuest> for Agent {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let id = other.id;
             let request = ResetGuest { node: id.to_string(), ..request };
-            let accepted = self.ask_upgraded(caller, other, &request).await;
+            let accepted = self.ask(caller, other, &request).await;
             return accepted.map_err(|error| self.suggest_recovery(error, id, request.engine));
         }
         let guest = GuestKey { engine: request.engine, key: request.key };

@@ -10,7 +10,7 @@ use peerage_api::guests::{
     WatchGuests, WhoHas,
 };
 use peerage_api::target::Target;
-use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
 use peerage_base::task::spawn;
 use peerage_model::access::Caller;
 use peerage_model::guests::{Action, GuestKey, PowerRequirement, mac};
@@ -19,9 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::api::calls::Target as Where;
-use crate::api::{
-    Agent, ApiResult, ItemStream, Lazy, List, Serve, StreamLimits, StreamStep, members,
-};
+use crate::api::{Agent, ItemStream, Lazy, List, Serve, StreamLimits, StreamStep, members};
 
 /// Estimated size of one guest in a response, in bytes.
 const GUEST_BYTES: usize = 1024;

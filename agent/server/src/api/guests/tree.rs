@@ -7,7 +7,7 @@ use peerage_api::guests::{Branch, EngineStatus, Guest, Host};
 use peerage_api::members::MemberState;
 use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Caller, Policy, Privilege, Resource, decide};
 use peerage_model::guests::{
@@ -16,7 +16,7 @@ use peerage_model::guests::{
 use peerage_services::guests::NodeGuests;
 use peerage_types::id::NodeId;
 
-use crate::api::{Agent, ApiResult, members};
+use crate::api::{Agent, members};
 
 const AUDIT: Privilege = Privilege::GuestAudit;
 

@@ -1,6 +1,6 @@
 //! Handlers for the archives of VMs on storages.
 
-use peerage_api::RequestError;
+use peerage_api::ApiResult;
 use peerage_api::archives::{
     ArchiveList, InspectArchive, ListArchiveStorages, ListArchives, RemoveArchive, SourceVm,
     UploadArchive,
@@ -15,7 +15,7 @@ use peerage_services::vms::unexpected_outcome;
 
 use super::placement::FileKind;
 use super::{UploadRequest, UploadSource};
-use crate::api::{Agent, ApiResult, DuplexReply, List, Serve, Target, VisibilityFilter};
+use crate::api::{Agent, DuplexReply, List, Serve, Target, VisibilityFilter};
 
 impl Serve<ListArchiveStorages> for Agent {
     async fn serve(
@@ -33,7 +33,7 @@ impl Serve<ListArchives> for Agent {
             self.locate_archives(caller, &request.storage, request.node.as_deref()).await?
         {
             let request = ListArchives { node: Some(other.id.to_string()), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
         self.images
             .list_archives(self.visibility_filter(caller).archive_scope(&request.storage))
@@ -47,7 +47,7 @@ impl Serve<InspectArchive> for Agent {
             self.locate_archives(caller, &request.storage, request.node.as_deref()).await?
         {
             let request = InspectArchive { node: Some(other.id.to_string()), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
         let (_, context) = self.images.find_archive_storage(request.storage.as_str()).await?;
         let source = ImportSource::Stored(
@@ -64,7 +64,7 @@ impl Serve<InspectArchive> for Agent {
             .vms
             .query_import(ImportRequest::Inspect(source, options.into()), context, None)
             .await;
-        match outcome.map_err(RequestError::into_plain)? {
+        match outcome? {
             VmOutcome::Source(vm) => Ok(*vm),
             _ => Err(unexpected_outcome()),
         }
@@ -77,7 +77,7 @@ impl Serve<RemoveArchive> for Agent {
             self.locate_archives(caller, &request.storage, request.node.as_deref()).await?
         {
             let request = RemoveArchive { node: Some(other.id.to_string()), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
         let task = self
             .images

@@ -12,7 +12,7 @@ use peerage_api::images::{
     Checksum, CopyImage, Image, ImageFormat, ImageRef, ImageTask, ListImages, SendImage,
 };
 use peerage_api::members::{Member, MemberState};
-use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_console::{MessageSocket, Traffic};
 use peerage_jobs::JobContext;
 use peerage_model::access::{Caller, Process};
@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::api::failure::require_membership;
 use crate::api::members::list_members;
-use crate::api::{Agent, ApiResult, Serve, Target};
+use crate::api::{Agent, Serve, Target};
 
 /// Maximum number of nodes that are asked for an image at once.
 const CONCURRENT_REQUESTS_MAX: usize = 32;
@@ -64,7 +64,7 @@ impl Serve<CopyImage> for Agent {
         let target = self.locate_storage(caller, &request.storage, request.node.as_deref()).await?;
         if let Target::There(other) = target {
             let request = CopyImage { node: Some(other.id.to_string()), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         self.visibility_filter(caller).authorize_use(request.storage.path())?;
@@ -75,7 +75,7 @@ impl Serve<CopyImage> for Agent {
             return Err(ApiError::new(ErrorCode::Refused, message)
                 .hint("--node chooses the node that gets the copy"));
         }
-        let source = self.find_remote_image(&image).await.map_err(RequestError::into_plain)?;
+        let source = self.find_remote_image(&image).await?;
 
         let agent = self.clone();
         let copied = image.clone();
@@ -90,7 +90,7 @@ impl Agent {
     pub(in crate::api) async fn find_remote_image(
         &self,
         image: &ImageRef,
-    ) -> RequestResult<RemoteImage> {
+    ) -> ApiResult<RemoteImage> {
         let settings = self.vms.settings().await?;
         let roster = require_membership(&self.node)?.roster();
         let mut members = list_members(&self.node);
@@ -249,7 +249,7 @@ pub(in crate::api) fn own_identity() -> Caller {
 
 /// Returns the error for a search that has found nothing, given the nodes that did not list their
 /// images. It ends the placement of a VM, unless one of the `silent` nodes could still run that VM.
-fn not_found_error(image: &ImageRef, silent: &[&str], unavailable: &[&str]) -> RequestError {
+fn not_found_error(image: &ImageRef, silent: &[&str], unavailable: &[&str]) -> ApiError {
     let mut unknown = [silent, unavailable].concat();
     if unknown.is_empty() {
         let message =

@@ -17,8 +17,10 @@ use peerage_types::features::Feature;
 
 pub(super) use self::copy::{RemoteImage, own_identity};
 pub(super) use self::upload::{UploadRequest, UploadSource};
+use peerage_api::ApiResult;
+
 use super::failure::require_membership;
-use super::{Agent, ApiResult, List, OtherNode, Serve, Target};
+use super::{Agent, List, OtherNode, Serve, Target};
 
 impl Serve<ListCatalog> for Agent {
     async fn serve(&self, _: &Caller, _: ListCatalog) -> ApiResult<List<CatalogImage>> {
@@ -41,7 +43,7 @@ impl Serve<ListImages> for Agent {
             Target::Here => self.images.list(&storage).await,
             Target::There(other) => {
                 let request = ListImages { node: Some(other.id.to_string()), ..request };
-                self.ask_upgraded(caller, other, &request).await
+                self.ask(caller, other, &request).await
             }
         }
     }
@@ -66,7 +68,7 @@ impl Serve<DownloadImage> for Agent {
                     self.check_containers_feature(&other.id)?;
                 }
                 let request = DownloadImage { node: Some(other.id.to_string()), ..request };
-                self.ask_upgraded(caller, other, &request).await
+                self.ask(caller, other, &request).await
             }
         }
     }
@@ -81,7 +83,7 @@ impl Serve<RemoveImage> for Agent {
             }
             Target::There(other) => {
                 let request = RemoveImage { node: Some(other.id.to_string()), ..request };
-                self.ask_upgraded(caller, other, &request).await
+                self.ask(caller, other, &request).await
             }
         }
     }

@@ -4,7 +4,7 @@ use peerage_api::archives::ListArchiveStorages;
 use peerage_api::images::{ImageStorage, ListImageStorages, StorageId};
 use peerage_api::members::Member;
 use peerage_api::storage::StorageState;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{StorageUse, VmError, VmStorage};
@@ -14,7 +14,7 @@ use peerage_services::vms::vm_error;
 use serde_json::Value;
 
 use crate::api::failure::{require_membership, write_error_to_api};
-use crate::api::{Agent, ApiResult, List, Serve, Target, VisibilityFilter};
+use crate::api::{Agent, List, Serve, Target, VisibilityFilter};
 
 /// The privileges on a storage, any of which shows its images.
 const LISTING_PRIVILEGES: [Privilege; 3] =

@@ -3,14 +3,14 @@
 use peerage_api::consoles::Channel;
 use peerage_api::duplex::{Control, Message};
 use peerage_api::images::{SendImage, UPLOAD_WINDOW_BYTES};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_console::{MessageSocket, Traffic};
 use peerage_model::access::Caller;
 use peerage_services::images::ImageSource as _;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 
-use crate::api::{Agent, ApiResult, DuplexClient, DuplexReply, Serve};
+use crate::api::{Agent, DuplexClient, DuplexReply, Serve};
 
 impl Serve<SendImage> for Agent {
     async fn serve(&self, caller: &Caller, request: SendImage) -> ApiResult<DuplexReply> {

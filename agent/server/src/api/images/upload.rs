@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerage_api::duplex::{Control, Duplex, Message};
 use peerage_api::images::{UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES, UploadImage};
-use peerage_api::{ApiError, ErrorCode, Operation};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation};
 use peerage_console::{MessageSocket, RelayEnd, SocketError, Traffic, relay};
 use peerage_model::access::Caller;
 use peerage_services::images::ImageSource;
@@ -20,9 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::is_plain_file;
 use crate::api::agent::FORWARDED_UPLOADS_MAX;
 use crate::api::failure::require_membership;
-use crate::api::{
-    Agent, ApiResult, DuplexClient, DuplexReply, OtherNode, Serve, Target, authorize,
-};
+use crate::api::{Agent, DuplexClient, DuplexReply, OtherNode, Serve, Target, authorize};
 
 /// Capacity of the queue to the job. It holds a whole flow-control window and the end-of-file mark,
 /// so a slow storage leaves no unread data in the mesh.

@@ -8,7 +8,7 @@ use peerage_api::members::MemberState;
 use peerage_api::rollout::{
     CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutStatus, StoppedRollout,
 };
-use peerage_api::{ApiError, Detailed, ErrorCode, Operation, Span, Wait};
+use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Operation, Span, Wait};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_model::rollout::{Progress, Rollout, RolloutRecords, RolloutState};
@@ -18,7 +18,7 @@ use self::start::check_reachable;
 use super::commit::commit_and_wait;
 use super::failure::{require_membership, write_error_to_api};
 use super::members::list_members;
-use super::{Agent, ApiResult, Serve};
+use super::{Agent, Serve};
 
 /// How long a pause or a cancellation waits for the members, in seconds.
 const CONFIRMATION_SECONDS: u64 = 5;

@@ -8,15 +8,15 @@ use peerage_api::guests::{DrainDetails, ListGuests, StartDrain, StepOutcome};
 use peerage_api::members::Member;
 use peerage_api::rollout::{CreateRollout, RolloutStatus, StepPhase};
 use peerage_api::updates::UpdateDetails;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::Caller;
 use peerage_model::updates::{REBOOT, SHUTDOWN, list_removals};
 use peerage_types::text::list_names;
 use tokio::time::timeout;
 
+use crate::api::Agent;
 use crate::api::fan_out::{FanOut, MemberError};
 use crate::api::guests::maintenance::is_unknown_migrate_flag;
-use crate::api::{Agent, ApiResult};
 
 /// The notes, by node ID.
 #[derive(Default)]

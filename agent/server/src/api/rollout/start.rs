@@ -7,7 +7,7 @@ use peerage_api::members::Member;
 use peerage_api::rollout::{CreateRollout, RolloutStatus, StartRollout};
 use peerage_api::target::Target;
 use peerage_api::updates::NodeUpdates;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Actor, Replica};
 use peerage_model::access::{Caller, Privilege};
@@ -23,7 +23,7 @@ use super::status;
 use crate::api::agent::run_to_completion;
 use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::members::list_members;
-use crate::api::{Agent, ApiResult, Serve};
+use crate::api::{Agent, Serve};
 
 /// How long the members may take to store a proposal.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(15);

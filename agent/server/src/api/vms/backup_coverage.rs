@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use peerage_api::ApiResult;
 use peerage_api::guests::Guest;
 use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
@@ -18,7 +19,7 @@ use peerage_model::vm_backups::{BackupJob, BackupRecord};
 use peerage_types::time::is_in_future;
 
 use crate::api::failure::{require_membership, write_error_to_api};
-use crate::api::{Agent, ApiResult, Serve, VisibilityFilter};
+use crate::api::{Agent, Serve, VisibilityFilter};
 
 /// A backup job with its parsed filter, so that the filter is parsed once for all VMs.
 struct ParsedJob<'a> {

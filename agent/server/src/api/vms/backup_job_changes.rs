@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use peerage_api::vm_backups::{JobFilter, JobOptions};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{StorageUse, VmStorage};
@@ -14,7 +14,7 @@ use peerage_model::vm_backups::{BackupJob, JOBS_MAX};
 
 use super::backup_job_pools::with_pool_ids;
 use super::planner::storage_path;
-use crate::api::{ApiResult, VisibilityFilter};
+use crate::api::VisibilityFilter;
 
 const DEFAULT_SCHEDULE: &str = "02:00";
 const COMMENT_BYTES_MAX: usize = 1024;
@@ -41,7 +41,7 @@ pub(super) fn check_and_apply_change(
     roster: &Roster,
     visibility: &VisibilityFilter,
     now_ms: u64,
-) -> RequestResult<BackupJob> {
+) -> ApiResult<BackupJob> {
     let jobs = BackupJob::all(replica);
     let mut job = if let JobChange::Add(options) = &change {
         check_can_add(&jobs, id)?;
@@ -101,7 +101,7 @@ fn shorten_id(id: &str) -> String {
 }
 
 /// Checks that `id` is valid and unused, and that there is room for another job.
-fn check_can_add(jobs: &BTreeMap<String, BackupJob>, id: &str) -> RequestResult<()> {
+fn check_can_add(jobs: &BTreeMap<String, BackupJob>, id: &str) -> ApiResult<()> {
     if !BackupJob::is_valid_id(id) {
         let shown = shorten_id(id);
         return Err(invalid(format!(
@@ -123,7 +123,7 @@ fn check_can_add(jobs: &BTreeMap<String, BackupJob>, id: &str) -> RequestResult<
 }
 
 /// Returns a job with the storage from `options`, and the default for everything else.
-fn default_job(options: &JobOptions) -> RequestResult<BackupJob> {
+fn default_job(options: &JobOptions) -> ApiResult<BackupJob> {
     let Some(storage) = options.storage.clone() else {
         return Err(
             invalid("a new backup job needs a storage: name one with --storage").at("storage")
@@ -148,7 +148,7 @@ fn default_job(options: &JobOptions) -> RequestResult<BackupJob> {
 }
 
 /// Returns the job with the options applied, if the result is valid.
-fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> RequestResult<BackupJob> {
+fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> ApiResult<BackupJob> {
     let mut schedule = old.schedule.clone();
     if let Some(text) = options.schedule {
         schedule = text.parse().map_err(|why| invalid(why).at("schedule"))?;
@@ -183,7 +183,7 @@ fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> RequestRes
     Ok(job)
 }
 
-fn check_job(job: &BackupJob) -> RequestResult<()> {
+fn check_job(job: &BackupJob) -> ApiResult<()> {
     // The filters and the ID of the storage are parsed only to validate them.
     JobFilter::of(job).map_err(invalid)?;
     peerage_crdt::Path::setting(&storage_path(&job.storage)).map_err(invalid)?;

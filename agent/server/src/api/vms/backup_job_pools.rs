@@ -5,12 +5,10 @@ use std::convert::Infallible;
 
 use peerage_api::target::replace_pools;
 use peerage_api::vm_backups::JobFilter;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::Pools;
 use peerage_model::vm_backups::BackupJob;
 use peerage_types::id::PoolId;
-
-use crate::api::ApiResult;
 
 /// Returns a filter as a job stores it. A pattern keeps matching names.
 pub(super) fn with_pool_ids(filter: &str, pools: &Pools) -> ApiResult<String> {

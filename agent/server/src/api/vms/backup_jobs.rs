@@ -7,7 +7,7 @@
 use peerage_api::vm_backups::{
     AddBackupJob, BackupJobDetails, ListBackupJobs, RemoveBackupJob, RunBackupJob, SetBackupJob,
 };
-use peerage_api::{ApiError, ErrorCode, RequestResult, Wait};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
@@ -18,10 +18,10 @@ use super::AUDIT;
 use super::backup_job_changes::{JobChange, check_and_apply_change};
 use super::backup_job_pools::{pool_problem, with_pool_names};
 use super::planner::storage_path;
-use crate::api::commit::commit_with_details;
+use crate::api::commit::commit_boxed;
 use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::redaction::HIDDEN;
-use crate::api::{Agent, ApiResult, Handle, Serve, VisibilityFilter};
+use crate::api::{Agent, Serve, VisibilityFilter};
 
 impl Serve<ListBackupJobs> for Agent {
     async fn serve(&self, caller: &Caller, _: ListBackupJobs) -> ApiResult<Vec<BackupJobDetails>> {
@@ -40,42 +40,30 @@ impl Serve<ListBackupJobs> for Agent {
     }
 }
 
-impl Handle<AddBackupJob> for Agent {
-    async fn handle(
-        &self,
-        caller: &Caller,
-        request: AddBackupJob,
-    ) -> RequestResult<BackupJobDetails> {
+impl Serve<AddBackupJob> for Agent {
+    async fn serve(&self, caller: &Caller, request: AddBackupJob) -> ApiResult<BackupJobDetails> {
         self.write_backup_job(caller, request.job, JobChange::Add(request.options)).await
     }
 }
 
-impl Handle<SetBackupJob> for Agent {
-    async fn handle(
-        &self,
-        caller: &Caller,
-        request: SetBackupJob,
-    ) -> RequestResult<BackupJobDetails> {
+impl Serve<SetBackupJob> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetBackupJob) -> ApiResult<BackupJobDetails> {
         self.write_backup_job(caller, request.job, JobChange::Set(request.options)).await
     }
 }
 
-impl Handle<RunBackupJob> for Agent {
-    async fn handle(
-        &self,
-        caller: &Caller,
-        request: RunBackupJob,
-    ) -> RequestResult<BackupJobDetails> {
+impl Serve<RunBackupJob> for Agent {
+    async fn serve(&self, caller: &Caller, request: RunBackupJob) -> ApiResult<BackupJobDetails> {
         self.write_backup_job(caller, request.job, JobChange::Run).await
     }
 }
 
-impl Handle<RemoveBackupJob> for Agent {
-    async fn handle(
+impl Serve<RemoveBackupJob> for Agent {
+    async fn serve(
         &self,
         caller: &Caller,
         request: RemoveBackupJob,
-    ) -> RequestResult<BackupJobDetails> {
+    ) -> ApiResult<BackupJobDetails> {
         self.write_backup_job(caller, request.job, JobChange::Remove).await
     }
 }
@@ -87,7 +75,7 @@ impl Agent {
         caller: &Caller,
         id: String,
         change: JobChange,
-    ) -> RequestResult<BackupJobDetails> {
+    ) -> ApiResult<BackupJobDetails> {
         let now_ms = self.now_ms();
         let older_nodes = self.nodes_without_pools();
         // The transaction returns only edits, so the job's details leave it through a channel.
@@ -95,7 +83,7 @@ impl Agent {
         let decide = move |replica: &Replica,
                            views: &Views,
                            visibility: &VisibilityFilter|
-              -> RequestResult<Edits> {
+              -> ApiResult<Edits> {
             visibility.authorize_backup_jobs()?;
             let is_removal = matches!(change, JobChange::Remove);
             let job =
@@ -109,8 +97,7 @@ impl Agent {
 
         let visibility = self.visibility_filter(caller);
         let wait_timeout = None;
-        commit_with_details(&self.node, &visibility, Wait::Local, wait_timeout, Box::new(decide))
-            .await?;
+        commit_boxed(&self.node, &visibility, Wait::Local, wait_timeout, Box::new(decide)).await?;
         receiver
             .try_recv()
             .map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()).into())

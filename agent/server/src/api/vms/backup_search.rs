@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use peerage_api::ApiResult;
 use peerage_api::members::Member;
 use peerage_api::vm_backups::{ListVmBackups, VmBackup, VmBackupList};
 use peerage_guest::vm::{StorageUse, VmStorage};
@@ -18,7 +19,7 @@ use peerage_types::features::Feature;
 use super::planner::storage_path;
 use crate::api::fan_out::{FanOut, MemberError};
 use crate::api::members::list_members;
-use crate::api::{Agent, ApiResult, Target};
+use crate::api::{Agent, Target};
 
 /// The timeout exceeds that of a node for a storage that hangs, so that the node can report that.
 const LIMITS: FanOut = FanOut { asks_suspects: true, ..FanOut::new(32, Duration::from_secs(15)) };

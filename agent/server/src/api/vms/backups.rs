@@ -10,14 +10,14 @@ use peerage_api::vm_backups::{
     BackUpVm, BackupRef, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup, VmBackupList,
 };
 use peerage_api::vms::vm_resource;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{BackupOrder, BackupReport, BackupRequest, StorageUse};
 use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use super::planner::storage_path;
-use crate::api::{Agent, ApiResult, Serve, Target, VisibilityFilter};
+use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
 const WITHHELD_STORAGE: &str = "a storage for backups was not read, because you lack settings.use \
                                 on it; the role ResourceUser includes it";
@@ -33,8 +33,7 @@ impl Serve<BackUpVm> for Agent {
     async fn serve(&self, caller: &Caller, request: BackUpVm) -> ApiResult<AcceptedJob> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = BackUpVm { node: other.id.to_string(), ..request };
-            // `ask_upgraded` forwards a request that nodes of older versions do not know.
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let vm = self.read_local_vm(caller, &request.uuid).await?;
@@ -87,7 +86,7 @@ impl Agent {
             && let Target::There(other) = self.resolve_target(node)?
         {
             let request = ListVmBackups { node: Some(other.id.to_string()), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let lists_all = request.storage.is_none();
@@ -124,7 +123,7 @@ impl Serve<VerifyVmBackup> for Agent {
     async fn serve(&self, caller: &Caller, request: VerifyVmBackup) -> ApiResult<AcceptedJob> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = VerifyVmBackup { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let VerifyVmBackup { storage, uuid, backup, .. } = request;
@@ -137,7 +136,7 @@ impl Serve<RemoveVmBackup> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveVmBackup) -> ApiResult<AcceptedJob> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = RemoveVmBackup { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let RemoveVmBackup { storage, uuid, backup, .. } = request;

@@ -3,12 +3,11 @@
 //! Each runs on the VM's node. It authorizes the request, gets a plan of the resulting VM from a
 //! dry run, and starts the job. To adopt is to take over a libvirt VM that peerage did not create.
 
-use peerage_api::RequestError;
 use peerage_api::vms::{
     AdoptVm, ChangeVm, GetVm, ImageRef, NicOptions, RemoveVm, VmChanges, VmDetails, VmId, VmTask,
     vm_resource,
 };
-use peerage_api::{Operation as _, RequestResult};
+use peerage_api::{ApiResult, Operation as _};
 use peerage_guest::vm::VmRequest;
 use peerage_guest::vm::snapshot::SnapshotChange;
 use peerage_model::access::{Caller, Privilege, Resource};
@@ -16,10 +15,10 @@ use peerage_types::features::Feature;
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
-use crate::api::{Agent, ApiResult, Handle, Serve, Target, VisibilityFilter};
+use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
-impl Handle<ChangeVm> for Agent {
-    async fn handle(&self, caller: &Caller, request: ChangeVm) -> RequestResult<VmTask> {
+impl Serve<ChangeVm> for Agent {
+    async fn serve(&self, caller: &Caller, request: ChangeVm) -> ApiResult<VmTask> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             if request.changes.changes_cloud_init() {
                 self.check_cloud_init_feature(&other.id)?;
@@ -37,7 +36,7 @@ impl Handle<ChangeVm> for Agent {
                 self.check_containers_feature(&other.id)?;
             }
             let request = ChangeVm { node: other.id.to_string(), ..request };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let vm = self.read_local_vm(caller, &request.uuid).await?;
@@ -100,7 +99,7 @@ impl Serve<RemoveVm> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveVm) -> ApiResult<VmTask> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = RemoveVm { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let RemoveVm { uuid, name, keep_disks, dry_run, .. } = request;
@@ -114,7 +113,7 @@ impl Serve<RemoveVm> for Agent {
         };
         let plan = planner.plan(&request).await.map_err(|error| {
             // The error can name a linked clone.
-            let mut error = error.into_plain();
+            let mut error = error;
             error.message = self.visibility_filter(caller).redact_vms(&error.message, &self.id());
             error
         })?;
@@ -137,7 +136,7 @@ impl Serve<AdoptVm> for Agent {
 
         let planner = Planner::new(self, caller, &[ALL_STORAGES.to_owned()]).await?;
         let request = if undo { VmRequest::UndoAdoption(uuid) } else { VmRequest::Adopt(uuid) };
-        let plan = planner.plan(&request).await.map_err(RequestError::into_plain)?;
+        let plan = planner.plan(&request).await?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
 }
@@ -181,7 +180,7 @@ async fn check_growing_disks(
     visibility: &VisibilityFilter,
     vm: &VmDetails,
     changes: &VmChanges,
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     for disk in &vm.disks {
         let grows = changes.grow_disks.iter().any(|growth| growth.disk == disk.name);
         if !grows {
@@ -203,7 +202,7 @@ async fn resolve_devices(
     planner: &mut Planner<'_>,
     vm: &VmDetails,
     changes: &mut VmChanges,
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     for iso in changes.cd_images() {
         planner.check_image(iso)?;
     }

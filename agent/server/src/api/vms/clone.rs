@@ -1,16 +1,16 @@
 //! The handler that clones a VM or a template, on the node of that source.
 
-use peerage_api::RequestResult;
+use peerage_api::ApiResult;
 use peerage_api::vms::{CloneOptions, CloneVm, ImageRef, VmDetails, VmTask};
 use peerage_guest::vm::VmRequest;
 use peerage_model::access::Caller;
 
 use super::new_vm_pool::NewVm;
 use super::planner::{Planner, network_path, storage_path};
-use crate::api::{Agent, Handle, Target};
+use crate::api::{Agent, Serve, Target};
 
-impl Handle<CloneVm> for Agent {
-    async fn handle(&self, caller: &Caller, request: CloneVm) -> RequestResult<VmTask> {
+impl Serve<CloneVm> for Agent {
+    async fn serve(&self, caller: &Caller, request: CloneVm) -> ApiResult<VmTask> {
         let visibility = self.visibility_filter(caller);
         let target = self.resolve_clone_target(&request)?;
         let mut request = request;
@@ -43,7 +43,7 @@ impl Handle<CloneVm> for Agent {
             }
             let pool = self.pool_to_forward(pool, &other.id)?;
             let request = CloneVm { node: other.id.to_string(), pool, ..request };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let CloneVm { node, uuid, name, mut options, pool: named_pool, dry_run } = request;
@@ -96,7 +96,7 @@ async fn check_devices(
     planner: &Planner<'_>,
     source: &VmDetails,
     options: &CloneOptions,
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     for disk in &source.disks {
         // A detached disk is not cloned.
         if disk.detached {

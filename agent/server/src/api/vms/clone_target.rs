@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 use peerage_api::vms::{CloneOptions, CloneVm, GetVm, GetVmHost, VmDetails, VmResult};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_jobs::JobContext;
 use peerage_model::access::Caller;
 use peerage_model::guests::Kind;
@@ -11,7 +11,7 @@ use peerage_types::id::NodeId;
 
 use super::planner::{Planner, storage_path};
 use crate::api::failure::require_membership;
-use crate::api::{Agent, ApiResult, Handle as _, Target};
+use crate::api::{Agent, Serve, Target};
 
 impl Agent {
     /// Returns the node that gets the clone, unless that is the source's.
@@ -36,7 +36,7 @@ impl Agent {
         kind: Kind,
         target: NodeId,
         options: &mut CloneOptions,
-    ) -> RequestResult<FollowUp> {
+    ) -> ApiResult<FollowUp> {
         let visibility = self.visibility_filter(caller);
         let node = target.to_string();
         let name = require_membership(&self.node)?.roster().name_of(&target);
@@ -88,12 +88,12 @@ impl Agent {
         caller: &Caller,
         request: &CloneVm,
         target: NodeId,
-    ) -> RequestResult<()> {
+    ) -> ApiResult<()> {
         let CloneVm { node, uuid, options, .. } = request;
         let name = require_membership(&self.node)?.roster().name_of(&target);
-        let source = self.handle(caller, GetVm { node: node.clone(), uuid: uuid.clone() }).await?;
+        let source = self.serve(caller, GetVm { node: node.clone(), uuid: uuid.clone() }).await?;
         let offer = self
-            .handle(caller, GetVmHost { node: target.to_string(), container: uuid.is_container() })
+            .serve(caller, GetVmHost { node: target.to_string(), container: uuid.is_container() })
             .await?;
         if let Some(nic) = source.nets.iter().find(|nic| !offer.networks.contains(&nic.network)) {
             let message =

@@ -2,14 +2,14 @@
 //! the node's version.
 
 use peerage_api::vms::{CloudInitOptions, CloudInitSetting, VmDetails};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::VmRequest;
 use peerage_services::vms::DefaultDns;
 use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 
 use super::planner::Planner;
-use crate::api::{Agent, ApiResult};
+use crate::api::Agent;
 
 impl Agent {
     /// Gives the request DNS servers if its plan has a fixed address and none, and plans it again.
@@ -19,7 +19,7 @@ impl Agent {
         planner: &mut Planner<'_>,
         mut request: VmRequest,
         plan: VmDetails,
-    ) -> RequestResult<(VmRequest, VmDetails)> {
+    ) -> ApiResult<(VmRequest, VmDetails)> {
         if let Some(options) = options_without_dns(&mut request)
             && let Some(settings) = &plan.cloud_init
             && let Some(card) = plan.nets.first()

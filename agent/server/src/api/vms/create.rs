@@ -5,7 +5,7 @@
 //! starts the job. Its *notes* are remarks for the user.
 
 use peerage_api::vms::{CreateVm, DiskOptions, ImageRef, VmOptions, VmTask};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::{OsType, VmRequest, catalog};
 use peerage_model::access::{Caller, Privilege, Resource};
@@ -16,10 +16,10 @@ use peerage_types::id::NodeId;
 use super::AUDIT;
 use super::new_vm_pool::{NewVm, any_guest};
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
-use crate::api::{Agent, ApiResult, Handle, Target, VisibilityFilter};
+use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
-impl Handle<CreateVm> for Agent {
-    async fn handle(&self, caller: &Caller, request: CreateVm) -> RequestResult<VmTask> {
+impl Serve<CreateVm> for Agent {
+    async fn serve(&self, caller: &Caller, request: CreateVm) -> ApiResult<VmTask> {
         let mut placement_note = None;
         let node = match &request.node {
             Some(node) => node.clone(),
@@ -47,7 +47,7 @@ impl Agent {
         caller: &Caller,
         node: &str,
         mut request: CreateVm,
-    ) -> RequestResult<VmTask> {
+    ) -> ApiResult<VmTask> {
         let starts = request.options.start || request.options.onboot;
         let kind = request.options.kind();
         let new_vm = NewVm { kind, node, pool: request.pool.as_deref(), starts };
@@ -76,7 +76,7 @@ impl Agent {
             }
             let pool = self.pool_to_forward(pool, &other.id)?;
             let request = CreateVm { node: Some(other.id.to_string()), pool, ..request };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let CreateVm { name, mut options, dry_run, .. } = request;
@@ -141,7 +141,7 @@ impl VisibilityFilter {
 
 /// Checks the images, storages and networks in the options, and fills in those that are left open.
 /// The options must have a disk.
-async fn resolve_devices(planner: &mut Planner<'_>, options: &mut VmOptions) -> RequestResult<()> {
+async fn resolve_devices(planner: &mut Planner<'_>, options: &mut VmOptions) -> ApiResult<()> {
     planner.resolve_catalog_image(options).await?;
     if let Some(image) = &options.image {
         planner.check_image(image)?;

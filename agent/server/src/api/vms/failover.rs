@@ -9,7 +9,7 @@ use peerage_api::failover::{
     GetFailover, LeaseState, NODE_TIMEOUT, TakeoverObstacle, WatchdogState,
 };
 use peerage_api::vms::{VmDetails, vm_resource};
-use peerage_api::{ApiError, ErrorCode, RequestResult, Wait};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
 use peerage_crdt::Replica;
 use peerage_guest::vm::failover::{FailoverRequest, LeaseReport, Obstacles};
 use peerage_guest::vm::{VmContext, VmOutcome, VmRequest};
@@ -20,10 +20,10 @@ use peerage_services::vms::unexpected_outcome;
 use peerage_types::id::NodeId;
 
 use super::AUDIT;
-use crate::api::commit::commit_with_details;
+use crate::api::commit::commit_boxed;
 use crate::api::fan_out::{FanOut, MemberError};
 use crate::api::members::list_members;
-use crate::api::{Agent, ApiResult, Handle, Serve, Target, VisibilityFilter};
+use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
 const LIMITS: FanOut = FanOut::new(32, NODE_TIMEOUT);
 
@@ -173,7 +173,7 @@ impl Agent {
         match self.vms.query_within(request, context.clone(), CHECKS_TIMEOUT).await {
             Ok(VmOutcome::Obstacles(obstacles)) => Ok(obstacles),
             Ok(_) => Err(unexpected_outcome().message),
-            Err(error) => Err(error.into_plain().message),
+            Err(error) => Err(error.message),
         }
     }
 
@@ -217,7 +217,7 @@ impl Agent {
     }
 
     /// Returns the IDs of the nodes with these names, each once.
-    pub(super) fn preferred_ids(&self, names: &[String]) -> RequestResult<Vec<String>> {
+    pub(super) fn preferred_ids(&self, names: &[String]) -> ApiResult<Vec<String>> {
         let mut seen = BTreeSet::new();
         let mut ids = Vec::new();
         for name in names {
@@ -236,13 +236,13 @@ impl Agent {
         &self,
         caller: &Caller,
         order: Option<Disarmament>,
-    ) -> RequestResult<FailoverStatus> {
+    ) -> ApiResult<FailoverStatus> {
         let edit = disarmament_edit(order.as_ref());
-        let decide = move |_: &Replica, _: &Views, _: &VisibilityFilter| -> RequestResult<Edits> {
+        let decide = move |_: &Replica, _: &Views, _: &VisibilityFilter| -> ApiResult<Edits> {
             Ok(vec![edit])
         };
         let visibility = self.visibility_filter(caller);
-        commit_with_details(&self.node, &visibility, Wait::Local, None, Box::new(decide)).await?;
+        commit_boxed(&self.node, &visibility, Wait::Local, None, Box::new(decide)).await?;
         Ok(FailoverStatus { disarmed: order, ..FailoverStatus::default() })
     }
 }
@@ -278,12 +278,8 @@ fn add_verdict(vm: &mut FailoverVm, node: &str, obstacles: &Result<Obstacles, St
     vm.obstacles.push(TakeoverObstacle { node: node.to_owned(), reason });
 }
 
-impl Handle<DisarmFailover> for Agent {
-    async fn handle(
-        &self,
-        caller: &Caller,
-        request: DisarmFailover,
-    ) -> RequestResult<FailoverStatus> {
+impl Serve<DisarmFailover> for Agent {
+    async fn serve(&self, caller: &Caller, request: DisarmFailover) -> ApiResult<FailoverStatus> {
         let reason = request.reason.filter(|reason| !reason.trim().is_empty());
         if let Some(reason) = &reason
             && (reason.chars().count() > REASON_CHARS_MAX || reason.contains(char::is_control))
@@ -297,8 +293,8 @@ impl Handle<DisarmFailover> for Agent {
     }
 }
 
-impl Handle<ArmFailover> for Agent {
-    async fn handle(&self, caller: &Caller, _: ArmFailover) -> RequestResult<FailoverStatus> {
+impl Serve<ArmFailover> for Agent {
+    async fn serve(&self, caller: &Caller, _: ArmFailover) -> ApiResult<FailoverStatus> {
         self.set_disarmament(caller, None).await
     }
 }

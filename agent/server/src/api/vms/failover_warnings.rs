@@ -1,6 +1,7 @@
 //! The warnings for whoever turns a VM's failover on: what else it puts at risk, and whether any
 //! node could take the VM.
 
+use peerage_api::ApiResult;
 use peerage_api::vms::VmDetails;
 use peerage_model::access::{Caller, Resource};
 use peerage_model::guests::{Engine, Guest};
@@ -8,7 +9,7 @@ use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 
 use super::AUDIT;
-use crate::api::{Agent, ApiResult};
+use crate::api::Agent;
 
 /// Maximum number of guests that a warning names.
 const NAMES_MAX: usize = 12;

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use peerage_api::Operation as _;
 use peerage_api::vm_health::{AcknowledgeVm, GetVmHealth, NodeVmProblem, VmHealth, VmProblem};
 use peerage_api::vms::vm_resource;
+use peerage_api::{ApiResult, Operation as _};
 use peerage_model::access::{Caller, Resource};
 
 use super::AUDIT;
 use crate::api::fan_out::FanOut;
 use crate::api::members::list_members;
-use crate::api::{Agent, ApiResult, Serve, Target};
+use crate::api::{Agent, Serve, Target};
 
 /// How many members are asked at once, and the timeout.
 const LIST_LIMITS: FanOut = FanOut::new(32, Duration::from_secs(5));
@@ -69,7 +69,7 @@ impl Serve<AcknowledgeVm> for Agent {
     async fn serve(&self, caller: &Caller, request: AcknowledgeVm) -> ApiResult<VmHealth> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = AcknowledgeVm { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         self.visibility_filter(caller).authorize(AUDIT.on(request.resource()))?;

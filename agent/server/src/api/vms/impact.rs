@@ -1,5 +1,6 @@
 //! Handler that names the VMs and backup jobs that a change of storages and networks affects.
 
+use peerage_api::ApiResult;
 use peerage_api::impact::{Analysis, DocumentStates, Impact, ListImpact, SECTIONS, concerns_vms};
 use peerage_api::vms::vm_resource;
 use peerage_crdt::Replica;
@@ -11,7 +12,7 @@ use peerage_model::vm_backups::BackupJob;
 use super::AUDIT;
 use super::usage::{NodeUsage, UNNAMED};
 use crate::api::failure::{require_membership, write_error_to_api};
-use crate::api::{Agent, ApiResult, List, Serve, VisibilityFilter};
+use crate::api::{Agent, List, Serve, VisibilityFilter};
 
 impl Serve<ListImpact> for Agent {
     async fn serve(&self, caller: &Caller, request: ListImpact) -> ApiResult<List<Impact>> {

@@ -8,7 +8,7 @@ use peerage_api::duplex::{Control, Message};
 use peerage_api::images::UPLOAD_CHUNK_BYTES;
 use peerage_api::vm_import::{ImportVm, UploadVm, VmSource};
 use peerage_api::vms::{VmDetails, VmTask};
-use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::import::{
     HEAD_BYTES, ImportOptions, ImportOrder, ImportRequest, ImportSource, NO_NETWORK,
     NetworkMapping, SourceVm,
@@ -22,13 +22,13 @@ use super::import_identity::Identity;
 use super::new_vm_pool::NewVm;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner};
 use crate::api::images::{UploadRequest, UploadSource};
-use crate::api::{Agent, ApiResult, DuplexReply, Handle, Serve, Target};
+use crate::api::{Agent, DuplexReply, Serve, Target};
 
 const STOP_THE_ORIGINAL: &str = "the copy must never run beside its original: stop the original, and \
                                  turn off its start at boot and its HA";
 
-impl Handle<ImportVm> for Agent {
-    async fn handle(&self, caller: &Caller, request: ImportVm) -> RequestResult<VmTask> {
+impl Serve<ImportVm> for Agent {
+    async fn serve(&self, caller: &Caller, request: ImportVm) -> ApiResult<VmTask> {
         let node = request.node.as_deref();
         let visibility = self.visibility_filter(caller);
         let (target, source) = match request.source.clone() {
@@ -46,7 +46,7 @@ impl Handle<ImportVm> for Agent {
         if let Target::There(other) = target {
             let is_chosen = request.node.is_none();
             let request = ImportVm { node: Some(other.id.to_string()), ..request };
-            let mut accepted = self.forward(caller, other, &request).await?;
+            let mut accepted = self.ask(caller, other, &request).await?;
             if is_chosen {
                 let node = &accepted.node;
                 accepted.notes.insert(0, format!("{node} was chosen, because it has the archive"));
@@ -98,7 +98,7 @@ impl UploadRequest for UploadVm {
         let head = data.peek(HEAD_BYTES).await?;
         let source = ImportSource::Upload(printable(&self.file_name));
         let planned = agent.plan_import(caller, source, options, Some(&head)).await;
-        let (import, accepted) = planned.map_err(RequestError::into_plain)?;
+        let (import, accepted) = planned?;
 
         let socket = data.socket.clone();
         for part in serde_json::json!(accepted).to_string().as_bytes().chunks(UPLOAD_CHUNK_BYTES) {
@@ -124,7 +124,7 @@ impl Agent {
         source: ImportSource,
         mut options: ImportOptions,
         head: Option<&[u8]>,
-    ) -> RequestResult<(ImportJob, VmTask)> {
+    ) -> ApiResult<(ImportJob, VmTask)> {
         // Only the source says which kind of guest it is.
         let visibility = self.visibility_filter(caller);
         let node = &self.id();
@@ -214,7 +214,7 @@ async fn resolve_networks(
     planner: &Planner<'_>,
     vm: &SourceVm,
     options: &mut ImportOptions,
-) -> RequestResult<Vec<Difference>> {
+) -> ApiResult<Vec<Difference>> {
     check_mappings_apply(vm, options)?;
     let former_networks: BTreeSet<_> = vm.nets.iter().map(|nic| &nic.network).collect();
     let mut resolved = Vec::new();
@@ -241,7 +241,7 @@ async fn resolve_networks(
                 }
                 (Err(mut rejection), _) => {
                     let name = &nic.name;
-                    rejection.error.message = format!(
+                    rejection.message = format!(
                         "{name} was on {:?}, which you cannot use on this node: add --net \
                          {name}=NETWORK",
                         nic.network
@@ -261,7 +261,7 @@ async fn resolve_networks(
 }
 
 /// Refuses a mapping that matches no card, since a typo would leave the card on its former network.
-fn check_mappings_apply(vm: &SourceVm, options: &ImportOptions) -> RequestResult<()> {
+fn check_mappings_apply(vm: &SourceVm, options: &ImportOptions) -> ApiResult<()> {
     let known: BTreeSet<&str> =
         vm.nets.iter().flat_map(|nic| [nic.name.as_str(), &nic.network]).collect();
     let mut named = options.nets.iter().filter_map(|mapping| mapping.from.as_deref());

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::target::Target as Selector;
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_guest::vm::import::{
     ImportOptions, ImportSource, NO_NETWORK, SourceVm, VMID_TAG_PREFIX,
@@ -63,7 +63,7 @@ impl Agent {
         source: &ImportSource,
         vm: &SourceVm,
         options: &ImportOptions,
-    ) -> RequestResult<Identity> {
+    ) -> ApiResult<Identity> {
         let membership = require_membership(&self.node)?;
         let id = match &vm.uuid {
             _ if vm.container => VmId::for_container(rand::random()),
@@ -204,7 +204,7 @@ impl Claim<'_> {
     }
 
     /// No lock shows that another host uses a shared block device.
-    fn check_original_is_stopped(&mut self, source: &ImportSource) -> RequestResult<()> {
+    fn check_original_is_stopped(&mut self, source: &ImportSource) -> ApiResult<()> {
         let running = self.guests().find(|(node, guest)| {
             self.is_original(*node, guest)
                 && !guest.state.is_off()
@@ -257,7 +257,7 @@ impl Claim<'_> {
         self.vm.nets.iter().filter(is_kept).filter_map(|nic| nic.mac.as_ref()).collect()
     }
 
-    fn check_reservations(&self) -> RequestResult<()> {
+    fn check_reservations(&self) -> ApiResult<()> {
         let macs = self.kept_macs();
         let clash = self.records.reservations.iter().find(|other| {
             other.uuid == self.identity.id.as_str()
@@ -279,7 +279,7 @@ impl Claim<'_> {
         Err(ApiError::new(ErrorCode::Refused, message).at("new_uuid"))
     }
 
-    fn check_clashes(&self) -> RequestResult<()> {
+    fn check_clashes(&self) -> ApiResult<()> {
         let id = &self.identity.id;
         let machine = machine_id_hash(id.as_str());
         let others = || self.guests().filter(|(node, guest)| !self.is_original(*node, guest));
@@ -319,7 +319,7 @@ impl Claim<'_> {
         Err(error.at(field))
     }
 
-    fn check_leftovers(&mut self, leftovers: Leftovers) -> RequestResult<()> {
+    fn check_leftovers(&mut self, leftovers: Leftovers) -> ApiResult<()> {
         let id = &self.identity.id;
         let has_original = !self.identity.inheritance.hosts.is_empty();
         match leftovers {

@@ -1,14 +1,15 @@
 //! Finds what a removed VM has left under a UUID, which an import with that UUID would get.
 
+use peerage_api::ApiResult;
 use peerage_api::vm_backups::ListVmBackups;
 use peerage_crdt::Replica;
 use peerage_guest::vm::VmId;
 use peerage_model::guests::Engine;
 use peerage_model::vm_backups::BackupRecord;
 
+use crate::api::Agent;
 use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::images::own_identity;
-use crate::api::{Agent, ApiResult};
 
 /// Whether there are grants, a pool, tags or backups under a UUID. A deny rule gives nobody anything, so it
 /// does not count.

@@ -44,7 +44,7 @@ mod storage_move;
 mod usage;
 
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::VmRequest;
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Kind;
@@ -52,19 +52,19 @@ use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 
 use self::planner::Planner;
-use super::{Agent, ApiResult, Handle, Target};
+use super::{Agent, Serve, Target};
 
 /// The privilege to see a guest.
 const AUDIT: Privilege = Privilege::GuestAudit;
 
-impl Handle<GetVmHost> for Agent {
-    async fn handle(&self, caller: &Caller, request: GetVmHost) -> RequestResult<VmHost> {
+impl Serve<GetVmHost> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetVmHost) -> ApiResult<VmHost> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             if request.container {
                 self.check_containers_feature(&other.id)?;
             }
             let request = GetVmHost { node: other.id.to_string(), ..request };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         self.authorize_vm_host(caller)?;
@@ -74,11 +74,11 @@ impl Handle<GetVmHost> for Agent {
     }
 }
 
-impl Handle<GetVm> for Agent {
-    async fn handle(&self, caller: &Caller, request: GetVm) -> RequestResult<VmDetails> {
+impl Serve<GetVm> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetVm) -> ApiResult<VmDetails> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = GetVm { node: other.id.to_string(), ..request };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let context = self.vms.settings().await?.context();

@@ -8,7 +8,7 @@ use peerage_api::members::Member;
 use peerage_api::settings::GetDocument;
 use peerage_api::target::Target as Selector;
 use peerage_api::vm_backups::{ListVmBackups, VmBackup};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_guest::vm::StorageUse;
 use peerage_model::access::Caller;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::planner::storage_path;
 use crate::api::failure::{require_membership, write_error_to_api};
-use crate::api::{Agent, ApiResult, Target};
+use crate::api::{Agent, Target};
 
 /// How long a node may take to receive the new path, and how often it is asked.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);

@@ -5,7 +5,7 @@
 
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::{Caller, Resource};
 use peerage_model::guests::{Engine, is_container_uuid};
 use peerage_types::id::NodeId;
@@ -16,7 +16,7 @@ use crate::api::Agent;
 impl Agent {
     /// Refuses the name of a VM or a container on any node that answers. This is no lock: two nodes can
     /// still create the same name at once, and their VMs then differ by node or UUID.
-    pub(super) async fn check_vm_name(&self, caller: &Caller, name: &str) -> RequestResult<()> {
+    pub(super) async fn check_vm_name(&self, caller: &Caller, name: &str) -> ApiResult<()> {
         let mut nodes = self.matching_nodes(&Selector::default());
         nodes.retain(|node| node.state == MemberState::Alive);
         let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();

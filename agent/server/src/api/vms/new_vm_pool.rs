@@ -2,14 +2,14 @@
 //!
 //! `guest.create` on a pool allows creating its VMs on any node on which no rule denies that.
 
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_model::access::{Caller, Pool, Privilege, Resource};
 use peerage_model::guests::{Engine, Kind};
 use peerage_types::features::Feature;
 use peerage_types::id::{NodeId, PoolId};
 
 use super::AUDIT;
-use crate::api::{Agent, ApiResult, VisibilityFilter};
+use crate::api::{Agent, VisibilityFilter};
 
 const CREATE: Privilege = Privilege::GuestCreate;
 const KINDS: [Kind; 2] = [Kind::Vm, Kind::Container];
@@ -45,7 +45,7 @@ impl VisibilityFilter {
         &self,
         vm: NewVm<'_>,
         preferred: Option<PoolId>,
-    ) -> RequestResult<Option<PoolId>> {
+    ) -> ApiResult<Option<PoolId>> {
         let pool = match vm.pool {
             Some("") => None,
             Some(name) => Some(self.find_pool(name, CREATE).at_field("pool")?),
@@ -76,11 +76,7 @@ impl VisibilityFilter {
         self.policy.access.pools_of(node_id.parse().ok()?, Engine::of_uuid(uuid), uuid).sure
     }
 
-    fn default_pool(
-        &self,
-        vm: NewVm<'_>,
-        preferred: Option<PoolId>,
-    ) -> RequestResult<Option<&Pool>> {
+    fn default_pool(&self, vm: NewVm<'_>, preferred: Option<PoolId>) -> ApiResult<Option<&Pool>> {
         let pools = self.pools_for_new_vms(vm.node, vm.kind);
         if let Some(pool) = pools.iter().find(|pool| Some(pool.id) == preferred) {
             return Ok(Some(pool));

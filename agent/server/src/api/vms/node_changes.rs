@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::Detailed;
 use peerage_api::guests::{Guest, TagGuest, TagNode, Tagged};
 use peerage_api::members::{RemoveMember, Removed, RenameMember, Renamed};
 use peerage_api::node::{Departure, Join, Joined, Leave};
@@ -12,6 +11,7 @@ use peerage_api::node_vms::{GetNodeVms, JobSelection, NodeVms, WithVmWarnings, j
 use peerage_api::pools::PooledGuest;
 use peerage_api::target::{Key, PoolReading, Subject, Target};
 use peerage_api::vm_backups::JobFilter;
+use peerage_api::{ApiResult, Detailed};
 use peerage_cluster::roster::is_same_name;
 use peerage_model::access::{Caller, Grantee, Privilege, Resource, ResourcePath, Scope};
 use peerage_model::guests::{Engine, Health, Kind};
@@ -19,7 +19,7 @@ use peerage_model::vm_backups::BackupJob;
 use peerage_types::id::NodeId;
 use tracing::debug;
 
-use crate::api::{Agent, ApiResult, Serve, VisibilityFilter};
+use crate::api::{Agent, Serve, VisibilityFilter};
 
 impl Serve<GetNodeVms> for Agent {
     async fn serve(&self, caller: &Caller, request: GetNodeVms) -> ApiResult<NodeVms> {

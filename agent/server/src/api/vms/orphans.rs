@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_api::ApiResult;
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
 use peerage_api::vm_recovery::{OwnerState, RecoverableVm};
@@ -22,7 +23,7 @@ use peerage_types::id::NodeId;
 use super::AUDIT;
 use super::planner::{ALL_STORAGES, storage_path};
 use crate::api::failure::require_membership;
-use crate::api::{Agent, ApiResult, VisibilityFilter};
+use crate::api::{Agent, VisibilityFilter};
 
 /// A VM that has a record on a storage.
 pub(super) struct Candidate {
@@ -104,7 +105,7 @@ impl Agent {
             match outcome {
                 Ok(VmOutcome::StoredVms(vms)) => found.extend(vms),
                 Ok(_) => return Err(unexpected_outcome()),
-                Err(error) => problems.push(error.into_plain().message),
+                Err(error) => problems.push(error.message),
             }
         }
         problems.dedup();

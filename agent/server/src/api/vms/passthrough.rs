@@ -1,6 +1,6 @@
 //! Lists the PCI and USB devices of a node, and decides who may give them to a VM.
 
-use peerage_api::RequestResult;
+use peerage_api::ApiResult;
 use peerage_api::devices::{HostDevices, ListHostDevices};
 use peerage_api::vms::vm_resource;
 use peerage_guest::vm::{VmOutcome, VmRequest};
@@ -10,17 +10,13 @@ use peerage_services::vms::unexpected_outcome;
 
 use super::AUDIT;
 use super::new_vm_pool::any_guest;
-use crate::api::{Agent, ApiResult, Handle, Target, VisibilityFilter};
+use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
-impl Handle<ListHostDevices> for Agent {
-    async fn handle(
-        &self,
-        caller: &Caller,
-        request: ListHostDevices,
-    ) -> RequestResult<HostDevices> {
+impl Serve<ListHostDevices> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListHostDevices) -> ApiResult<HostDevices> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = ListHostDevices { node: other.id.to_string() };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let visibility = self.visibility_filter(caller);

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::vms::{CloudInitOptions, CreateVm, GetVmHost, VmHost};
-use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_model::access::Caller;
 use peerage_model::guests::Kind;
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ use super::new_vm_pool::NewVm;
 use super::planner::storage_path;
 use super::rejections::Rejections;
 use crate::api::members::list_members;
-use crate::api::{Agent, Handle as _};
+use crate::api::{Agent, Serve};
 
 /// Maximum number of nodes that are asked for their free memory at once.
 const BATCH_NODES_MAX: usize = 32;
@@ -48,7 +48,7 @@ impl Agent {
         &self,
         caller: &Caller,
         request: &CreateVm,
-    ) -> RequestResult<NodeChoice> {
+    ) -> ApiResult<NodeChoice> {
         let mut rejections = Rejections::default();
         let candidates = self.candidate_nodes(caller, request, &mut rejections).await?;
         self.check_vm_name(caller, request.name.as_str()).await?;
@@ -86,7 +86,7 @@ impl Agent {
         caller: &Caller,
         CreateVm { options, pool, .. }: &CreateVm,
         rejections: &mut Rejections,
-    ) -> RequestResult<Vec<Member>> {
+    ) -> ApiResult<Vec<Member>> {
         let settings = self.vms.settings().await?;
         let visibility = self.visibility_filter(caller);
         let roster = &visibility.policy.roster;
@@ -193,7 +193,7 @@ impl Agent {
         let mut offers = Vec::new();
         for member in batch {
             let request = GetVmHost { node: member.id.clone(), container };
-            offers.push(with_timeout(member, self.handle(caller, request)));
+            offers.push(with_timeout(member, self.serve(caller, request)));
         }
         let mut hosts = Vec::new();
         for (offer, member) in join_all(offers).await.into_iter().zip(batch) {
@@ -229,8 +229,8 @@ fn free_memory_bytes(member: &Member) -> Option<u64> {
 
 async fn with_timeout<T>(
     member: &Member,
-    request: impl Future<Output = RequestResult<T>>,
-) -> RequestResult<T> {
+    request: impl Future<Output = ApiResult<T>>,
+) -> ApiResult<T> {
     timeout(NODE_TIMEOUT, request).await.unwrap_or_else(|_| {
         Err(ApiError::new(ErrorCode::NodeUnreachable, format!("{} does not answer", member.name))
             .into())

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use peerage_api::vms::{
     DiskOptions, ImageRef, NicDetails, NicOptions, VmDetails, VmHost, VmId, VmTask,
 };
-use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_model::access::Caller;
 use peerage_model::guests::Kind;
@@ -22,7 +22,7 @@ use tokio::sync::OnceCell;
 
 use self::images::ImageFetch;
 use super::networks::{AddressSource, HostDevices, address_warnings, connected_cards};
-use crate::api::{Agent, ApiResult, VisibilityFilter};
+use crate::api::{Agent, VisibilityFilter};
 
 /// Maximum number of alternatives that an error names.
 const ALTERNATIVES_MAX: usize = 12;
@@ -160,7 +160,7 @@ impl<'a> Planner<'a> {
 
     /// Returns what the host offers to VMs, with only the storages, networks and devices that root
     /// allows and that the caller may use. The storages and networks are active, with the best first.
-    pub(super) async fn offer(&self) -> RequestResult<&VmHost> {
+    pub(super) async fn offer(&self) -> ApiResult<&VmHost> {
         let describe = async {
             let host = self.agent.vms.describe_host(self.kind, self.settings.context()).await?;
             Ok(self.restrict(host).await)
@@ -184,7 +184,7 @@ impl<'a> Planner<'a> {
         host
     }
 
-    fn check_storage(&self, id: &str, purpose: StorageUse) -> RequestResult<()> {
+    fn check_storage(&self, id: &str, purpose: StorageUse) -> ApiResult<()> {
         self.visibility.authorize_use(&storage_path(id))?;
         // There are two lookups because their errors differ. An undefined storage fails on every
         // node, while an inactive storage is unavailable only on this node.
@@ -196,7 +196,7 @@ impl<'a> Planner<'a> {
 
     /// Checks that a network is active and that the caller may use it, and returns its bridge.
     /// Returns `None` if no document describes the network on this node.
-    fn check_and_find_bridge(&self, name: &str) -> RequestResult<Option<&str>> {
+    fn check_and_find_bridge(&self, name: &str) -> ApiResult<Option<&str>> {
         let Some(network) = self.settings.network(name) else {
             self.visibility.authorize_use(&network_path(name))?;
             return Ok(None);
@@ -206,7 +206,7 @@ impl<'a> Planner<'a> {
         Ok(Some(network.bridge.as_str()))
     }
 
-    pub(super) fn check_image(&self, image: &ImageRef) -> RequestResult<()> {
+    pub(super) fn check_image(&self, image: &ImageRef) -> ApiResult<()> {
         if image.catalog_entry().is_some() {
             let message = format!(
                 "{image} is a disk image, and a CD drive needs an ISO: see `peerage image list`"
@@ -218,15 +218,13 @@ impl<'a> Planner<'a> {
 
     /// Checks that a storage can hold disks, and that the caller may use it. Unless a privilege is
     /// missing, the error lists the alternatives.
-    pub(super) async fn check_disk_storage(&self, id: &str) -> RequestResult<()> {
+    pub(super) async fn check_disk_storage(&self, id: &str) -> ApiResult<()> {
         let Err(error) = self.check_storage(id, self.disk_use()) else { return Ok(()) };
         if error.code == ErrorCode::Forbidden {
             return Err(error);
         }
         match join_names(&self.offer().await?.storages) {
-            Some(names) => {
-                Err(with_hint(error, format!("these storages can hold disks there: {names}")))
-            }
+            Some(names) => Err(error.hint(format!("these storages can hold disks there: {names}"))),
             None => Err(error),
         }
     }
@@ -236,7 +234,7 @@ impl<'a> Planner<'a> {
         &mut self,
         disks: &mut [DiskOptions],
         preferred: Option<&str>,
-    ) -> RequestResult<()> {
+    ) -> ApiResult<()> {
         for disk in disks.iter() {
             if let Some(id) = &disk.storage {
                 self.check_disk_storage(id).await?;
@@ -260,7 +258,7 @@ impl<'a> Planner<'a> {
     pub(super) async fn choose_default_storage(
         &mut self,
         preferred: Option<&str>,
-    ) -> RequestResult<String> {
+    ) -> ApiResult<String> {
         if let Some(id) = preferred
             && self.check_storage(id, self.disk_use()).is_ok()
         {
@@ -282,7 +280,7 @@ impl<'a> Planner<'a> {
 
     /// Checks a network, and returns the name of its bridge. Unless a privilege is missing, the
     /// error lists the alternatives.
-    pub(super) async fn resolve_network(&self, name: &str) -> RequestResult<String> {
+    pub(super) async fn resolve_network(&self, name: &str) -> ApiResult<String> {
         let error = match self.check_and_find_bridge(name) {
             Ok(Some(bridge)) => return Ok(bridge.to_owned()),
             Ok(None) => {
@@ -295,7 +293,7 @@ impl<'a> Planner<'a> {
                 if HostDevices::read().await.has_own_bridge(name) {
                     let hint =
                         format!("to allow it, run `peerage setup --bridge {name}` there as root");
-                    return Err(with_hint(error, hint));
+                    return Err(error.hint(hint));
                 }
                 error
             }
@@ -309,19 +307,19 @@ impl<'a> Planner<'a> {
             Some(names) => format!("these networks are active there: {names}"),
             None => SETUP_HINT.to_owned(),
         };
-        Err(with_hint(error, hint))
+        Err(error.hint(hint))
     }
 
     /// Checks the network of a card that a VM gets from its source or its backup. Only the worker
     /// knows libvirt's own networks.
-    pub(super) async fn check_inherited_network(&self, nic: &NicDetails) -> RequestResult<()> {
+    pub(super) async fn check_inherited_network(&self, nic: &NicDetails) -> ApiResult<()> {
         if nic.libvirt_network {
             return Ok(self.visibility.authorize_use(&network_path(&nic.network))?);
         }
         self.resolve_network(&nic.network).await.map(drop)
     }
 
-    fn unknown_network_error(&self, name: &str) -> RequestError {
+    fn unknown_network_error(&self, name: &str) -> ApiError {
         let node = &self.context.node;
         // The name is not validated, so the message shows only its start.
         let name = format!("{name:.80}");
@@ -347,7 +345,7 @@ impl<'a> Planner<'a> {
                 None => false,
             };
             if !is_already_used {
-                self.check_inherited_network(nic).await.map_err(RequestError::into_plain)?;
+                self.check_inherited_network(nic).await?;
             }
         }
         Ok(())
@@ -355,7 +353,7 @@ impl<'a> Planner<'a> {
 
     /// Returns one card on the best network that the caller may use, or no card if there is none.
     /// Adds a note that says which.
-    pub(super) async fn choose_default_nets(&mut self) -> RequestResult<Vec<NicOptions>> {
+    pub(super) async fn choose_default_nets(&mut self) -> ApiResult<Vec<NicOptions>> {
         let Some(name) = self.offer().await?.networks.first().cloned() else {
             let node = &self.context.node;
             self.notes.push(format!(
@@ -381,7 +379,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Has a worker check the request, and returns its plan.
-    pub(super) async fn plan(&self, request: &VmRequest) -> RequestResult<VmDetails> {
+    pub(super) async fn plan(&self, request: &VmRequest) -> ApiResult<VmDetails> {
         self.agent.vms.query_vm(request.clone(), self.context.clone()).await
     }
 
@@ -442,13 +440,8 @@ impl<'a> Planner<'a> {
 
 /// Marks an error as specific to this node, which its message names. The search for a new VM's node
 /// then lists the error without adding the name again.
-fn unavailable_here(error: ApiError) -> RequestError {
+fn unavailable_here(error: ApiError) -> ApiError {
     error.caused_by(ErrorCause::UnavailableOnNode)
-}
-
-fn with_hint(mut rejection: RequestError, hint: String) -> RequestError {
-    rejection.error = rejection.error.hint(hint);
-    rejection
 }
 
 /// Joins the first few names for a hint. Returns `None` if there are no names.

@@ -8,26 +8,26 @@ use peerage_api::vm_recovery::{
     LEASE_BREAK_TIMEOUT, ListRecoverableVms, OwnerState, RecoverVm, RecoverableVms,
 };
 use peerage_api::vms::{ImageRef, VmDetails, VmId, VmTask, vm_resource};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{OwnershipRequest, Takeover, VmRequest};
 use peerage_model::access::{Caller, Privilege, Resource};
 
 use super::orphans::Candidate;
 use super::planner::{ALL_NETWORKS, Planner};
-use crate::api::{Agent, Handle, Target, VisibilityFilter};
+use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
 /// How long a list waits for a storage.
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
-impl Handle<ListRecoverableVms> for Agent {
-    async fn handle(
+impl Serve<ListRecoverableVms> for Agent {
+    async fn serve(
         &self,
         caller: &Caller,
         request: ListRecoverableVms,
-    ) -> RequestResult<RecoverableVms> {
+    ) -> ApiResult<RecoverableVms> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = ListRecoverableVms { node: other.id.to_string() };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let visibility = self.visibility_filter(caller);
@@ -43,11 +43,11 @@ impl Handle<ListRecoverableVms> for Agent {
     }
 }
 
-impl Handle<RecoverVm> for Agent {
-    async fn handle(&self, caller: &Caller, request: RecoverVm) -> RequestResult<VmTask> {
+impl Serve<RecoverVm> for Agent {
+    async fn serve(&self, caller: &Caller, request: RecoverVm) -> ApiResult<VmTask> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = RecoverVm { node: other.id.to_string(), ..request };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let visibility = self.visibility_filter(caller);
@@ -113,7 +113,7 @@ impl Agent {
 
     /// Refuses while any member reaches the owner. SWIM declares a node down only if it answers no
     /// indirect probe, and refutes that through no member.
-    fn check_owner_is_gone(&self, candidate: &Candidate, request: &RecoverVm) -> RequestResult<()> {
+    fn check_owner_is_gone(&self, candidate: &Candidate, request: &RecoverVm) -> ApiResult<()> {
         let name = &candidate.listed.name;
         let owner = &candidate.listed.owner;
         let refuse = |message: String| Err(ApiError::new(ErrorCode::Refused, message).into());
@@ -158,7 +158,7 @@ impl Agent {
         candidate: &Candidate,
         request: &RecoverVm,
         visibility: &VisibilityFilter,
-    ) -> RequestResult<Option<String>> {
+    ) -> ApiResult<Option<String>> {
         let mut members = self.matching_nodes(&Selector::default());
         members.retain(|member| Some(member.id) != candidate.owner);
         let total = members.len();
@@ -191,7 +191,7 @@ impl Agent {
 }
 
 /// Checks that the caller may use the VM's storages, networks and CD image.
-async fn check_devices(planner: &Planner<'_>, plan: &VmDetails) -> RequestResult<()> {
+async fn check_devices(planner: &Planner<'_>, plan: &VmDetails) -> ApiResult<()> {
     for storage in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
         planner.check_disk_storage(storage).await?;
     }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use peerage_api::storage_move::RelocateVm;
 use peerage_api::vms::VmTask;
-use peerage_api::{ApiError, ErrorCode, Operation as _, RequestError};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
 use peerage_guest::vm::{RelocationStep, StorageBackend, VmContext, VmRequest};
 use peerage_model::access::{Caller, Privilege, Resource};
 use tokio::time::{Instant, sleep};
 
 use super::AUDIT;
 use super::planner::storage_path;
-use crate::api::{Agent, ApiResult, Serve, Target};
+use crate::api::{Agent, Serve, Target};
 
 /// How long a switch waits for the new setting and for the mount of a share, and how often it looks.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(45);
@@ -22,7 +22,7 @@ impl Serve<RelocateVm> for Agent {
     async fn serve(&self, caller: &Caller, request: RelocateVm) -> ApiResult<VmTask> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = RelocateVm { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let visibility = self.visibility_filter(caller);
@@ -39,7 +39,7 @@ impl Serve<RelocateVm> for Agent {
         let context = self.context_with_directory(&storage, &directory).await?;
         let check = VmRequest::Relocate(uuid.clone(), storage.clone(), RelocationStep::Check);
         let checked = self.vms.query_vm(check, context.clone()).await;
-        let plan = checked.map_err(RequestError::into_plain)?;
+        let plan = checked?;
 
         let mut task = None;
         if step != RelocationStep::Check {

@@ -2,7 +2,7 @@
 //!
 //! Permissions, tags, backups and consoles follow a VM's UUID. Only a backup job can name it.
 
-use peerage_api::RequestResult;
+use peerage_api::ApiResult;
 use peerage_api::guests::Guest;
 use peerage_api::target::Target;
 use peerage_api::vm_backups::JobFilter;
@@ -20,7 +20,7 @@ impl Agent {
         caller: &Caller,
         vm: &VmDetails,
         name: &VmName,
-    ) -> RequestResult<Option<String>> {
+    ) -> ApiResult<Option<String>> {
         if !vm.name.eq_ignore_ascii_case(name.as_str()) {
             self.check_vm_name(caller, name.as_str()).await?;
         }

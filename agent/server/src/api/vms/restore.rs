@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use peerage_api::vm_backups::{BackupRef, RestoreVm};
 use peerage_api::vms::{DiskDetails, VmDetails, VmTask, vm_resource};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{BackupRequest, VmRequest};
 use peerage_model::access::{Caller, Privilege};
 use peerage_types::features::Feature;
@@ -14,10 +14,10 @@ use peerage_types::id::{NodeId, PoolId};
 use super::AUDIT;
 use super::new_vm_pool::NewVm;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner};
-use crate::api::{Agent, ApiResult, Handle, Target, VisibilityFilter};
+use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
-impl Handle<RestoreVm> for Agent {
-    async fn handle(&self, caller: &Caller, request: RestoreVm) -> RequestResult<VmTask> {
+impl Serve<RestoreVm> for Agent {
+    async fn serve(&self, caller: &Caller, request: RestoreVm) -> ApiResult<VmTask> {
         let sender = self.resolve_sender(&request)?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
             if request.options.disk.is_some() {
@@ -34,7 +34,7 @@ impl Handle<RestoreVm> for Agent {
                 let pool = name.map(|name| visibility.find_pool(&name, Privilege::GuestCreate));
                 self.pool_to_forward(pool.transpose()?.map(|pool| pool.id), &other.id)?;
             }
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let pool = authorize_restore(&self.visibility_filter(caller), &request)?;
@@ -133,7 +133,7 @@ impl Agent {
 fn authorize_restore(
     visibility: &VisibilityFilter,
     request: &RestoreVm,
-) -> RequestResult<Option<PoolId>> {
+) -> ApiResult<Option<PoolId>> {
     if let Some(disk) = &request.options.disk {
         let vm = vm_resource(&request.node, &disk.to);
         visibility.authorize(AUDIT.on(vm))?;
@@ -181,7 +181,7 @@ async fn check_new_storages(
     planner: &Planner<'_>,
     plan: &VmDetails,
     original: Option<&VmDetails>,
-) -> RequestResult<()> {
+) -> ApiResult<()> {
     for disk in &plan.disks {
         let is_already_used = match original {
             Some(vm) => vm.disks.iter().any(|old_disk| old_disk.storage == disk.storage),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peerage_api::vm_setup::{GetVmSetup, VmSetup};
 use peerage_api::vms::VmHost;
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::links::Device;
 use peerage_model::access::Caller;
 use peerage_services::vms::VmSettings;
@@ -14,7 +14,7 @@ use super::networks::{AddressSource, HostDevices};
 use super::planner::{Planner, network_path};
 use crate::api::host_description::HostInputs;
 use crate::api::network::read_devices;
-use crate::api::{Agent, ApiResult, Handle, Target};
+use crate::api::{Agent, Serve, Target};
 
 const HELPER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -30,11 +30,11 @@ const PRIVATE_BRIDGES: [&str; 9] =
 /// The number of hex digits after `br-` in the name of a Docker network's bridge.
 const DOCKER_ID_DIGITS: usize = 12;
 
-impl Handle<GetVmSetup> for Agent {
-    async fn handle(&self, caller: &Caller, request: GetVmSetup) -> RequestResult<VmSetup> {
+impl Serve<GetVmSetup> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetVmSetup) -> ApiResult<VmSetup> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = GetVmSetup { node: other.id.to_string(), ..request };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
         self.authorize_vm_host(caller)?;
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use futures_util::future::join_all;
 use peerage_api::vm_ssh::{GetVmSsh, SshAddress, VmSsh};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::ssh_banner::{SSH_PORT, ssh_answers};
 use peerage_base::task::spawn_blocking;
 use peerage_guest::vm::addresses::is_routable;
@@ -14,7 +14,7 @@ use peerage_model::guests::GuestKey;
 
 use super::networks::HostDevices;
 use crate::api::members::list_members;
-use crate::api::{Agent, Handle, Target};
+use crate::api::{Agent, Serve, Target};
 
 /// Maximum number of addresses that are returned and tested.
 const ADDRESSES_MAX: usize = 8;
@@ -22,11 +22,11 @@ const ADDRESSES_MAX: usize = 8;
 /// The flags of an entry in the ARP table that nobody has answered for.
 const ARP_INCOMPLETE: &str = "0x0";
 
-impl Handle<GetVmSsh> for Agent {
-    async fn handle(&self, caller: &Caller, request: GetVmSsh) -> RequestResult<VmSsh> {
+impl Serve<GetVmSsh> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetVmSsh) -> ApiResult<VmSsh> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = GetVmSsh { node: other.id.to_string(), ..request };
-            return self.forward(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
 
         let key = GuestKey { engine: request.uuid.engine(), key: request.uuid.to_string() };

@@ -1,10 +1,11 @@
 //! The handler that lists the statistics of VMs.
 
+use peerage_api::ApiResult;
 use peerage_api::members::Member;
 use peerage_api::vm_statistics::{ListVmStatistics, VmStatistics};
 use peerage_model::access::Caller;
 
-use crate::api::{Agent, ApiResult, List, Serve};
+use crate::api::{Agent, List, Serve};
 
 impl Serve<ListVmStatistics> for Agent {
     async fn serve(

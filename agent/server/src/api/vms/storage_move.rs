@@ -12,7 +12,7 @@ use peerage_api::backup_schedule::ConfigureBackups;
 use peerage_api::jobs::{CancelTask, FollowTask};
 use peerage_api::settings::{Fields, WriteOutcome};
 use peerage_api::storage_move::{MoveStorage, RelocateVm, StorageMove};
-use peerage_api::{ApiError, ErrorCode, RequestError, Span, Wait};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Span, Wait};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_guest::vm::{RelocationStep, VmUsage};
 use peerage_jobs::{Completion, JobContext, JobSpec};
@@ -37,7 +37,7 @@ use crate::api::failure::{bad_name_error, require_membership, write_error_to_api
 use crate::api::settings::{no_document_error, parse_fields};
 use crate::api::validation::{fields_after_edit, normalize_edit, prepare_edits};
 use crate::api::write_options::{RevertScope, WriteOptions};
-use crate::api::{Agent, ApiResult, Serve, VisibilityFilter};
+use crate::api::{Agent, Serve, VisibilityFilter};
 
 const CANCEL_EFFECT: &str = "the VMs that have not followed yet keep their old files";
 
@@ -365,9 +365,7 @@ impl MoveJob {
         for id in &self.change.backup_jobs {
             let accepted =
                 self.agent.write_backup_job(&self.caller, id.clone(), JobChange::AcceptStorage);
-            if let Err(ApiError { message: why, .. }) =
-                accepted.await.map_err(RequestError::into_plain)
-            {
+            if let Err(ApiError { message: why, .. }) = accepted.await {
                 self.job
                     .report(&format!("a backup job is suspended until it is saved again: {why}"));
             }

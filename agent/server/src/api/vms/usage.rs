@@ -7,7 +7,7 @@ use peerage_api::impact::ListVmUsage;
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
 use peerage_api::vms::{GetVm, vm_resource};
-use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError};
+use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_guest::vm::{VmId, VmOutcome, VmRequest, VmUsage, VolumeUsage};
 use peerage_model::access::Caller;
 use peerage_model::guests::{Engine, Health, Inventory};
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use super::AUDIT;
 use super::planner::{network_path, storage_path};
 use crate::api::failure::require_membership;
-use crate::api::{Agent, ApiResult, Handle as _, List, Serve, Target};
+use crate::api::{Agent, List, Serve, Target};
 
 /// Stands for names that are unknown, or that the caller may not see.
 pub(super) const UNNAMED: &str = "?";
@@ -84,11 +84,11 @@ impl Agent {
     pub(super) async fn node_usage(&self, caller: &Caller, node: &str) -> ApiResult<Vec<VmUsage>> {
         if let Target::There(other) = self.resolve_target(node)? {
             let request = ListVmUsage { node: other.id.to_string() };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.ask(caller, other, &request).await;
         }
         let context = self.vms.settings().await?.context_with_disabled();
         let outcome = self.vms.query(VmRequest::ListUsage, context).await;
-        match outcome.map_err(RequestError::into_plain)? {
+        match outcome? {
             VmOutcome::Usage(vms) => Ok(self.redact_usage(caller, vms)),
             _ => Err(unexpected_outcome()),
         }
@@ -103,10 +103,10 @@ impl Agent {
     ) -> ApiResult<Vec<VmUsage>> {
         let mut vms = Vec::new();
         for (id, _) in listed {
-            match self.handle(caller, GetVm { node: node.to_owned(), uuid: id.clone() }).await {
+            match self.serve(caller, GetVm { node: node.to_owned(), uuid: id.clone() }).await {
                 Ok(details) => vms.push(VmUsage::from(details)),
                 Err(error) if error.cause == Some(ErrorCause::UnmanagedVm) => {}
-                Err(error) => return Err(error.into_plain()),
+                Err(error) => return Err(error),
             }
         }
         Ok(vms)

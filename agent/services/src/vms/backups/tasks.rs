@@ -4,7 +4,6 @@
 //! worker's report to the VM's `BackupRecord`, which all nodes replicate. A *backup job* is a
 //! schedule of backups. It is unrelated to `JobContext` and `JobSpec`, which belong to any task.
 
-use peerage_api::RequestError;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
     BackupOrder, BackupRef, BackupReport, BackupRequest, Consistency, JobOrder, VmBackup,
@@ -96,10 +95,7 @@ impl Vms {
     pub async fn query_backups(&self, request: BackupRequest) -> Result<BackupReport, ApiError> {
         let context = self.backup_context(&request).await?;
         let expected = self.expected_backups(&request).await;
-        let outcome = self
-            .query(VmRequest::Backup(request.clone()), context)
-            .await
-            .map_err(RequestError::into_plain)?;
+        let outcome = self.query(VmRequest::Backup(request.clone()), context).await?;
         let report = into_report(outcome)?;
         self.correct_records(&request, expected, &report).await;
         Ok(report)

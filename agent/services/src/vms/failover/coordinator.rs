@@ -184,8 +184,8 @@ impl<'a> Coordinator<'a> {
         let is_outdated = self.host.as_ref().is_none_or(|(_, at)| at.elapsed() >= HOST_INTERVAL);
         if self.supervisors.is_empty() && is_outdated {
             let host = match self.vms.describe_failover_host(context).await {
-                Err(error) if error.error.code == ErrorCode::Refused => FailoverHost::default(),
-                result => result.map_err(|error| error.into_plain())?,
+                Err(error) if error.code == ErrorCode::Refused => FailoverHost::default(),
+                result => result?,
             };
             storages.extend(host.storages.iter().cloned());
             self.host = Some((host, Instant::now()));

@@ -204,7 +204,7 @@ impl Work {
         // A takeover that still cannot succeed gets no further task.
         if is_takeover && self.last_error.is_some() {
             let dry_run = self.vms.query(self.takeover_request(), context.clone()).await;
-            dry_run.map_err(|error| error.into_plain())?;
+            dry_run?;
         }
 
         let action = if is_takeover { "guest.failover" } else { "guest.auto-start" };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::failover::{
     FailoverHost, FailoverRequest, LeaseReport, LeaseState, StorageReport, WantedState,
 };
@@ -68,7 +68,7 @@ impl Vms {
     ///
     /// # Errors
     /// The helper refuses, or does not answer.
-    pub async fn describe_failover_host(&self, context: &VmContext) -> RequestResult<FailoverHost> {
+    pub async fn describe_failover_host(&self, context: &VmContext) -> ApiResult<FailoverHost> {
         let request = VmRequest::Failover(FailoverRequest::DescribeHost);
         match self.query(request, context.clone()).await? {
             VmOutcome::FailoverHost(host) => Ok(host),

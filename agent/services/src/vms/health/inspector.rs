@@ -79,7 +79,7 @@ impl Inspector {
             match vms.query(VmRequest::ObserveHost, VmContext::default()).await {
                 Ok(VmOutcome::Observed(host)) => self.host = host,
                 Ok(_) => self.error = Some(unexpected_outcome().message),
-                Err(error) => self.error = Some(error.into_plain().message),
+                Err(error) => self.error = Some(error.message),
             }
         }
         if self.error.is_none() {
@@ -145,7 +145,7 @@ impl Inspector {
             match outcome {
                 Ok(VmOutcome::DiskFaults(faults)) => *location = Location { faults, error: None },
                 Ok(_) => location.error = Some(unexpected_outcome().message),
-                Err(error) => location.error = Some(error.into_plain().message),
+                Err(error) => location.error = Some(error.message),
             }
         }
     }

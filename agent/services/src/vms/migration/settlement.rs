@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use peerage_api::RequestError;
 use peerage_api::migration::Migration;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
@@ -91,10 +90,7 @@ impl Vms {
     /// may have written a record just before it died.
     pub(super) async fn reload_migrations(&self) -> Result<(), ApiError> {
         let context = self.settings().await?.context();
-        let outcome = self
-            .query(VmRequest::ListMigrations, context)
-            .await
-            .map_err(RequestError::into_plain)?;
+        let outcome = self.query(VmRequest::ListMigrations, context).await?;
         let VmOutcome::Migrations(states) = outcome else {
             return Err(unexpected_outcome());
         };

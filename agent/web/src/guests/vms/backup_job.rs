@@ -98,10 +98,10 @@ async fn save_or_show_form(view: &View, entries: &Entries) -> Response {
 async fn save(view: &View, entries: &Entries) -> Result<BackupJobDetails, EntryError> {
     let options = parse_options(view, entries)?;
     let saved = match entries.text("job") {
-        Some(job) => view.submit(SetBackupJob { job, options }).await,
+        Some(job) => view.call(SetBackupJob { job, options }).await,
         None => {
             let job = entries.require("name", view.messages().vms.enter_value)?;
-            view.submit(AddBackupJob { job, options }).await
+            view.call(AddBackupJob { job, options }).await
         }
     };
     Ok(saved?)

@@ -2,9 +2,9 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_api::ApiResult;
 use peerage_api::guests::{GetGuest, Guest, ListGuests};
 use peerage_api::vms::VmId;
-use peerage_server::api::ApiResult;
 
 use super::backup_list_url;
 use super::entries::EntryError;

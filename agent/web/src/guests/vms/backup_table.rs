@@ -1,10 +1,10 @@
 //! The table of backups, which the Backups page of a VM and the list of all backups share.
 
 use maud::{Markup, html};
+use peerage_api::ApiResult;
 use peerage_api::snapshots::format_time_ms;
 use peerage_api::text::url_encoded;
 use peerage_api::vm_backups::{BackupRef, Consistency, VmBackup, VmBackupList};
-use peerage_server::api::ApiResult;
 use peerage_types::time::is_in_future;
 
 use super::backup_list_url::{PATH, restore_url};

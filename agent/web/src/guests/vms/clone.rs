@@ -45,7 +45,7 @@ async fn submit(page: &VmView, entries: &mut Entries) -> Result<Response, EntryE
     }
 
     let request = parse_request(page, &entries.with_password(view)?)?;
-    let accepted = view.submit(request).await?;
+    let accepted = view.call(request).await?;
 
     // A dry run starts no task.
     let next = match accepted.task {

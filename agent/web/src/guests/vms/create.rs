@@ -111,7 +111,7 @@ pub(super) async fn review_or_create(view: View, Form(mut entries): Form<Entries
 
 /// Returns the review, or the page of the started job.
 async fn submit(view: &View, entries: &Entries, request: CreateVm) -> Result<Response, EntryError> {
-    let accepted = view.submit(request).await?;
+    let accepted = view.call(request).await?;
     // A dry run starts no task.
     let Some(task) = &accepted.task else {
         return Ok(render_page(view, Step::Review, &render_review(view, entries, &accepted)));

@@ -35,7 +35,7 @@ pub(super) async fn add_further_errors(
             Ok(_) if dry_runs == DRY_RUNS_MAX => return,
             Ok(request) => {
                 dry_runs += 1;
-                let Err(refusal) = view.submit(CreateVm { dry_run: true, ..request }).await else {
+                let Err(refusal) = view.call(CreateVm { dry_run: true, ..request }).await else {
                     return;
                 };
                 let field = refusal.field.as_deref().unwrap_or_default();

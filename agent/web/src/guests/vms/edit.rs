@@ -72,16 +72,16 @@ async fn submit(
         && !entries.is_on(ACCEPT_LOSS)
     {
         // A change that the node refuses needs no confirmation.
-        view.submit(ChangeVm { dry_run: true, ..request }).await?;
+        view.call(ChangeVm { dry_run: true, ..request }).await?;
         return Err(EntryError::at(ACCEPT_LOSS, loss));
     }
 
     if request.changes.failover == Some(true) && !entries.is_on(failover::ACCEPT) {
-        view.submit(ChangeVm { dry_run: true, ..request }).await?;
+        view.call(ChangeVm { dry_run: true, ..request }).await?;
         return Err(EntryError::at(failover::ACCEPT, view.messages().failover.must_accept));
     }
 
-    let task = view.submit(request).await?.task;
+    let task = view.call(request).await?.task;
     // Only a dry run has no task ID, so the empty default is never used.
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
@@ -145,7 +145,7 @@ async fn fetch_warnings(
     let changes = kind.to_changes(view, vm, entries).ok()?;
     let node = guest.node_id.clone();
     let request = ChangeVm { node, uuid: vm.id.clone(), changes, dry_run: true };
-    Some(view.submit(request).await.ok()?.plan.warnings)
+    Some(view.call(request).await.ok()?.plan.warnings)
 }
 
 /// Returns whether the form has the checkbox `force`, which discards changes made with virsh. It

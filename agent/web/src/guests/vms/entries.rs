@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use peerage_api::{ApiError, ErrorCode, RequestError};
+use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
 /// Pairs of a field's name in API requests and its name in the forms, where the two differ. An
@@ -55,13 +55,8 @@ pub(super) fn error_to_show<'e>(
 }
 
 impl From<ApiError> for EntryError {
-    fn from(error: ApiError) -> Self {
-        Self { field: None, error, others: Vec::new() }
-    }
-}
-
-impl From<RequestError> for EntryError {
-    fn from(RequestError { error, field, .. }: RequestError) -> Self {
+    fn from(mut error: ApiError) -> Self {
+        let field = error.field.take();
         let renamed = FORM_NAMES.iter().find(|(name, _)| field.as_deref() == Some(*name));
         let field = renamed.map(|(_, form_name)| (*form_name).to_owned()).or(field);
         Self { field, error, others: Vec::new() }

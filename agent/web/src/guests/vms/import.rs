@@ -8,9 +8,8 @@ use peerage_api::archives::{InspectArchive, ListArchiveStorages, SourceVm};
 use peerage_api::text::url_encoded;
 use peerage_api::vm_import::{ImportOptions, ImportVm, NO_NETWORK, NetworkMapping, VmSource};
 use peerage_api::vms::{GetVmHost, VmHost};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
-use peerage_server::api::ApiResult;
 
 use super::choices::Choices;
 use super::entries::{Entries, EntryError};
@@ -125,7 +124,7 @@ impl ImportPage {
             consent: entries.is_on("consent"),
             dry_run: entries.step() == Step::Review,
         };
-        let accepted = self.view.submit(request).await?;
+        let accepted = self.view.call(request).await?;
         Ok(match &accepted.task {
             Some(task) => follow_job(&self.view, task).await?,
             None => {

@@ -93,7 +93,7 @@ async fn submit(view: &View, entries: &Entries) -> Result<Response, EntryError> 
         },
         dry_run: false,
     };
-    let task = view.submit(request).await?.task;
+    let task = view.call(request).await?.task;
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
 

@@ -7,9 +7,9 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_api::ApiResult;
 use peerage_api::vm_backups::{ListVmBackups, RestoreOptions, RestoreVm, VmBackup};
 use peerage_api::vms::{GetVmHost, VmHost};
-use peerage_server::api::ApiResult;
 
 use super::backup_layout::{RestorePage, find_vm};
 use super::backup_list_url;
@@ -57,7 +57,7 @@ async fn submit(
         check_typed_name(view, &request, entries).await?;
     }
 
-    let task = view.submit(request).await?.task;
+    let task = view.call(request).await?.task;
     // Only a dry run has no task ID, so the empty default is never used.
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
@@ -103,7 +103,7 @@ async fn check_typed_name(
     request: &RestoreVm,
     entries: &Entries,
 ) -> Result<(), EntryError> {
-    let preview = view.submit(RestoreVm { dry_run: true, ..request.clone() }).await?;
+    let preview = view.call(RestoreVm { dry_run: true, ..request.clone() }).await?;
     if preview.plan.name.trim() != entries.raw("name").trim() {
         return Err(EntryError::at(
             "name",

@@ -59,7 +59,7 @@ async fn submit(
         disk: Some(disk),
         ..RestoreOptions::default()
     };
-    let task = view.submit(request).await?.task;
+    let task = view.call(request).await?.task;
     // Only a dry run has no task ID, so the empty default is never used.
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }

@@ -87,7 +87,7 @@ async fn load_page(
     };
     let request =
         ListSnapshots { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() };
-    let list = match view.submit(request).await {
+    let list = match view.call(request).await {
         Ok(list) => list,
         Err(load_error) => {
             return render_unavailable(

@@ -3,10 +3,9 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::html;
-use peerage_api::ApiError;
 use peerage_api::settings::GetDocument;
 use peerage_api::storage_move::MoveStorage;
-use peerage_server::api::ApiResult;
+use peerage_api::{ApiError, ApiResult};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -6,9 +6,9 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, GetGuest, Guest};
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
-use peerage_api::{ApiError, ErrorCause, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_model::access::Privilege;
-use peerage_server::api::{Agent, ApiResult};
+use peerage_server::api::Agent;
 use serde::Deserialize;
 
 use super::widgets::render_warning;
@@ -48,7 +48,7 @@ impl FromRequestParts<Agent> for VmView {
             Ok(uuid) if guest.is_manageable() => uuid,
             _ => return Err(Redirect::to(&guest_url(&guest)).into_response()),
         };
-        match view.submit(GetVm { node: guest.node_id.clone(), uuid }).await {
+        match view.call(GetVm { node: guest.node_id.clone(), uuid }).await {
             Ok(vm) => Ok(Self { view, guest, vm }),
             Err(error) => Err(render_unavailable(&view, &guest, &error, error.cause)),
         }

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use peerage_api::realms::{
     AddRealm, GroupRule, RealmDetails, RealmOptions, RealmType, SetRealm, realm_name,
 };
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_services::realms::{redirect_url, web_origin};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -114,7 +114,7 @@ pub(super) async fn save_realm(view: View, origin: Origin, Form(fields): Form<Fi
     }
 }
 
-async fn save(view: &View, fields: &Fields) -> RequestResult<RealmDetails> {
+async fn save(view: &View, fields: &Fields) -> ApiResult<RealmDetails> {
     let options = fields.changed_options()?;
     let old_rules = original_field_name("rules");
     let map = fields.rules_only_in("rules", &old_rules).at_field("map")?;
@@ -126,10 +126,10 @@ async fn save(view: &View, fields: &Fields) -> RequestResult<RealmDetails> {
 
     if fields.get("realm").is_empty() {
         let realm = fields.get("name").to_owned();
-        view.submit(AddRealm { realm, kind: fields.kind(), options, secret, map }).await
+        view.call(AddRealm { realm, kind: fields.kind(), options, secret, map }).await
     } else {
         let realm = fields.get("realm").to_owned();
-        view.submit(SetRealm { realm, options, secret, map, unmap, approve_trust: false }).await
+        view.call(SetRealm { realm, options, secret, map, unmap, approve_trust: false }).await
     }
 }
 
@@ -137,7 +137,7 @@ fn render_form(
     view: &View,
     Origin(origin): Origin,
     fields: &Fields,
-    error: Option<&RequestError>,
+    error: Option<&ApiError>,
 ) -> Response {
     let labels = &view.messages().realms;
     let kind = fields.kind();
@@ -182,7 +182,7 @@ fn render_form(
         header.head { h1 { (title) } }
         div.stack { (view.render_denied_notice(MANAGE).unwrap_or(form)) }
     };
-    render_realm_layout(view, &title, &content, error.map(|rejection| &rejection.error))
+    render_realm_layout(view, &title, &content, error)
 }
 
 fn is_hidden(name: &str) -> bool {
@@ -194,7 +194,7 @@ fn is_hidden(name: &str) -> bool {
 fn with_option_label(
     view: &View,
     kind: RealmType,
-    error: &RequestError,
+    error: &ApiError,
 ) -> Option<(&'static str, ApiError)> {
     let field = error.field.as_deref()?;
     let (name, _) = kind.defaults().into_iter().find(|(name, _)| *name == field)?;

@@ -7,9 +7,9 @@ use peerage_api::invites::CreateInvite;
 use peerage_api::members::{ListMembers, Member};
 use peerage_api::node::{Create, GetStatus, Join};
 use peerage_api::settings::{GetDocument, SetFields};
-use peerage_api::{ErrorCode, Operation};
+use peerage_api::{ApiResult, ErrorCode, Operation};
 use peerage_node::node::Node;
-use peerage_server::api::{Agent, ApiResult, Reply, ReplyShape, Serve};
+use peerage_server::api::{Agent, Reply, ReplyShape, Serve};
 use serde_json::{Value, json};
 
 use super::{Cluster, TIMEOUT};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_api::ApiResult;
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::realms::{RealmDetails, SyncRealm, TestRealm};
 use peerage_model::access::{Caller, Privilege, Realm, Resource};
@@ -12,7 +13,7 @@ use tokio::time::timeout;
 
 use super::details::{bad_request, find_realm, provider_error};
 use crate::api::members::list_members;
-use crate::api::{Agent, ApiResult, Serve};
+use crate::api::{Agent, Serve};
 
 /// Timeout for the checks of one realm. It is below the time that a client waits for all checks of
 /// a node.

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::realms::{GroupRule, ListRealms, RealmDetails};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Access, Caller, Realm, RealmStatus};
 use peerage_services::realms::{RealmError, redirect_url, web_origin};
 
 use crate::api::access::write::not_found_error;
 use crate::api::members::list_members;
-use crate::api::{Agent, ApiResult, Serve};
+use crate::api::{Agent, Serve};
 
 /// How late a sync may be before that is reported. It covers the takeover by another node.
 const SYNC_GRACE: Duration = Duration::from_secs(120);

@@ -1,9 +1,8 @@
 //! Links users to realms, and lists users with their links.
 
-use peerage_api::RequestError;
 use peerage_api::access::ListUsers;
 use peerage_api::realms::{LinkUser, UnlinkUser, UserDetails, UserRealm};
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
     Access, Account, Caller, Groups, Identity, Privilege, Realm, Resource, access_name,
@@ -13,7 +12,7 @@ use super::details::{bad_request, find_realm, provider_error};
 use super::write::with_users;
 use crate::api::access::users::user_to_api;
 use crate::api::access::write::{AccessTxContext, commit_access_edits, find_user};
-use crate::api::{Agent, ApiResult, List, Serve, authorize};
+use crate::api::{Agent, List, Serve, authorize};
 
 /// Maximum length of a subject, or of a name in a directory.
 const SUBJECT_BYTES_MAX: usize = 255;
@@ -63,9 +62,7 @@ impl Serve<LinkUser> for Agent {
             with_users(tx, &realm, |users| users.link(&name, &identity, request.replace))
                 .map_err(|error| ApiError::new(ErrorCode::Refused, error.to_string()).into())
         };
-        let (id, policy) = commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?;
+        let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
         Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
     }
 }
@@ -94,9 +91,7 @@ impl Serve<UnlinkUser> for Agent {
             let realm = find_realm(tx.access, &request.realm).unwrap_or_default();
             Ok((account.id, with_users(tx, &realm, |users| users.unlink(account))))
         };
-        let (id, policy) = commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?;
+        let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
         Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
     }
 }

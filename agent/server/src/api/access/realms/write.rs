@@ -1,8 +1,7 @@
 //! Adds, changes and removes realms.
 
-use peerage_api::RequestError;
 use peerage_api::realms::{AddRealm, GroupRule, RealmDetails, RemoveRealm, SetRealm};
-use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_cluster::secrets::Sealer;
 use peerage_model::access::{
     Access, BoundSecret, Caller, MappingRule, REALMS_MAX, RULES_MAX, Realm, RealmTrust, RealmUsers,
@@ -17,13 +16,13 @@ use crate::api::access::users::new_session_generation;
 use crate::api::access::write::{
     AccessTxContext, commit_access_edits, not_found_error, validate_new_name,
 };
-use crate::api::{Agent, ApiResult, Handle, Serve};
+use crate::api::{Agent, Serve};
 
 const SECRET_BYTES_MAX: usize = 4096;
 const PROVIDER_GROUP_BYTES_MAX: usize = 512;
 
-impl Handle<AddRealm> for Agent {
-    async fn handle(&self, caller: &Caller, request: AddRealm) -> RequestResult<RealmDetails> {
+impl Serve<AddRealm> for Agent {
+    async fn serve(&self, caller: &Caller, request: AddRealm) -> ApiResult<RealmDetails> {
         let decide = |tx: &AccessTxContext<'_>, AddRealm { realm, kind, options, secret, map }| {
             let existing = || tx.access.realms().all().map(|realm| realm.name.as_str());
             let name = realm_name(&realm)?;
@@ -56,8 +55,8 @@ impl Handle<AddRealm> for Agent {
     }
 }
 
-impl Handle<SetRealm> for Agent {
-    async fn handle(&self, caller: &Caller, request: SetRealm) -> RequestResult<RealmDetails> {
+impl Serve<SetRealm> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetRealm) -> ApiResult<RealmDetails> {
         let decide = |tx: &AccessTxContext<'_>, request: SetRealm| {
             let before = find_realm(tx.access, &request.realm)?;
             let (realm, mut edits) =
@@ -90,9 +89,7 @@ impl Serve<RemoveRealm> for Agent {
             let realm = find_realm(tx.access, &request.realm)?;
             Ok((realm.clone(), with_users(tx, &realm, |users| users.remove_realm())))
         };
-        let (realm, _) = commit_access_edits(self, caller, request, decide)
-            .await
-            .map_err(RequestError::into_plain)?;
+        let (realm, _) = commit_access_edits(self, caller, request, decide).await?;
         Ok(self.realm_to_api(caller, &realm))
     }
 }
@@ -117,7 +114,7 @@ fn apply_changes(
     tx: &AccessTxContext<'_>,
     mut realm: Realm,
     changes: SetRealm,
-) -> RequestResult<(Realm, Edits)> {
+) -> ApiResult<(Realm, Edits)> {
     let old_destinations = realm.options.destinations();
     realm.options = realm.options.with_changes(&changes.options).with_defaults(realm.kind);
     realm.options.validate(realm.kind)?;

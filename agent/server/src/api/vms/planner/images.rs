@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use peerage_api::images::catalog::{self, CatalogEntry};
 use peerage_api::images::{ImageFormat, ImageRef, StorageId};
 use peerage_api::vms::{VmDetails, VmOptions};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{ByteSize, ExpectedImage, StorageUse, VmRequest};
 use peerage_jobs::JobContext;
 use peerage_model::access::Privilege;
@@ -18,9 +18,9 @@ use peerage_services::images::catalog_mirror;
 use tokio::time::timeout;
 
 use super::{Planner, unavailable_here};
+use crate::api::Agent;
 use crate::api::failure::require_membership;
 use crate::api::images::RemoteImage;
-use crate::api::{Agent, ApiResult};
 
 /// Timeout for finding an image of the catalog on another node. After it, the image is downloaded.
 const CATALOG_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,7 +57,7 @@ impl Planner<'_> {
     pub(in crate::api::vms) async fn resolve_catalog_image(
         &mut self,
         options: &mut VmOptions,
-    ) -> RequestResult<()> {
+    ) -> ApiResult<()> {
         let Some(image) = options.image.clone() else { return Ok(()) };
         if let Some(entry) = image.catalog_entry() {
             let entry = self.entry_for_kind(entry)?;
@@ -98,7 +98,7 @@ impl Planner<'_> {
     }
 
     /// Returns the entry of the same system that suits the kind of guest.
-    fn entry_for_kind(&self, entry: &'static CatalogEntry) -> RequestResult<&'static CatalogEntry> {
+    fn entry_for_kind(&self, entry: &'static CatalogEntry) -> ApiResult<&'static CatalogEntry> {
         let image = entry.name;
         let message = match (self.kind, entry.for_containers()) {
             (Kind::Container, Some(entry)) => return Ok(entry),
@@ -115,7 +115,7 @@ impl Planner<'_> {
 
     /// Returns the storages on which an image of the catalog may be: that of the first disk, and then
     /// the others by their free space.
-    fn storages_for(&self, image: &ImageRef, options: &VmOptions) -> RequestResult<Vec<String>> {
+    fn storages_for(&self, image: &ImageRef, options: &VmOptions) -> ApiResult<Vec<String>> {
         let purpose = match self.kind {
             Kind::Vm => StorageUse::DiskImages,
             Kind::Container => StorageUse::ContainerImages,
@@ -143,7 +143,7 @@ impl Planner<'_> {
         &mut self,
         entry: &'static CatalogEntry,
         storages: &[String],
-    ) -> RequestResult<ImageRef> {
+    ) -> ApiResult<ImageRef> {
         let node = self.context.node.clone();
         let name = entry.name;
         let mut targets = Vec::new();
@@ -220,7 +220,7 @@ impl Planner<'_> {
         &mut self,
         request: &VmRequest,
         images: &[ImageRef],
-    ) -> RequestResult<VmDetails> {
+    ) -> ApiResult<VmDetails> {
         if !self.fetches.is_empty() {
             self.check_fetches().await?;
         }
@@ -245,7 +245,7 @@ impl Planner<'_> {
         self.plan(request).await
     }
 
-    async fn plan_copy(&mut self, image: &ImageRef) -> RequestResult<()> {
+    async fn plan_copy(&mut self, image: &ImageRef) -> ApiResult<()> {
         let source = self.agent.find_remote_image(image).await?;
         let node = &self.context.node;
         let source_node = &source.node;
@@ -274,7 +274,7 @@ impl Planner<'_> {
     }
 
     /// Has a worker check that each expected image fits. An older helper fails here too.
-    async fn check_fetches(&self) -> RequestResult<()> {
+    async fn check_fetches(&self) -> ApiResult<()> {
         for expected in &self.context.expected_images {
             self.agent.images.check_room(&expected.image, expected.size.0).await?;
         }
