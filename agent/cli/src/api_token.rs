@@ -2,7 +2,7 @@
 
 use clap::{ArgAction, Args, Subcommand};
 use peerage_api::access::{CreateToken, ListTokens, ListUsers, RevokeToken};
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ErrorCode};
 
 use super::completion::{token_completer, user_completer};
 use super::confirm::Confirmation;
@@ -91,7 +91,7 @@ pub(super) async fn run_token_command(
                 about.user,
                 about.scopes.join(", ")
             ));
-            let users = client.call(&Detailed(ListUsers {})).await.unwrap_or_default();
+            let users = client.call(&ListUsers {}).await.unwrap_or_default();
             if users.iter().any(|details| {
                 details.user.name == about.user
                     && details.realm.as_ref().is_some_and(|realm| realm.tokens_end.is_some())

@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 use peerage_api::backup_schedule::{
-    ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails, ScheduledBackups,
+    GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule,
 };
-use peerage_api::{Detailed, HumanDuration, Span};
+use peerage_api::{HumanDuration, Span};
 
 use super::confirm::Confirmation;
 use super::table::Table;
@@ -52,13 +52,13 @@ pub(super) async fn run_schedule_command(
     console: &mut Console,
 ) -> CliResult {
     let scheduled = match command {
-        ScheduleCommand::Show => client.call(&Detailed(GetBackupSchedule {})).await?,
+        ScheduleCommand::Show => client.call(&GetBackupSchedule {}).await?,
         ScheduleCommand::Set { storage, every, at, keep, keep_within, passphrase_stdin } => {
             let passphrase = passphrase_stdin.then(|| passphrase::read_new(console)).transpose()?;
             let scheduled = client
-                .call(&ConfigureBackups { storage, every, at, keep, keep_within, passphrase })
+                .call(&SetBackupSchedule { storage, every, at, keep, keep_within, passphrase })
                 .await?;
-            console.print_info(match scheduled.schedule.due {
+            console.print_info(match scheduled.due {
                 true => "a backup is being made: `peerage backup-schedule show` shows the result",
                 false => "the schedule is unchanged",
             });
@@ -66,11 +66,11 @@ pub(super) async fn run_schedule_command(
         }
         ScheduleCommand::Remove(confirmation) => {
             confirmation.ask("Stop making scheduled backups?", console)?;
-            let removed = client.call(&Detailed(RemoveBackupSchedule {})).await?;
+            let removed = client.call(&RemoveBackupSchedule {}).await?;
             if let Some(removed) = removed.as_ref().filter(|_| !console.wants_json()) {
                 console.print_info(format_args!(
                     "backups are no longer scheduled; the files stay on {}",
-                    removed.schedule.storage
+                    removed.storage
                 ));
                 return Ok(());
             }
@@ -89,8 +89,19 @@ pub(super) async fn run_schedule_command(
     }
 }
 
-fn schedule_table(ScheduleDetails { schedule, keep_within_s, missing }: &ScheduleDetails) -> Table {
-    let ScheduledBackups { storage, every_s, at, keep, next, due, last, problem } = schedule;
+fn schedule_table(schedule: &ScheduledBackups) -> Table {
+    let ScheduledBackups {
+        storage,
+        every_s,
+        at,
+        keep,
+        next,
+        due,
+        last,
+        problem,
+        keep_within_s,
+        missing,
+    } = schedule;
     let mut table = Table::default();
     table.add_row(["storage", storage]);
     table.add_row([

@@ -165,7 +165,7 @@ fn complete_images(is_wanted: fn(&ImageName) -> bool, offers_catalog: bool) -> A
 }
 
 fn user_names() -> Option<Vec<String>> {
-    Some(query_agent(&ListUsers {})?.into_iter().map(|user| user.name).collect())
+    Some(query_agent(&ListUsers {})?.into_iter().map(|listed| listed.user.name).collect())
 }
 
 fn group_names() -> Option<Vec<String>> {

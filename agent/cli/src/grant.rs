@@ -1,7 +1,6 @@
 //! `peerage grant`: who has which role on which path.
 
 use clap::{ArgGroup, Args, Subcommand};
-use peerage_api::Detailed;
 use peerage_api::Span;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants, RemoveGrant};
 use peerage_api::pools::POOLS_PATH;
@@ -101,7 +100,7 @@ pub(super) async fn run_grant_command(
             let until = until.map(|until| until.resolve(console));
             let propagate = !no_propagate;
             let request = AddGrant { to, role, path, propagate, until, reason, forbid };
-            let checked = client.call(&Detailed(request)).await?;
+            let checked = client.call(&request).await?;
             if console.wants_json() {
                 console.print_json(&checked)?;
             } else {
@@ -113,7 +112,7 @@ pub(super) async fn run_grant_command(
         }
         GrantCommand::List => list_grants(client, console).await,
         GrantCommand::Show { id } => {
-            let all = client.call(&Detailed(ListGrants {})).await?;
+            let all = client.call(&ListGrants {}).await?;
             let checked =
                 find_named("grant", &id, all, |checked| (&checked.grant.id, &checked.grant.id))?;
             let grant = &checked.grant;
@@ -172,7 +171,7 @@ fn warn_if_default_replaced(grant: &Grant, console: &mut Console) {
 }
 
 async fn list_grants(client: &Client, console: &mut Console) -> CliResult {
-    let grants = client.call(&Detailed(ListGrants {})).await?;
+    let grants = client.call(&ListGrants {}).await?;
     if console.wants_json() {
         return console.print_json(&grants);
     }

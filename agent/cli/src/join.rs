@@ -6,8 +6,7 @@ use clap::Args;
 use peerage_api::former_nodes::ListFormerNodes;
 use peerage_api::invites::{Inspect, Inspection};
 use peerage_api::node::{CheckJoin, Join, JoinChecks, Joined};
-use peerage_api::node_vms::WithVmWarnings;
-use peerage_api::{ApiError, Detailed, ErrorCode, text};
+use peerage_api::{ApiError, ErrorCode, WithVmWarnings, text};
 
 use super::allowlist::AllowArgs;
 use super::inspect::inspection_table;
@@ -76,7 +75,7 @@ pub(super) async fn join_cluster(
         let results = console.with_progress(&doing, client.call(&request)).await?;
         return print_checks(&results, console);
     }
-    let request = Detailed(Join { token, name: args.name, password, replace: args.replace });
+    let request = Join { token, name: args.name, password, replace: args.replace };
     let joined = console.with_progress(&doing, client.call(&request)).await?;
     let printed = print_joined(&joined, console);
     print_vm_warnings(&joined.vm_warnings, console);

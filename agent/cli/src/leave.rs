@@ -2,7 +2,7 @@
 
 use clap::Args;
 use peerage_api::node::{GetStatus, Leave};
-use peerage_api::{ApiError, Detailed, ErrorCode, Named};
+use peerage_api::{ApiError, ErrorCode, Named};
 
 use super::table::Table;
 use super::text::abbreviate_id;
@@ -43,14 +43,13 @@ pub(super) async fn leave_cluster(
             return Err(declined_error());
         }
     }
-    let left =
-        console.with_progress("leaving", client.call(&Detailed(Leave { force: args.force }))).await;
+    let left = console.with_progress("leaving", client.call(&Leave { force: args.force })).await;
     let departure = match (left, datacenter) {
         (Err(error), Some(Named { name, .. })) if error.code == ErrorCode::NeedsForce => {
             if !console.confirm_by_name(&error, name)? {
                 return Err(declined_error());
             }
-            console.with_progress("leaving", client.call(&Detailed(Leave { force: true }))).await?
+            console.with_progress("leaving", client.call(&Leave { force: true })).await?
         }
         (left, _) => left?,
     };

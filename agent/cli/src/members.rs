@@ -4,17 +4,14 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use peerage_api::HumanDuration;
 use peerage_api::events::{Event, FollowEvents};
 use peerage_api::members::{
-    AcceptMember, ListMembers, Member, MemberDetails, MemberState, RemoveMember, Removed,
-    RenameMember,
+    AcceptMember, ListMembers, Member, MemberState, RemoveMember, Removed, RenameMember,
 };
 use peerage_api::node::RenameDataCenter;
-use peerage_api::node_vms::WithVmWarnings;
 use peerage_api::secrets::ListExposed;
 use peerage_api::target::Target;
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, HumanDuration, WithVmWarnings};
 use tokio::time::{sleep, timeout};
 
 use super::completion::node_completer;
@@ -104,7 +101,7 @@ pub(super) async fn decide_on_member(
                 warnings.preview_departure(&node, client, console).await;
             }
             confirmation.ask(&format!("Remove {node} from the cluster permanently?"), console)?;
-            let request = Detailed(RemoveMember { node, confirm: true, ..RemoveMember::default() });
+            let request = RemoveMember { node, confirm: true, ..RemoveMember::default() };
             let removed = console.with_progress("removing", client.call(&request)).await?;
             warnings.print(&removed.vm_warnings, console);
             print_removal_result(&removed, console)
@@ -113,30 +110,28 @@ pub(super) async fn decide_on_member(
 }
 
 pub(super) async fn show_member(node: &str, client: &Client, console: &mut Console) -> CliResult {
-    let mut members = client.call(&Detailed(ListMembers {})).await?;
+    let mut members = client.call(&ListMembers {}).await?;
     // A reinstalled host has the name of the member that it has replaced.
-    let is_current = |details: &MemberDetails| !details.member.state.is_gone();
-    let is_named = |details: &MemberDetails| details.member.name.eq_ignore_ascii_case(node.trim());
-    if members.iter().any(|details| is_current(details) && is_named(details)) {
+    let is_current = |member: &Member| !member.state.is_gone();
+    let is_named = |member: &Member| member.name.eq_ignore_ascii_case(node.trim());
+    if members.iter().any(|member| is_current(member) && is_named(member)) {
         members.retain(is_current);
     }
-    let details =
-        find_named("node", node, members, |details| (&details.member.name, &details.member.id))?;
-    let member = &details.member;
+    let member = find_named("node", node, members, |member| (&member.name, &member.id))?;
     let uptime = member.uptime_s.map(|s| HumanDuration(Duration::from_secs(s)).to_string());
     let rows = [
         ("Name", &*member.name),
         ("ID", &member.id),
         ("State", member.state.as_str()),
         ("Addresses", &member.addresses.join(" ")),
-        ("Path", &format_network_path(member)),
+        ("Path", &format_network_path(&member)),
         ("Version", member.version.as_deref().unwrap_or_default()),
         ("Uptime", uptime.as_deref().unwrap_or_default()),
         ("Joined", member.joined.as_deref().unwrap_or_default()),
         ("Tags", &member.tags.join(" ")),
-        ("Message", &status_message(member)),
+        ("Message", &status_message(&member)),
     ];
-    print_details(&details, &rows, console)
+    print_details(&member, &rows, console)
 }
 
 pub(super) async fn list_members(
@@ -149,9 +144,9 @@ pub(super) async fn list_members(
     }
     let target = parse_member_filter(&args.target)?;
     let mut members =
-        console.with_progress("querying the agent", client.call(&Detailed(ListMembers {}))).await?;
+        console.with_progress("querying the agent", client.call(&ListMembers {})).await?;
     let is_standalone = members.is_empty();
-    members.retain(|details| target.matches(&details.member));
+    members.retain(|member| target.matches(member));
     if args.watch {
         return watch_members(members, &target, client, console).await;
     }
@@ -188,9 +183,9 @@ async fn accept_member(node: String, client: &Client, console: &mut Console) -> 
     Ok(())
 }
 
-fn members_table(members: &[MemberDetails]) -> Table {
+fn members_table(members: &[Member]) -> Table {
     let mut table = Table::new(&["NAME", "STATE", "PATH", "SEEN", "VERSION", "MESSAGE"]);
-    for MemberDetails { member, .. } in members {
+    for member in members {
         table.add_row([
             member.name.as_str(),
             member.state.as_str(),
@@ -229,7 +224,7 @@ fn format_network_path(member: &Member) -> String {
 /// Prints the member list again whenever it changes. Changes to ages and latencies alone do not
 /// count.
 async fn watch_members(
-    mut members: Vec<MemberDetails>,
+    mut members: Vec<Member>,
     target: &Target,
     client: &Client,
     console: &mut Console,
@@ -253,14 +248,14 @@ async fn watch_members(
         }
         // Whether an event arrived or the timeout expired, fetch the list again.
         let _ = timeout(refresh, trigger.wait_for_events(client)).await;
-        let fetch_members = async || client.call(&Detailed(ListMembers {})).await;
+        let fetch_members = async || client.call(&ListMembers {}).await;
         members = match fetch_members().await {
             Err(error) if is_transient(&error) => {
                 retry_while_unavailable(fetch_members, console).await?
             }
             answer => answer?,
         };
-        members.retain(|details| target.matches(&details.member));
+        members.retain(|member| target.matches(member));
     }
 }
 
@@ -329,13 +324,13 @@ impl RefreshTrigger {
 }
 
 /// Returns the member fields that `--watch` compares to decide whether to print the list again.
-fn watched_fields(members: &[MemberDetails]) -> Vec<[String; 8]> {
+fn watched_fields(members: &[Member]) -> Vec<[String; 8]> {
     let row = |member: &Member| {
         let Member { id, name, state, path, link, version, tags, .. } = member.clone();
         let [link, version] = [link, version].map(Option::unwrap_or_default);
         [id, name, state.to_string(), path, link, version, status_message(member), tags.join(",")]
     };
-    members.iter().map(|details| row(&details.member)).collect()
+    members.iter().map(|details| row(&details)).collect()
 }
 
 /// Rename a member or the cluster.
@@ -369,7 +364,7 @@ pub(super) async fn rename_member_or_cluster(
     }
     let node = args.node.unwrap_or_default();
     let name = args.new.unwrap_or_default();
-    let request = Detailed(RenameMember { node, name });
+    let request = RenameMember { node, name };
     let renamed = console.with_progress("renaming", client.call(&request)).await?;
     print_vm_warnings(&renamed.vm_warnings, console);
     if console.wants_json() {
@@ -404,7 +399,7 @@ pub(super) async fn remove_member(
         warnings.preview_departure(&args.node, client, console).await;
         confirm_removal(&args.node, client, console).await?;
     }
-    let request = Detailed(RemoveMember { node: args.node, force: args.force, confirm: false });
+    let request = RemoveMember { node: args.node, force: args.force, confirm: false };
     let removed = console.with_progress("removing", client.call(&request)).await?;
     warnings.print(&removed.vm_warnings, console);
     print_removal_result(&removed, console)?;
@@ -469,7 +464,7 @@ mod tests {
 
     #[test]
     fn member_table_is_aligned_with_dashes_for_unknowns() {
-        let members: Vec<MemberDetails> = serde_json::from_value(json!([
+        let members: Vec<Member> = serde_json::from_value(json!([
             {"name": "pve-1", "id": "00", "state": "alive", "self": true, "addresses": [],
              "version": "0.1.0", "path": "self", "seen_s": 0.0},
             {"name": "pve-2", "id": "01", "state": "down", "self": false, "addresses": [],

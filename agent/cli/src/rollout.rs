@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use peerage_api::rollout::{
-    CancelRollout, ContinueRollout, CreateRollout, GetRollout, PauseRollout, RolloutState,
-    RolloutStatus, StepPhase, StoppedRollout,
+    CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutState, RolloutStatus,
+    StartRollout, StepPhase, StoppedRollout,
 };
 use peerage_api::text::list_names;
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ErrorCode};
 
 use super::completion::node_completer;
 use super::follow::{is_transient, retry_while_unavailable};
@@ -124,14 +124,14 @@ pub(super) async fn power_node(
             .hint("`peerage rollout reboot --on TARGET` reboots several, one at a time")
             .into());
     }
-    let request = CreateRollout {
+    let request = StartRollout {
         command: command.to_owned(),
         on: node,
         drain,
         migrate,
         force,
         dry_run,
-        ..CreateRollout::default()
+        ..StartRollout::default()
     };
     start(request, yes, detach, client, console).await
 }
@@ -181,7 +181,7 @@ pub(super) async fn run_rollout_command(
                 "rollout status",
                 console,
             );
-            let request = CreateRollout {
+            let request = StartRollout {
                 command,
                 on,
                 drain,
@@ -204,20 +204,20 @@ pub(super) async fn run_rollout_command(
             }
         },
         Some(RolloutAction::Pause) => {
-            return print_stopped(&client.call(&Detailed(PauseRollout {})).await?, console);
+            return print_stopped(&client.call(&PauseRollout {}).await?, console);
         }
         Some(RolloutAction::Continue { skip, force, detach }) => {
             (client.call(&ContinueRollout { skip, force }).await?, !detach)
         }
         Some(RolloutAction::Cancel) => {
-            return print_stopped(&client.call(&Detailed(CancelRollout {})).await?, console);
+            return print_stopped(&client.call(&CancelRollout {}).await?, console);
         }
     };
     if follows { follow(status, client, console).await } else { print_status(&status, console) }
 }
 
 async fn start(
-    request: CreateRollout,
+    request: StartRollout,
     yes: bool,
     detach: bool,
     client: &Client,
@@ -232,7 +232,7 @@ async fn start(
     }
     let asks = !request.dry_run && !yes && console.can_prompt();
     if asks {
-        let check = CreateRollout { dry_run: true, ..request.clone() };
+        let check = StartRollout { dry_run: true, ..request.clone() };
         let plan = console.with_progress("checking the nodes", client.call(&check)).await?;
         if plan.command == "shutdown" {
             console.warn("peerage cannot power the host on again");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use peerage_api::tasks::{GetTask, ListTasks, Task, TaskPage, TaskStatus};
-use peerage_api::{ApiError, Detailed, HumanDuration, Since};
+use peerage_api::{ApiError, HumanDuration, Since};
 use serde_json::{Value, json};
 
 use super::completion::{node_completer, user_completer};
@@ -212,12 +212,11 @@ pub(super) async fn run_task_command(
 }
 
 async fn show_task(id: String, client: &Client, console: &mut Console) -> CliResult {
-    let details = client.call(&Detailed(GetTask { id })).await?;
+    let mut task = client.call(&GetTask { id }).await?;
     if console.wants_json() {
-        return console.print_json(&details);
+        return console.print_json(&task);
     }
-    let task = details.task;
-    let job = details.job.unwrap_or_default();
+    let job = task.job.take().unwrap_or_default();
     let mut table = Table::new(&[]);
     let duration = task.record.duration_ms.map(|ms| HumanDuration::ms(ms).to_string());
     for (name, value) in

@@ -1,8 +1,8 @@
 //! The `peerage updates` command.
 
 use clap::Args;
-use peerage_api::updates::{GetUpdates, ListUpdates, UpdateDetails, list_removals};
-use peerage_api::{Detailed, HumanDuration};
+use peerage_api::HumanDuration;
+use peerage_api::updates::{GetUpdates, ListUpdates, NodeUpdates, list_removals};
 
 use super::completion::node_completer;
 use super::table::Table;
@@ -23,7 +23,7 @@ pub(super) async fn print_updates(
 ) -> CliResult {
     let Some(node) = args.node else {
         let nodes = console
-            .with_progress("querying the nodes", client.call(&Detailed(ListUpdates::default())))
+            .with_progress("querying the nodes", client.call(&ListUpdates::default()))
             .await?;
         return match console.wants_json() {
             true => console.print_json(&nodes),
@@ -31,14 +31,13 @@ pub(super) async fn print_updates(
         };
     };
     super::habits::hint_if_verb(&node, "the name of a node", "updates", console);
-    let request = Detailed(GetUpdates { node, ..GetUpdates::default() });
+    let request = GetUpdates { node, ..GetUpdates::default() };
     let updates = console.with_progress("querying the node", client.call(&request)).await?;
     if console.wants_json() {
         return console.print_json(&updates);
     }
     console.print_table(&summary_table(std::slice::from_ref(&updates)))?;
-    let UpdateDetails { updates, removals, .. } = updates;
-    let removals = removals.unwrap_or_default();
+    let removals = updates.removals.unwrap_or_default();
     if updates.packages.is_empty() && removals.is_empty() {
         return Ok(());
     }
@@ -62,11 +61,11 @@ pub(super) async fn print_updates(
     console.print_table(&table)
 }
 
-fn summary_table(nodes: &[UpdateDetails]) -> Table {
+fn summary_table(nodes: &[NodeUpdates]) -> Table {
     let mut table =
         Table::new(&["NODE", "PEERAGE", "UPDATES", "LISTS AGE", "REBOOT", "COMMANDS", "MESSAGE"]);
-    for UpdateDetails { updates: node, removals, .. } in nodes {
-        let removals = removals.as_deref().filter(|removals| !removals.is_empty());
+    for node in nodes {
+        let removals = node.removals.as_deref().filter(|removals| !removals.is_empty());
         let removals =
             removals.map(|removals| format!("an upgrade would remove {}", list_removals(removals)));
         let message = Vec::from_iter(node.message.clone().into_iter().chain(removals)).join("; ");

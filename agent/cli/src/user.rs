@@ -2,11 +2,10 @@
 
 use clap::{Args, Subcommand};
 use peerage_api::access::{
-    AddUser, CanUser, ChangePassword, EndSession, ListSessions, ListTokens, ListUsers,
-    PasswordChanged, RemoveUser, SetTotp, SetUser, SignOut, User,
+    AddUser, CanUser, EndSession, ListSessions, ListTokens, ListUsers, PasswordChanged, RemoveUser,
+    SetPassword, SetTotp, SetUser, SignOut, User, UserDetails,
 };
-use peerage_api::realms::UserDetails;
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ErrorCode};
 
 use super::completion::{group_completer, user_completer};
 use super::confirm::Confirmation;
@@ -188,7 +187,7 @@ pub(super) async fn run_user_command(
             let password = read_new_password(password_stdin, console)?;
             let revoke_tokens = revoke_tokens
                 || (console.can_prompt() && ask_to_revoke_tokens(&name, client, console).await?);
-            let request = ChangePassword { user: name, password, current: None, revoke_tokens };
+            let request = SetPassword { user: name, password, current: None, revoke_tokens };
             print_password_change(&client.call(&request).await?, console)
         }
         UserCommand::Totp(args) => configure_totp(args, client, console).await,
@@ -239,7 +238,8 @@ async fn ask_to_revoke_tokens(
 ) -> Result<bool, CliError> {
     // A caller who may not list them is told of them after the change.
     let users = client.call(&ListUsers {}).await.unwrap_or_default();
-    let name = users.iter().find(|other| other.id == user).map_or(user, |other| &other.name);
+    let name =
+        users.iter().find(|other| other.user.id == user).map_or(user, |other| &other.user.name);
     let mut tokens = Table::new(&["TOKEN", "SCOPES", "CREATED"]);
     let mut has_tokens = false;
     for token in client.call(&ListTokens {}).await.unwrap_or_default() {
@@ -351,7 +351,7 @@ async fn configure_totp(args: TotpArgs, client: &Client, console: &mut Console) 
 }
 
 async fn list_users(client: &Client, console: &mut Console) -> CliResult {
-    let users = client.call(&Detailed(ListUsers {})).await?;
+    let users = client.call(&ListUsers {}).await?;
     if console.wants_json() {
         return console.print_json(&users);
     }
@@ -384,7 +384,7 @@ fn user_state_label(UserDetails { user, realm }: &UserDetails) -> String {
 
 async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliResult {
     let name = name.trim();
-    let users = client.call(&Detailed(ListUsers {})).await?;
+    let users = client.call(&ListUsers {}).await?;
     let is_it = |details: &&UserDetails| details.user.id.starts_with(name) && name.len() >= 8;
     let by_name =
         users.iter().find(|details| details.user.name.to_lowercase() == name.to_lowercase());

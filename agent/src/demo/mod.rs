@@ -19,7 +19,7 @@ use node::Node;
 use peerage_api::access::MakeLink;
 use peerage_api::invites::{CreateInvite, Uses};
 use peerage_api::members::MemberState;
-use peerage_api::node::{Create, Join};
+use peerage_api::node::{CreateDataCenter, Join};
 use peerage_api::settings::SetFields;
 use peerage_api::{HumanDuration, SOCKET_PATH_BYTES_MAX};
 use serde_json::json;
@@ -129,7 +129,10 @@ impl Demo {
             bail!("a demo needs at least two agents")
         };
         let clock = StepTimer::start();
-        founder.client().call(&Create { name: DATA_CENTER.to_owned() }).await?;
+        founder
+            .client()
+            .call(&CreateDataCenter { name: DATA_CENTER.to_owned(), private: false })
+            .await?;
         let description = format_args!("{} creates the cluster {DATA_CENTER:?}", founder.name());
         clock.print_step("create", description);
 

@@ -5,16 +5,15 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::access::{
-    CallerInfo, ChangePassword, EndSession, GetSelf, ListSessions, ListTokens, Session,
+    CallerInfo, EndSession, GetSelf, ListSessions, ListTokens, Session, SetPassword,
 };
 use peerage_model::access::{Privilege, RealmType};
 use serde::Deserialize;
 
 use super::page::{Width, render_field, render_panel, with_error_status};
 use super::permissions::{own_tokens, render_revoke_tokens_checkbox};
-use super::sessions;
-use super::totp;
 use super::view::View;
+use super::{sessions, totp};
 
 pub(super) async fn show_account(view: View) -> Response {
     render_account_page(&view, None, true).await
@@ -49,7 +48,7 @@ pub(super) async fn handle_account_form(
             let revoke_tokens = submitted.revoke_tokens;
             match super::input::check_repeated(&view, &password, submitted.repeated.as_deref()) {
                 Ok(()) => view
-                    .call(ChangePassword { user, password, current, revoke_tokens })
+                    .call(SetPassword { user, password, current, revoke_tokens })
                     .await
                     .map(drop),
                 Err(error) => Err(error),

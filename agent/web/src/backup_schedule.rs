@@ -3,10 +3,10 @@
 use maud::{Markup, html};
 use peerage_api::backup::check_passphrase_strength;
 use peerage_api::backup_schedule::{
-    ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails,
+    GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule,
 };
 use peerage_api::settings::ListDocuments;
-use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Operation as _, Span};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _, Span};
 use serde::Deserialize;
 
 use super::page::render_field;
@@ -35,15 +35,15 @@ pub(super) async fn save_or_remove(view: &View, form: &ScheduleForm) -> ApiResul
 }
 
 async fn save_and_back_up(view: &View, form: &ScheduleForm) -> ApiResult<()> {
-    if !view.call(form.to_request()?).await?.schedule.due {
-        view.call(ConfigureBackups::default()).await?;
+    if !view.call(form.to_request()?).await?.due {
+        view.call(SetBackupSchedule::default()).await?;
     }
     Ok(())
 }
 
 impl ScheduleForm {
-    fn of(scheduled: Option<&ScheduleDetails>) -> Self {
-        let Some(ScheduleDetails { schedule: scheduled, keep_within_s, .. }) = scheduled else {
+    fn of(scheduled: Option<&ScheduledBackups>) -> Self {
+        let Some(scheduled @ ScheduledBackups { keep_within_s, .. }) = scheduled else {
             return Self {
                 every: "1d".into(),
                 at: "02:00".into(),
@@ -66,7 +66,7 @@ impl ScheduleForm {
         }
     }
 
-    fn to_request(&self) -> ApiResult<ConfigureBackups> {
+    fn to_request(&self) -> ApiResult<SetBackupSchedule> {
         let invalid = |why: String| ApiError::new(ErrorCode::BadRequest, why);
         if self.passphrase != self.repeated {
             return Err(invalid("the two passphrases differ".to_owned()));
@@ -74,7 +74,7 @@ impl ScheduleForm {
         if !self.passphrase.is_empty() {
             check_passphrase_strength(&self.passphrase)?;
         }
-        Ok(ConfigureBackups {
+        Ok(SetBackupSchedule {
             storage: Some(self.storage.clone()),
             every: Some(
                 self.every.trim().parse::<Span>().map_err(|error| invalid(error.to_string()))?,
@@ -96,7 +96,7 @@ pub(super) async fn render_panels(
     view: &View,
     rejected: Option<(ScheduleForm, &ApiError)>,
 ) -> Markup {
-    let scheduled = match view.call(Detailed(GetBackupSchedule {})).await {
+    let scheduled = match view.call(GetBackupSchedule {}).await {
         Ok(scheduled) => scheduled,
         // The page also serves those who only back up VMs.
         Err(error) if error.code == peerage_api::ErrorCode::Forbidden && rejected.is_none() => {
@@ -109,21 +109,21 @@ pub(super) async fn render_panels(
     html! {
         @if let Some(error) = error { (view.render_error(error)) }
         (render_status(view, scheduled.as_ref(), error.is_none()))
-        @match view.render_denied_notice(ConfigureBackups::default().requirement()) {
+        @match view.render_denied_notice(SetBackupSchedule::default().requirement()) {
             Some(denied) => (denied),
             None => (render_form(view, &form, scheduled.is_some()).await),
         }
     }
 }
 
-fn render_status(view: &View, scheduled: Option<&ScheduleDetails>, is_live: bool) -> Markup {
+fn render_status(view: &View, scheduled: Option<&ScheduledBackups>, is_live: bool) -> Markup {
     let labels = &view.messages().backup_schedule;
     html! {
-        section.panel #backup-status aria-label=(labels.last) data-live[is_live && scheduled.is_some_and(|details| details.schedule.due && details.schedule.problem.is_none())] {
+        section.panel #backup-status aria-label=(labels.last) data-live[is_live && scheduled.is_some_and(|details| details.due && details.problem.is_none())] {
             div.body {
                 @match scheduled {
                     None => p.soft { (labels.none) },
-                    Some(ScheduleDetails { schedule: scheduled, missing, .. }) => {
+                    Some(scheduled @ ScheduledBackups { missing, .. }) => {
                         @if let Some(problem) = &scheduled.problem {
                             div.notice.warned { i.g.warn aria-hidden="true" {} p { (view.render_message(problem)) } }
                         }

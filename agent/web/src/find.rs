@@ -3,7 +3,7 @@
 use axum::extract::Query;
 use axum::response::Response;
 use maud::html;
-use peerage_api::access::{ListGroups, ListRoles, ListUsers};
+use peerage_api::access::{ListGroups, ListRoles};
 use peerage_api::certs::ListCerts;
 use peerage_api::guests::ListGuests;
 use peerage_api::settings::ListDocuments;
@@ -159,7 +159,7 @@ async fn find_links(view: &View, filter: &Filter<'_>) -> Vec<(&'static str, Vec<
         }
     };
     let users = view
-        .visible_items(ListUsers {})
+        .visible_users()
         .await
         .into_iter()
         .map(|user| link("users", &user.id, user.name, vec![user.mail, user.comment]));

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use peerage_api::invites::{Inspect, Inspection};
 use peerage_api::links::{GetLinks, Links};
 use peerage_api::node::{CheckJoin, GetStatus, Join, JoinCheck, JoinChecks, JoinStep};
-use peerage_api::{ApiError, ApiResult, Detailed};
+use peerage_api::{ApiError, ApiResult};
 use tokio::time::timeout;
 
 use super::own_addresses::OwnAddresses;
@@ -157,7 +157,7 @@ async fn set_addresses_and_join(
         })?;
     }
     let JoinForm { token, name, password, replace, .. } = join_form.clone();
-    let joined = view.call(Detailed(Join { token, name, password, replace })).await;
+    let joined = view.call(Join { token, name, password, replace }).await;
     joined.map(|joined| joined.vm_warnings).map_err(|error| JoinFailure { error, has_addresses })
 }
 

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::members::{AcceptMember, Member, MemberState, RemoveMember, RenameMember};
 use peerage_api::node::{Departure, Leave, RenameDataCenter};
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ErrorCode};
 use peerage_server::http::session_cookie;
 use serde::Deserialize;
 
@@ -36,7 +36,7 @@ pub(super) async fn rename_member(
     Form(renaming): Form<RenameForm>,
 ) -> Response {
     let name = renaming.name.trim().to_owned();
-    match view.call(Detailed(RenameMember { node: node.clone(), name })).await {
+    match view.call(RenameMember { node: node.clone(), name }).await {
         Ok(renamed) => {
             let next = format!("/nodes/{}", renamed.result.name);
             view.continue_after_warnings(&renamed.vm_warnings, &next)
@@ -87,7 +87,7 @@ pub(super) async fn accept_member(view: View, Path(node): Path<String>) -> Respo
 
 pub(super) async fn confirm_member_removal(view: View, Path(node): Path<String>) -> Response {
     let request = RemoveMember { node, confirm: true, ..RemoveMember::default() };
-    match view.call(Detailed(request)).await {
+    match view.call(request).await {
         Ok(removed) => view.continue_after_warnings(&removed.vm_warnings, Page::Cluster.path()),
         Err(error) => view.render_error_page(&error),
     }
@@ -273,7 +273,7 @@ pub(super) async fn leave_cluster(view: View, Form(submitted): Form<LeaveForm>) 
         return render_leave_page(&view, Some(&error)).await;
     }
     match view.call(Leave { force: submitted.force.is_some() }).await {
-        Ok(departure) => render_leave_result(&view, &departure),
+        Ok(departure) => render_leave_result(&view, &departure.result),
         Err(error) => render_leave_page(&view, Some(&error)).await,
     }
 }

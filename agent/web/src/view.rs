@@ -8,11 +8,13 @@ use axum::extract::{Extension, FromRequestParts, Query};
 use axum::http::Method;
 use axum::http::header::ACCEPT_LANGUAGE;
 use axum::http::request::Parts;
+use peerage_api::access::{Grant, ListGrants, ListUsers, User};
 use peerage_api::guests::{Branch, GetGuest, Guest, GuestDetail};
-use peerage_api::jobs::{FollowTask, TaskDetails};
+use peerage_api::jobs::FollowTask;
 use peerage_api::members::Member;
 use peerage_api::node::{GetStatus, Status};
 use peerage_api::settings::{Document, Fields, ListDocuments, SetFields};
+use peerage_api::tasks::Task;
 use peerage_api::text::url_encoded;
 use peerage_api::vms::{StorageUse, VmStorage};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Listed, Operation, Restricted};
@@ -57,7 +59,7 @@ pub(super) struct GuestContext {
     /// What each power action does to the guest, by the action's name.
     pub(super) effects: BTreeMap<String, String>,
     /// The guest's task that the URL's parameter `task` names.
-    pub(super) task: Option<TaskDetails>,
+    pub(super) task: Option<Task>,
 }
 
 /// The context of a page request: the caller and their display preferences.
@@ -145,7 +147,7 @@ impl View {
         // Read the task first, so that nothing on the page is older than the task's state.
         let subject = format!("guest/{}/{}", request.engine, request.key);
         let task = self.followed_task().await;
-        let task = task.filter(|details| details.task.record.subject == subject);
+        let task = task.filter(|details| details.record.subject == subject);
 
         let detail = self.call(request).await?;
         let Guest { node_id, engine, key, .. } = &detail.guest;
@@ -159,7 +161,7 @@ impl View {
     }
 
     /// Fetches the task that the URL's parameter `task` names.
-    pub(super) async fn followed_task(&self) -> Option<TaskDetails> {
+    pub(super) async fn followed_task(&self) -> Option<Task> {
         self.call(FollowTask::after(&self.query_value("task")?, 0)).await.ok()
     }
 
@@ -246,6 +248,16 @@ impl View {
         self.try_visible_items(operation).await.unwrap_or_default()
     }
 
+    /// Returns the users that the user may see.
+    pub(super) async fn visible_users(&self) -> Vec<User> {
+        self.visible_items(ListUsers {}).await.into_iter().map(|listed| listed.user).collect()
+    }
+
+    /// Returns the grants that the user may see.
+    pub(super) async fn visible_grants(&self) -> Vec<Grant> {
+        self.visible_items(ListGrants {}).await.into_iter().map(|listed| listed.grant).collect()
+    }
+
     /// Returns the items of a list that the user may see.
     pub(super) async fn try_visible_items<O, T>(&self, operation: O) -> ApiResult<Vec<T>>
     where
@@ -294,9 +306,9 @@ impl View {
             return Vec::new();
         }
         let Ok(caller) = &self.request_context.who else { return Vec::new() };
-        let mut members = self.agent.member_details_for(caller).unwrap_or_default();
+        let mut members = self.agent.members_for(caller).unwrap_or_default();
         members.retain(|details| details.notice(topic).is_some());
-        members.into_iter().map(|details| details.member.name).collect()
+        members.into_iter().map(|details| details.name).collect()
     }
 
     /// Returns the status of this node when the request arrived, or `None` if the user may not see it.

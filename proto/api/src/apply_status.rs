@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{HasDetails, JsonResponse, Listed, Method, Operation, Recording, Restricted};
+use super::{JsonResponse, Listed, Method, Operation, Recording, Restricted};
 
 /// Queries each node for whether it has a document and whether it has applied it. A member that
 /// does not respond within two seconds is listed as such.
@@ -47,35 +47,15 @@ pub struct NodeApplyStatus {
     pub stamp: Option<String>,
     /// The consumers of the document on the node; empty if there are none.
     pub uses: Vec<Use>,
+    /// The `by` of each use that the node is applying or has queued, so that waiting is enough.
+    #[serde(default)]
+    pub pending: Option<Vec<String>>,
 }
 
 impl Restricted for NodeApplyStatus {
     fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
-}
-
-/// The apply status of a document on one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Effect")]
-pub struct ApplyProgress {
-    /// The released fields.
-    #[serde(flatten)]
-    pub status: NodeApplyStatus,
-    /// The `by` of each use that the node is applying or has queued, so that waiting is enough.
-    /// Agents of earlier releases leave it out.
-    #[serde(default)]
-    pub pending: Option<Vec<String>>,
-}
-
-impl Restricted for ApplyProgress {
-    fn requirement(&self) -> Option<Requirement<'_>> {
-        self.status.requirement()
-    }
-}
-
-impl HasDetails for ListApplyStatus {
-    type Details = Listed<ApplyProgress>;
 }
 
 /// A feature that applies a document on a node, such as a template, a hook or a storage mount.

@@ -6,7 +6,7 @@ use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{HasDetails, JsonResponse, Method, Operation, Recording, Span};
+use super::{JsonResponse, Method, Operation, Recording, Span};
 
 /// Shows the schedule of backups, or null if there is none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,6 +38,9 @@ pub struct SetBackupSchedule {
     pub at: Option<String>,
     /// The number of files to keep: 14 at first.
     pub keep: Option<u32>,
+    /// How long every file is kept, whatever their number. At first, and for 0, `keep` intervals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_within: Option<Span>,
     /// The passphrase that encrypts the files.
     pub passphrase: Option<String>,
 }
@@ -60,55 +63,6 @@ impl Operation for SetBackupSchedule {
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
-    }
-}
-
-/// Schedules backups or changes the schedule, and makes a backup at once. Fields that are left out
-/// keep their values. A request that only repeats them changes nothing, and one without fields makes
-/// a backup. It needs the role Administrator on `/`.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "SetBackupSchedule")]
-pub struct ConfigureBackups {
-    /// The name of a storage whose content includes `backup`.
-    pub storage: Option<String>,
-    /// The interval: at least a minute, and a day at first.
-    pub every: Option<Span>,
-    /// The time of day in UTC from which the intervals count, as `HH:MM`: 02:00 at first.
-    pub at: Option<String>,
-    /// The number of files to keep: 14 at first.
-    pub keep: Option<u32>,
-    /// How long every file is kept, whatever their number. At first, and for 0, `keep` intervals.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub keep_within: Option<Span>,
-    /// The passphrase that encrypts the files.
-    pub passphrase: Option<String>,
-}
-
-impl fmt::Debug for ConfigureBackups {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_struct("ConfigureBackups")
-            .field("storage", &self.storage)
-            .finish_non_exhaustive()
-    }
-}
-
-impl Operation for ConfigureBackups {
-    type Answer = JsonResponse<ScheduleDetails>;
-    const METHOD: Method = Method::Post;
-    const PATH: &'static str = "backup-schedule";
-    const PRIVILEGE: Privilege = Privilege::AccessModify;
-    const TASK: Recording = Recording::As("backup-schedule.set");
-
-    fn resource(&self) -> Resource<'_> {
-        Resource::Root
-    }
-}
-
-impl From<SetBackupSchedule> for ConfigureBackups {
-    fn from(SetBackupSchedule { storage, every, at, keep, passphrase }: SetBackupSchedule) -> Self {
-        Self { storage, every, at, keep, keep_within: None, passphrase }
     }
 }
 
@@ -149,29 +103,12 @@ pub struct ScheduledBackups {
     pub last: Option<StoredBackup>,
     /// Why backups fail.
     pub problem: Option<String>,
-}
-
-/// The schedule of backups, and its last result.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "ScheduledBackups")]
-pub struct ScheduleDetails {
-    /// The released fields.
-    #[serde(flatten)]
-    pub schedule: ScheduledBackups,
     /// How long every file is kept, in seconds.
     #[serde(default)]
     pub keep_within_s: u64,
     /// The secrets that a restore would not get from the last backup, each with what to do then.
     #[serde(default)]
     pub missing: Vec<String>,
-}
-
-impl HasDetails for GetBackupSchedule {
-    type Details = JsonResponse<Option<ScheduleDetails>>;
-}
-
-impl HasDetails for RemoveBackupSchedule {
-    type Details = JsonResponse<Option<ScheduleDetails>>;
 }
 
 /// A backup on a storage.

@@ -9,14 +9,10 @@ use std::time::Duration;
 use peerage_model::access::{Privilege, Resource};
 pub use peerage_model::tasks::{JobState, Progress};
 use schemars::JsonSchema;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::tasks::{GetTask, ListTasks, MissingNode, Task, TaskStatus};
-use super::{
-    ApiError, ErrorCode, HasDetails, JsonResponse, Method, Operation, Recording,
-    deserialize_positive_count,
-};
+use super::tasks::Task;
+use super::{JsonResponse, Method, Operation, Recording, deserialize_positive_count};
 
 /// Waits until a task has new output or has ended, for at most a second, and shows it. It needs the
 /// privileges to see the task, or the one that its action needs.
@@ -48,7 +44,7 @@ impl FollowTask {
 }
 
 impl Operation for FollowTask {
-    type Answer = JsonResponse<TaskDetails>;
+    type Answer = JsonResponse<Task>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "tasks/{id}/follow";
     const PRIVILEGE: Privilege = Privilege::AccessAudit;
@@ -87,65 +83,4 @@ pub struct TaskCancellation {
     pub task: String,
     /// What the cancellation does, and what may still take effect.
     pub message: String,
-}
-
-/// An action on a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Task")]
-pub struct TaskDetails {
-    /// The released fields.
-    #[serde(flatten)]
-    pub task: Task,
-    /// Its progress and result. Null if it is not a job.
-    #[serde(default)]
-    pub job: Option<JobState>,
-}
-
-impl TaskDetails {
-    /// Returns who cancelled the task, if that has ended it early.
-    pub fn cancelled_by(&self) -> Option<&str> {
-        let user = self.job.as_ref()?.cancelled_by.as_deref();
-        user.filter(|_| self.task.record.status == TaskStatus::Interrupted)
-    }
-
-    /// Returns the result or the error of a task that is known to have ended.
-    pub fn outcome<T: DeserializeOwned>(&self) -> Option<Result<T, ApiError>> {
-        let record = &self.task.record;
-        let job = self.job.clone().unwrap_or_default();
-        let id = &record.id;
-        let message = match (record.status, self.cancelled_by()) {
-            (TaskStatus::Ok, _) => match serde_json::from_value(job.result.unwrap_or_default()) {
-                Ok(result) => return Some(Ok(result)),
-                Err(_) => format!("the task {id} has succeeded, but its result cannot be read"),
-            },
-            (TaskStatus::Failed, _) => format!("the task {id} has failed"),
-            (_, Some(user)) => format!("the task {id} was cancelled by {user}"),
-            (TaskStatus::Interrupted, _) => {
-                format!("the task {id} was interrupted, and may have had an effect")
-            }
-            _ => return None,
-        };
-        let stored = job.error.and_then(|error| serde_json::from_value(error).ok());
-        Some(Err(stored.unwrap_or_else(|| ApiError::new(ErrorCode::Failed, message))))
-    }
-}
-
-/// A page of tasks.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "TaskPage")]
-pub struct TaskDetailsPage {
-    /// The tasks, without their output.
-    pub tasks: Vec<TaskDetails>,
-    /// The value of `before` for the next page. Null on the last.
-    pub next: Option<String>,
-    /// The nodes that did not answer.
-    pub missing: Vec<MissingNode>,
-}
-
-impl HasDetails for ListTasks {
-    type Details = JsonResponse<TaskDetailsPage>;
-}
-
-impl HasDetails for GetTask {
-    type Details = JsonResponse<TaskDetails>;
 }

@@ -27,7 +27,6 @@ pub mod certs;
 pub mod commit_confirm;
 pub mod consoles;
 pub mod description;
-mod detailed;
 pub mod devices;
 pub mod doctor;
 pub mod duplex;
@@ -80,6 +79,7 @@ pub mod vm_recovery;
 pub mod vm_setup;
 pub mod vm_ssh;
 pub mod vm_statistics;
+mod vm_warnings;
 pub mod vms;
 pub mod wait;
 
@@ -90,7 +90,6 @@ use schemars::JsonSchema;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize};
 
-pub use detailed::{Detailed, HasDetails};
 pub use error::{ApiError, ApiResult, AtField, ErrorCause, ErrorCode, Exit};
 pub use operation::{
     FiniteResponse, JsonResponse, Kind, Large, Listed, Method, Operation, Output, Part, Raw,
@@ -105,6 +104,7 @@ pub use peerage_types::{redact, released, text, values};
 pub use recording::{Recording, TaskSpec};
 pub use since::Since;
 pub use span::Span;
+pub use vm_warnings::WithVmWarnings;
 pub use wait::{Wait, WaitOutcome};
 
 /// The path prefix of this API version.

@@ -11,9 +11,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::target::{Key, Subject};
-use super::{
-    HasDetails, JsonResponse, Listed, Method, Operation, Recording, Restricted, deserialize_flag,
-};
+use super::{JsonResponse, Listed, Method, Operation, Recording, Restricted, deserialize_flag};
+use crate::WithVmWarnings;
 
 pub use peerage_types::features::Feature;
 pub use peerage_types::notice::NoticeTopic;
@@ -169,6 +168,12 @@ pub struct Member {
     /// no summary is known.
     #[serde(default)]
     pub guests: Option<Summary>,
+    /// The names of the features that the member's version has, such as `migration`.
+    #[serde(default)]
+    pub features: Option<Vec<String>>,
+    /// The topic of each of `notices`, in the same order. It distinguishes notices of one kind.
+    #[serde(default)]
+    pub notice_topics: Vec<String>,
 }
 
 impl Member {
@@ -219,34 +224,19 @@ impl Restricted for Member {
     }
 }
 
-/// A member, as this node sees it. A field that this node does not know is `None`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Member")]
-pub struct MemberDetails {
-    /// The member.
-    #[serde(flatten)]
-    pub member: Member,
-    /// The names of the features that the member's version has, such as `migration`.
-    #[serde(default)]
-    pub features: Option<Vec<String>>,
-    /// The topic of each of `notices`, in the same order. It distinguishes notices of one kind.
-    #[serde(default)]
-    pub notice_topics: Vec<String>,
-}
-
-impl MemberDetails {
+impl Member {
     /// Returns whether the member is known to lack a feature.
     pub fn lacks(&self, feature: Feature) -> bool {
         if let Some(names) = &self.features {
             return !names.iter().any(|name| name == feature.as_str());
         }
-        let features = self.member.version.as_deref().and_then(released::features);
+        let features = self.version.as_deref().and_then(released::features);
         features.is_some_and(|features| !features.has(feature))
     }
 
     /// Returns the member's notice of this topic.
     pub fn notice(&self, topic: NoticeTopic) -> Option<&SharedNotice> {
-        for (index, notice) in self.member.notices.iter().enumerate() {
+        for (index, notice) in self.notices.iter().enumerate() {
             let name = match self.notice_topics.get(index) {
                 Some(name) => name.as_str(),
                 None => released::notice_topic(notice),
@@ -257,16 +247,6 @@ impl MemberDetails {
         }
         None
     }
-}
-
-impl Restricted for MemberDetails {
-    fn requirement(&self) -> Option<Requirement<'_>> {
-        self.member.requirement()
-    }
-}
-
-impl HasDetails for ListMembers {
-    type Details = Listed<MemberDetails>;
 }
 
 /// Returns the default of `accepted`, for responses from older agents that do not send the field.
@@ -285,7 +265,7 @@ pub struct RenameMember {
 }
 
 impl Operation for RenameMember {
-    type Answer = JsonResponse<Renamed>;
+    type Answer = JsonResponse<WithVmWarnings<Renamed>>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "members/{node}";
     const PRIVILEGE: Privilege = Privilege::MemberModify;
@@ -358,7 +338,7 @@ pub struct RemoveMember {
 }
 
 impl Operation for RemoveMember {
-    type Answer = JsonResponse<Removed>;
+    type Answer = JsonResponse<WithVmWarnings<Removed>>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "members/{node}";
     const PRIVILEGE: Privilege = Privilege::MemberModify;

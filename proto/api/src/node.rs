@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::settings::SettingsUsage;
 use super::{JsonResponse, Method, Named, Operation, Recording, deserialize_flag};
+use crate::WithVmWarnings;
 
 /// Returns the status of this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -193,26 +194,6 @@ pub struct CreateDataCenter {
 
 impl Operation for CreateDataCenter {
     type Answer = JsonResponse<Created>;
-    const METHOD: Method = Create::METHOD;
-    const PATH: &'static str = Create::PATH;
-    const PRIVILEGE: Privilege = Create::PRIVILEGE;
-    const TASK: Recording = Create::TASK;
-
-    fn resource(&self) -> Resource<'_> {
-        Resource::Root
-    }
-}
-
-/// [`CreateDataCenter`] with the default permissions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Create {
-    /// The name of the cluster.
-    pub name: String,
-}
-
-impl Operation for Create {
-    type Answer = JsonResponse<Created>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "create";
     const PRIVILEGE: Privilege = Privilege::DataCenterModify;
@@ -284,7 +265,7 @@ pub struct Join {
 const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Operation for Join {
-    type Answer = JsonResponse<Joined>;
+    type Answer = JsonResponse<WithVmWarnings<Joined>>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "join";
     const PRIVILEGE: Privilege = Privilege::NodeModify;
@@ -441,7 +422,7 @@ pub struct Leave {
 }
 
 impl Operation for Leave {
-    type Answer = JsonResponse<Departure>;
+    type Answer = JsonResponse<WithVmWarnings<Departure>>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "leave";
     const PRIVILEGE: Privilege = Privilege::NodeModify;

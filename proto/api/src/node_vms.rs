@@ -6,10 +6,7 @@ use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::guests::{TagGuest, TagNode, Tagged};
-use super::members::{RemoveMember, Removed, RenameMember, Renamed};
-use super::node::{Departure, Join, Joined, Leave};
-use super::{HasDetails, JsonResponse, Method, Operation};
+use super::{JsonResponse, Method, Operation};
 
 /// Returns the libvirt VMs of a node, with the backup jobs and the permissions that depend on that
 /// node. For a node that is down, these are its last known VMs.
@@ -57,42 +54,6 @@ pub struct JobSelection {
     pub vms: BTreeSet<String>,
     /// Those of them that the job would not select on some other member.
     pub node_bound: BTreeSet<String>,
-}
-
-/// The result of an operation, with its effects on VMs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "{T}")]
-pub struct WithVmWarnings<T> {
-    /// The released fields.
-    #[serde(flatten)]
-    pub result: T,
-    /// The VMs, backup jobs and permissions that the operation has affected.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub vm_warnings: Vec<String>,
-}
-
-impl HasDetails for RenameMember {
-    type Details = JsonResponse<WithVmWarnings<Renamed>>;
-}
-
-impl HasDetails for TagNode {
-    type Details = JsonResponse<WithVmWarnings<Tagged>>;
-}
-
-impl HasDetails for TagGuest {
-    type Details = JsonResponse<WithVmWarnings<Tagged>>;
-}
-
-impl HasDetails for RemoveMember {
-    type Details = JsonResponse<WithVmWarnings<Removed>>;
-}
-
-impl HasDetails for Leave {
-    type Details = JsonResponse<WithVmWarnings<Departure>>;
-}
-
-impl HasDetails for Join {
-    type Details = JsonResponse<WithVmWarnings<Joined>>;
 }
 
 impl NodeVms {

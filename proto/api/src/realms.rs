@@ -7,19 +7,18 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Requirement, Resource};
+use peerage_model::access::{Privilege, Resource};
+
+use crate::access::UserDetails;
+
 pub use peerage_model::access::{
     REALM_RECORDS, RealmOptions, RealmType, RealmUserState, realm_name,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{ListUsers, User};
 use crate::doctor::Finding;
-use crate::{
-    ApiError, ErrorCode, HasDetails, JsonResponse, Listed, Method, Operation, Recording,
-    Restricted, WRITE_TIMEOUT,
-};
+use crate::{ApiError, ErrorCode, JsonResponse, Method, Operation, Recording, WRITE_TIMEOUT};
 
 /// The time that a sync may take on one server.
 pub const SYNC_TIMEOUT: Duration = Duration::from_secs(240);
@@ -263,48 +262,4 @@ pub struct UnlinkUser {
     pub realm: String,
     /// The user's name or id.
     pub user: String,
-}
-
-/// A user, with the link to a realm.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UserDetails {
-    /// The user.
-    #[serde(flatten)]
-    pub user: User,
-    /// The link; null for a local user.
-    #[serde(default)]
-    pub realm: Option<UserRealm>,
-}
-
-/// A user's link to a realm.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UserRealm {
-    /// The realm.
-    pub name: String,
-    /// What identifies the user there.
-    pub subject: String,
-    /// Whether the realm gives the user access.
-    pub state: RealmUserState,
-    /// When the user's API tokens stop working without another sign-in, as RFC 3339; null if they do not.
-    pub tokens_end: Option<String>,
-    /// The groups that the realm's rules give the user.
-    pub groups: Vec<String>,
-}
-
-impl UserDetails {
-    /// Returns the user's own groups, and those from the realm.
-    pub fn all_groups(&self) -> Vec<&str> {
-        let mapped_groups = self.realm.iter().flat_map(|link| &link.groups);
-        self.user.groups.iter().chain(mapped_groups).map(String::as_str).collect()
-    }
-}
-
-impl Restricted for UserDetails {
-    fn requirement(&self) -> Option<Requirement<'_>> {
-        self.user.requirement()
-    }
-}
-
-impl HasDetails for ListUsers {
-    type Details = Listed<UserDetails>;
 }

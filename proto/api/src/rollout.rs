@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::updates::NODES_TIMEOUT;
-use super::{HasDetails, JsonResponse, Method, Operation, Recording, TaskSpec};
+use super::{JsonResponse, Method, Operation, Recording, TaskSpec};
 
 /// Shows the latest rollout, or null if there has been none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -42,6 +42,13 @@ pub struct StartRollout {
     /// Whether a node reboots after the command if it needs to.
     #[serde(default)]
     pub reboot: bool,
+    /// Whether each node migrates its VMs to the others, and brings them back afterwards. It implies
+    /// `drain` for what cannot move, and needs `guest.migrate` on `/`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub migrate: bool,
+    /// Whether an upgrade may remove or replace packages. Otherwise it fails instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_removals: bool,
     /// Whether to start although members are unreachable. They are skipped.
     #[serde(default)]
     pub force: bool,
@@ -75,76 +82,13 @@ impl Operation for StartRollout {
     }
 }
 
-/// Starts a rollout, and returns at once. It also needs `node.rollout` and `node.audit` on each node,
-/// and `guest.power` on `/` to drain them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "StartRollout")]
-pub struct CreateRollout {
-    /// The name of a command in the allowlist of each node, such as `upgrade`.
-    pub command: String,
-    /// A target that selects the nodes, such as `tag:web`, or their names. All nodes if empty.
-    #[serde(default)]
-    pub on: String,
-    /// Whether each node stops its guests first, and starts them afterwards.
-    #[serde(default)]
-    pub drain: bool,
-    /// Whether a node reboots after the command if it needs to.
-    #[serde(default)]
-    pub reboot: bool,
-    /// Whether each node migrates its VMs to the others, and brings them back afterwards. It implies
-    /// `drain` for what cannot move, and needs `guest.migrate` on `/`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub migrate: bool,
-    /// Whether an upgrade may remove or replace packages. Otherwise it fails instead.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub allow_removals: bool,
-    /// Whether to start although members are unreachable. They are skipped.
-    #[serde(default)]
-    pub force: bool,
-    /// Whether to only check and report the plan.
-    #[serde(default)]
-    pub dry_run: bool,
-}
-
-impl Operation for CreateRollout {
-    type Answer = JsonResponse<RolloutStatus>;
-    const METHOD: Method = Method::Post;
-    const PATH: &'static str = "rollout";
-    const PRIVILEGE: Privilege = Privilege::NodeRollout;
-    const TASK: Recording = Recording::As("rollout.start");
-    const IS_AGGREGATED: bool = true;
-
-    fn resource(&self) -> Resource<'_> {
-        Resource::Root
-    }
-
-    fn timeout(&self) -> Duration {
-        2 * NODES_TIMEOUT
-    }
-
-    fn is_dry_run(&self) -> bool {
-        self.dry_run
-    }
-
-    fn task(&self) -> Option<TaskSpec<'_>> {
-        Some(TaskSpec { target: Some(&self.command), ..Self::TASK.spec()? })
-    }
-}
-
-impl From<StartRollout> for CreateRollout {
-    fn from(StartRollout { command, on, drain, reboot, force, dry_run }: StartRollout) -> Self {
-        Self { command, on, drain, reboot, migrate: false, allow_removals: false, force, dry_run }
-    }
-}
-
 /// Pauses the rollout after the node that is at work.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PauseRollout {}
 
 impl Operation for PauseRollout {
-    type Answer = JsonResponse<RolloutStatus>;
+    type Answer = JsonResponse<StoppedRollout>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout/pause";
     const PRIVILEGE: Privilege = Privilege::NodeRollout;
@@ -186,7 +130,7 @@ impl Operation for ContinueRollout {
 pub struct CancelRollout {}
 
 impl Operation for CancelRollout {
-    type Answer = JsonResponse<RolloutStatus>;
+    type Answer = JsonResponse<StoppedRollout>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout/cancel";
     const PRIVILEGE: Privilege = Privilege::NodeRollout;
@@ -223,20 +167,12 @@ pub struct RolloutStatus {
 /// A rollout that was just paused or cancelled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoppedRollout {
-    /// The released fields.
+    /// The rollout.
     #[serde(flatten)]
     pub status: RolloutStatus,
     /// The members that have not confirmed the change. They may go on until it reaches them.
     #[serde(default)]
     pub unconfirmed: Vec<String>,
-}
-
-impl HasDetails for PauseRollout {
-    type Details = JsonResponse<StoppedRollout>;
-}
-
-impl HasDetails for CancelRollout {
-    type Details = JsonResponse<StoppedRollout>;
 }
 
 /// A node in a rollout.

@@ -3,6 +3,10 @@
 use std::num::NonZeroU32;
 
 use peerage_model::access::{Privilege, Resource};
+use peerage_model::tasks::JobState;
+use serde::de::DeserializeOwned;
+
+use super::{ApiError, ErrorCode};
 pub use peerage_model::tasks::{TaskRecord, TaskStatus};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -108,4 +112,36 @@ pub struct Task {
     /// What its node has recorded.
     #[serde(flatten)]
     pub record: TaskRecord,
+    /// Its progress and result. Null if it is not a job.
+    #[serde(default)]
+    pub job: Option<JobState>,
+}
+
+impl Task {
+    /// Returns who cancelled the task, if that has ended it early.
+    pub fn cancelled_by(&self) -> Option<&str> {
+        let user = self.job.as_ref()?.cancelled_by.as_deref();
+        user.filter(|_| self.record.status == TaskStatus::Interrupted)
+    }
+
+    /// Returns the result or the error of a task that is known to have ended.
+    pub fn outcome<T: DeserializeOwned>(&self) -> Option<Result<T, ApiError>> {
+        let record = &self.record;
+        let job = self.job.clone().unwrap_or_default();
+        let id = &record.id;
+        let message = match (record.status, self.cancelled_by()) {
+            (TaskStatus::Ok, _) => match serde_json::from_value(job.result.unwrap_or_default()) {
+                Ok(result) => return Some(Ok(result)),
+                Err(_) => format!("the task {id} has succeeded, but its result cannot be read"),
+            },
+            (TaskStatus::Failed, _) => format!("the task {id} has failed"),
+            (_, Some(user)) => format!("the task {id} was cancelled by {user}"),
+            (TaskStatus::Interrupted, _) => {
+                format!("the task {id} was interrupted, and may have had an effect")
+            }
+            _ => return None,
+        };
+        let stored = job.error.and_then(|error| serde_json::from_value(error).ok());
+        Some(Err(stored.unwrap_or_else(|| ApiError::new(ErrorCode::Failed, message))))
+    }
 }

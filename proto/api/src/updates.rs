@@ -7,7 +7,7 @@ pub use peerage_model::updates::{PackageRemoval, PackageUpdate, REBOOT, SHUTDOWN
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{HasDetails, JsonResponse, Listed, Method, Operation, Restricted, deserialize_flag};
+use super::{JsonResponse, Listed, Method, Operation, Restricted, deserialize_flag};
 
 /// How long a node waits for the package lists of all others.
 pub const NODES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -91,21 +91,6 @@ pub struct NodeUpdates {
     pub packages: Vec<PackageUpdate>,
     /// Why `pending` is unknown.
     pub message: Option<String>,
-}
-
-impl Restricted for NodeUpdates {
-    fn requirement(&self) -> Option<Requirement<'_>> {
-        Some(ListUpdates::PRIVILEGE.on(Resource::Node(&self.id)))
-    }
-}
-
-/// The updates of a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "NodeUpdates")]
-pub struct UpdateDetails {
-    /// The released fields.
-    #[serde(flatten)]
-    pub updates: NodeUpdates,
     /// The packages that an upgrade would remove or replace. Null if that is unknown.
     #[serde(default)]
     pub removals: Option<Vec<PackageRemoval>>,
@@ -114,22 +99,8 @@ pub struct UpdateDetails {
     pub blocks_removals: bool,
 }
 
-impl From<NodeUpdates> for UpdateDetails {
-    fn from(updates: NodeUpdates) -> Self {
-        Self { updates, removals: None, blocks_removals: false }
-    }
-}
-
-impl Restricted for UpdateDetails {
+impl Restricted for NodeUpdates {
     fn requirement(&self) -> Option<Requirement<'_>> {
-        self.updates.requirement()
+        Some(ListUpdates::PRIVILEGE.on(Resource::Node(&self.id)))
     }
-}
-
-impl HasDetails for ListUpdates {
-    type Details = Listed<UpdateDetails>;
-}
-
-impl HasDetails for GetUpdates {
-    type Details = JsonResponse<UpdateDetails>;
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerage::daemon::{AssembledAgent, HostEnv, assemble};
 use peerage_api::invites::{CreateInvite, RevokeInvite, Uses};
 use peerage_api::members::{RemoveMember, RenameMember};
-use peerage_api::node::{Create, GetStatus, Join, Leave};
+use peerage_api::node::{CreateDataCenter, GetStatus, Join, Leave};
 use peerage_api::settings::{
     Conflict, Document, GetHistory, HistoryEntry, ListConflicts, ListDocuments, SetFields,
 };
@@ -381,7 +381,9 @@ async fn execute_command(agent: &Agent, command: SimCommand) -> ApiResult<SimRep
     let root = &root_caller();
     Ok(match command {
         SimCommand::Create => {
-            agent.serve(root, Create { name: "Simulated".into() }).await?;
+            agent
+                .serve(root, CreateDataCenter { name: "Simulated".into(), private: false })
+                .await?;
             SimReply::Done
         }
         SimCommand::Invite { uses } => {
@@ -394,7 +396,7 @@ async fn execute_command(agent: &Agent, command: SimCommand) -> ApiResult<SimRep
         }
         SimCommand::Join { token, name } => {
             let join = Join { token, name: Some(name), password: None, replace: false };
-            SimReply::Joined { name: agent.serve(root, join).await?.node.name }
+            SimReply::Joined { name: agent.serve(root, join).await?.result.node.name }
         }
         SimCommand::Set { path, field, value, wait } => {
             let set = [(field, value.into())].into();
@@ -411,14 +413,15 @@ async fn execute_command(agent: &Agent, command: SimCommand) -> ApiResult<SimRep
             names: agent
                 .serve(root, RemoveMember { node, force: true, confirm: false })
                 .await?
+                .result
                 .told,
         },
-        SimCommand::Rename { node, name } => {
-            SimReply::Joined { name: agent.serve(root, RenameMember { node, name }).await?.name }
-        }
-        SimCommand::Leave => {
-            SimReply::Notified { names: agent.serve(root, Leave { force: true }).await?.told }
-        }
+        SimCommand::Rename { node, name } => SimReply::Joined {
+            name: agent.serve(root, RenameMember { node, name }).await?.result.name,
+        },
+        SimCommand::Leave => SimReply::Notified {
+            names: agent.serve(root, Leave { force: true }).await?.result.told,
+        },
         SimCommand::Status => {
             SimReply::Status { state: agent.serve(root, GetStatus {}).await?.node.state }
         }

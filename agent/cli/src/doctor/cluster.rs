@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::UNIX_EPOCH;
 
+use peerage_api::Since;
 use peerage_api::approvals::ListPendingApprovals;
-use peerage_api::backup_schedule::{GetBackupSchedule, ScheduleDetails};
+use peerage_api::backup_schedule::{GetBackupSchedule, ScheduledBackups};
 use peerage_api::certs::{Cert, CertState, ListCerts};
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::former_nodes::{FormerNodes, ListFormerNodes};
 use peerage_api::impact::{Impact, ListImpact};
-use peerage_api::members::{ListMembers, Member, MemberDetails, MemberState, NoticeTopic};
+use peerage_api::members::{ListMembers, Member, MemberState, NoticeTopic};
 use peerage_api::migration::IN_DOUBT_NOTICE;
 use peerage_api::node::Status;
 use peerage_api::tasks::{ListTasks, TaskPage, TaskStatus};
 use peerage_api::vm_backups::BACKUP_NOTICE;
 use peerage_api::vm_health::VM_HEALTH_HINT;
-use peerage_api::{Detailed, Since};
 
 use super::backup_jobs::check_backup_jobs;
 use super::failover::check_failover;
@@ -52,11 +52,11 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     let list_certs = ListCerts::default();
     let list_approvals = ListPendingApprovals::default();
     let (members, certs, approvals, backups, schedule, former_nodes) = tokio::join!(
-        client.call(&Detailed(ListMembers {})),
+        client.call(&ListMembers {}),
         client.call(&list_certs),
         client.call(&list_approvals),
         client.call(&backups),
-        client.call(&Detailed(GetBackupSchedule {})),
+        client.call(&GetBackupSchedule {}),
         client.call(&ListFormerNodes {})
     );
     let unapproved = |path: &String| {
@@ -105,11 +105,11 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     findings
 }
 
-fn check_members(members: &[MemberDetails]) -> Vec<Finding> {
-    let current = || members.iter().filter(|details| !details.member.state.is_gone());
+fn check_members(members: &[Member]) -> Vec<Finding> {
+    let current = || members.iter().filter(|details| !details.state.is_gone());
     let mut findings = Vec::new();
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
-    for member @ Member { name, .. } in current().map(|details| &details.member) {
+    for member @ Member { name, .. } in current() {
         if member.is_overdue(now_ms()) {
             findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage node remove {name}`")));
         } else if let Some(by) = member.shut_down_by() {
@@ -147,8 +147,8 @@ fn check_members(members: &[MemberDetails]) -> Vec<Finding> {
         findings.push(Finding::ok("members", "all members are online"));
     }
     // This node's own checks report its notices.
-    for details in current().filter(|details| !details.member.is_self) {
-        let name = &details.member.name;
+    for details in current().filter(|details| !details.is_self) {
+        let name = &details.name;
         if details.notice(NoticeTopic::VmBackups).is_some() {
             findings.push(Finding::warning(
                 "backups",
@@ -243,8 +243,8 @@ fn check_certs(certs: &[Cert]) -> Vec<Finding> {
     }
 }
 
-fn check_schedule(ScheduleDetails { schedule, missing, .. }: ScheduleDetails) -> Vec<Finding> {
-    let problem = schedule.problem.map(|why| {
+fn check_schedule(ScheduledBackups { problem, missing, .. }: ScheduledBackups) -> Vec<Finding> {
+    let problem = problem.map(|why| {
         Finding::failed(
             "backup",
             format!("scheduled backups fail: {why}"),

@@ -12,7 +12,7 @@ use futures_util::{StreamExt, stream};
 use peerage_api::doctor::{CheckNode, Finding};
 use peerage_api::members::{Feature, ListMembers, Member, MemberState};
 use peerage_api::node::GetStatus;
-use peerage_api::{ApiError, Detailed, ErrorCode, Exit, released};
+use peerage_api::{ApiError, ErrorCode, Exit, released};
 
 use super::config::Setting;
 use super::findings::{Row, fail_on_failures, print_rows};
@@ -138,9 +138,9 @@ fn failure(check: &str, error: &ApiError, default_remedy: &str) -> Finding {
 /// Runs the checks of the node `own`. The others run theirs too, or only probe its port.
 async fn check_nodes(own: &str, all: bool, client: &Client) -> Vec<Row> {
     let direct = client.clone().through(None);
-    let mut listed = direct.call(&Detailed(ListMembers {})).await.unwrap_or_default();
+    let mut listed = direct.call(&ListMembers {}).await.unwrap_or_default();
     listed.retain(|details| !details.lacks(Feature::Doctor));
-    let members: Vec<Member> = listed.into_iter().map(|details| details.member).collect();
+    let members = listed;
     let takes_part = |member: &&Member| member.name != own && member.state == MemberState::Alive;
     let others = members.iter().filter(takes_part).take(if all { usize::MAX } else { WITNESSES });
     let others = others.map(|member| {

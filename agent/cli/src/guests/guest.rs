@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use peerage_api::guests::{
     Action, GetGuest, Guest, GuestDetail, PowerGuest, PowerRequirement, TagGuest,
 };
-use peerage_api::{ApiError, Detailed, ErrorCode, Span};
+use peerage_api::{ApiError, ErrorCode, Span};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
@@ -416,13 +416,13 @@ async fn tag_guests(
     let choice = selector::select_guests(selectors, Risk::Destructive, client, console).await?;
     for Guest { node_id, engine, key, .. } in choice.guests.clone() {
         let tagged = client
-            .call(&Detailed(TagGuest {
+            .call(&TagGuest {
                 node: node_id,
                 engine,
                 key,
                 add: add.clone(),
                 remove: remove.clone(),
-            }))
+            })
             .await?;
         console.print_info(format_args!(
             "{}: {}",

@@ -3,14 +3,12 @@
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
-use peerage_api::guests::{
-    DrainDetails, DrainReport, EndMaintenance, StartDrain, StepOutcome, TagNode,
-};
+use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome, TagNode};
 use peerage_api::members::ListMembers;
 use peerage_api::target::Target;
 use peerage_api::tasks::ListTasks;
 use peerage_api::updates::{REBOOT, SHUTDOWN};
-use peerage_api::{ApiError, Detailed, ErrorCode, Span};
+use peerage_api::{ApiError, ErrorCode, Span};
 
 use super::guest::TagArgs;
 use super::selector::usage_error;
@@ -142,7 +140,7 @@ pub(crate) async fn run_node_command(
         NodeCommand::Inventory(args) => inventory::print_inventory(args, client, console).await,
         NodeCommand::Drain { args, migrate, reason, timeout, yes } => {
             let MaintenanceArgs { node, dry_run, detach, mark_only } = args;
-            let request = StartDrain {
+            let request = DrainNode {
                 migrate,
                 node,
                 dry_run,
@@ -153,10 +151,10 @@ pub(crate) async fn run_node_command(
             };
             let mut warnings = VmWarnings::default();
             if !dry_run && !mark_only {
-                let check = StartDrain { dry_run: true, ..request.clone() };
-                let DrainDetails { report: plan, migrated, vm_warnings, .. } =
-                    console.with_progress("checking", client.call(&check)).await?;
-                warnings.print(&vm_warnings, console);
+                let check = DrainNode { dry_run: true, ..request.clone() };
+                let plan = console.with_progress("checking", client.call(&check)).await?;
+                warnings.print(&plan.vm_warnings, console);
+                let migrated = &plan.migrated;
                 let planned =
                     plan.steps.iter().filter(|step| step.outcome == StepOutcome::Planned).count();
                 let stops = format_count(planned.saturating_sub(migrated.len()) as u64, "guest");
@@ -184,14 +182,13 @@ pub(crate) async fn run_node_command(
             args: MaintenanceArgs { node, dry_run, detach, mark_only },
             migrate,
         } => {
-            let mut request = EndMaintenance { node, dry_run, detach, mark_only, migrate };
+            let mut request = ResumeNode { node, dry_run, detach, mark_only, migrate };
             if !(migrate || dry_run || mark_only) && console.can_prompt() {
-                let plan =
-                    client.call(&EndMaintenance { dry_run: true, ..request.clone() }).await?;
+                let plan = client.call(&ResumeNode { dry_run: true, ..request.clone() }).await?;
                 let question =
                     format!("bring {} back?", format_count(plan.migrated.len() as u64, "VM"));
-                request.migrate = !plan.migrated.is_empty()
-                    && console.confirm(&steps_table(&plan.report), &question)?;
+                request.migrate =
+                    !plan.migrated.is_empty() && console.confirm(&steps_table(&plan), &question)?;
             }
             let bar = async || fetch_bar(&request.node, "node.resume", client).await;
             let report =
@@ -211,7 +208,7 @@ async fn fetch_bar(node: &str, action: &str, client: &Client) -> Option<String> 
     let node = Some(node.to_owned());
     let action = Some(action.to_owned());
     let request = ListTasks { node, action, limit: Some(NonZeroU32::MIN), ..ListTasks::default() };
-    client.call(&Detailed(request)).await.ok()?.tasks.pop()?.job?.progress.map(format_bar)
+    client.call(&request).await.ok()?.tasks.pop()?.job?.progress.map(format_bar)
 }
 
 fn steps_table(report: &DrainReport) -> Table {
@@ -227,10 +224,9 @@ fn steps_table(report: &DrainReport) -> Table {
     table
 }
 
-fn print_drain_report(details: &DrainDetails, is_plan: bool, console: &mut Console) -> CliResult {
-    let report = &details.report;
+fn print_drain_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> CliResult {
     if console.wants_json() {
-        console.print_json(details)?
+        console.print_json(report)?
     } else {
         console.print_table(&steps_table(report))?
     }
@@ -244,7 +240,7 @@ fn print_drain_report(details: &DrainDetails, is_plan: bool, console: &mut Conso
             .print_info(format_args!("{node} is in maintenance ({})", maintenance.phase.as_str())),
         None => console.print_info(format_args!("{node} is out of maintenance")),
     }
-    if let Some(task) = details.task.as_ref().filter(|_| is_plan) {
+    if let Some(task) = report.task.as_ref().filter(|_| is_plan) {
         print_follow_hint(task, console);
     }
     if is_plan || report.is_complete() {
@@ -289,9 +285,8 @@ async fn tag_nodes(
     }
     let mut all = Vec::new();
     for node in nodes {
-        let tagged = client
-            .call(&Detailed(TagNode { node, add: add.clone(), remove: remove.clone() }))
-            .await?;
+        let tagged =
+            client.call(&TagNode { node, add: add.clone(), remove: remove.clone() }).await?;
         console.print_info(format_args!(
             "{}: {}",
             tagged.result.name,

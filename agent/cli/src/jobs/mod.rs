@@ -4,9 +4,9 @@ mod output;
 
 use std::time::Duration;
 
-use peerage_api::jobs::{CancelTask, FollowTask, Progress, TaskDetails};
-use peerage_api::tasks::{GetTask, TaskStatus};
-use peerage_api::{ApiError, Detailed, ErrorCode, HumanDuration};
+use peerage_api::jobs::{CancelTask, FollowTask, Progress};
+use peerage_api::tasks::{GetTask, Task, TaskStatus};
+use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -82,7 +82,7 @@ async fn report_until_end<T: DeserializeOwned>(
         // The caller prints the error, with which the output of a failed job ends.
         let error = outcome.as_ref().and_then(|outcome| outcome.as_ref().err());
         let first_of_error = error.and_then(|error| error.message.lines().next());
-        let lines = cursor.advance(&details.task.record.output, line_count).1.into_iter();
+        let lines = cursor.advance(&details.record.output, line_count).1.into_iter();
         for line in
             lines.take_while(|line| first_of_error.is_none_or(|first| !line.starts_with(first)))
         {
@@ -96,7 +96,7 @@ async fn report_until_end<T: DeserializeOwned>(
     }
 }
 
-fn show_progress(details: &TaskDetails, begun: Instant, console: &mut Console) {
+fn show_progress(details: &Task, begun: Instant, console: &mut Console) {
     let bar = details.job.as_ref().and_then(|job| job.progress).map(format_bar);
     let passed = HumanDuration(Duration::from_secs(begun.elapsed().as_secs()));
     console.set_progress_line(&format!("{} ... {passed}", bar.as_deref().unwrap_or("running")));
@@ -122,7 +122,7 @@ async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> Cl
         }?;
         is_first = false;
         let line_count = details.job.as_ref().map(|job| job.lines);
-        let (missed, lines) = cursor.advance(&details.task.record.output, line_count);
+        let (missed, lines) = cursor.advance(&details.record.output, line_count);
         if missed > 0 {
             console.print_info(format_args!(
                 "skipped {} that the task log no longer has",
@@ -173,14 +173,14 @@ pub(super) async fn wait_for_end<T: DeserializeOwned>(
     let request = FollowTask::until_end(id);
     loop {
         let details = poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await?;
-        let has_agent_stopped = details.task.record.status == TaskStatus::Interrupted
-            && details.cancelled_by().is_none();
+        let has_agent_stopped =
+            details.record.status == TaskStatus::Interrupted && details.cancelled_by().is_none();
         match details.outcome() {
             Some(Err(error)) if has_agent_stopped => {
                 return Err(ApiError { code: ErrorCode::NodeUnreachable, ..error });
             }
             Some(outcome) => {
-                let summary = details.task.record.output.lines().next_back();
+                let summary = details.record.output.lines().next_back();
                 return Ok((outcome, summary.unwrap_or_default().to_owned()));
             }
             None => sleep(JOB_INTERVAL).await,
@@ -194,19 +194,19 @@ pub(super) fn format_bar(progress: Progress) -> String {
 }
 
 /// Returns the current state of a task.
-async fn poll(request: &FollowTask, client: &Client) -> Result<TaskDetails, ApiError> {
+async fn poll(request: &FollowTask, client: &Client) -> Result<Task, ApiError> {
     let details = match client.call(request).await {
         // An agent of version 0.2 can only show the task.
         Err(error) if error.code == ErrorCode::NotFound => {
-            let shown = client.call(&Detailed(GetTask { id: request.id.clone() })).await;
+            let shown = client.call(&GetTask { id: request.id.clone() }).await;
             shown.map_err(
                 |failure| if failure.code == ErrorCode::Forbidden { error } else { failure },
             )?
         }
         details => details?,
     };
-    if details.task.record.status == TaskStatus::Unknown {
-        let message = format!("{} does not answer", details.task.node);
+    if details.record.status == TaskStatus::Unknown {
+        let message = format!("{} does not answer", details.node);
         return Err(ApiError::new(ErrorCode::NodeUnreachable, message));
     }
     Ok(details)
@@ -216,7 +216,7 @@ async fn poll_through_outage(
     request: &FollowTask,
     limit: Duration,
     client: &Client,
-) -> Result<TaskDetails, ApiError> {
+) -> Result<Task, ApiError> {
     let deadline = Instant::now() + limit;
     loop {
         match poll(request, client).await {

@@ -3,7 +3,7 @@
 use clap::Args;
 use peerage_api::access::ListUsers;
 use peerage_api::realms::{LinkUser, RealmUserState};
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ErrorCode};
 
 use super::output::find_realm;
 use crate::completion::user_completer;
@@ -100,7 +100,7 @@ pub(super) async fn link_users(
 async fn unlinked_users(realm: &str, client: &Client) -> Result<Vec<String>, ApiError> {
     let suffix = format!("@{realm}");
     let mut names = Vec::new();
-    for details in client.call(&Detailed(ListUsers {})).await? {
+    for details in client.call(&ListUsers {}).await? {
         let needs_link = match &details.realm {
             Some(link) => link.name == realm && link.state == RealmUserState::NeedsLink,
             None => true,

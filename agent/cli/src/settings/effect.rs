@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use peerage_api::Detailed;
-use peerage_api::apply_status::{ApplyProgress, ListApplyStatus, NodeApplyStatus, Use};
+use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, Use};
 use peerage_api::schema::{ListSections, SectionInfo};
 use peerage_api::settings::{Document, Fields, GetDocument, ListDocuments};
 use serde_json::Value;
@@ -222,17 +221,17 @@ async fn await_warnings(
     let all = timeout_at(deadline, client.call(&request)).await.ok()?.ok()?;
     let document = all.iter().find(|document| document.path == path)?;
     let marks = timeout_at(deadline, StoredOnly::fetch(path, client)).await.ok()?;
-    let request = Detailed(ListApplyStatus { path: path.to_owned() });
+    let request = ListApplyStatus { path: path.to_owned() };
     let mut warnings = vec![format!(
         "whether {path} is in effect is not known yet: `peerage settings status {path}`"
     )];
     while let Ok(statuses) = timeout_at(deadline + QUERY_GRACE, client.call(&request)).await {
         let progress = statuses.ok()?;
-        let latest = progress.iter().filter_map(|node| node.status.stamp.as_ref()).max();
+        let latest = progress.iter().filter_map(|node| node.stamp.as_ref()).max();
         let mut nodes_by_problem = BTreeMap::<NodeProblem, Vec<&str>>::new();
-        for node @ ApplyProgress { status, .. } in &progress {
+        for status in &progress {
             if is_meant_for_node(document, &all, &marks, (&status.name, &status.id))
-                && let Some(problem) = node_problem(node, path, latest)
+                && let Some(problem) = node_problem(status, path, latest)
             {
                 nodes_by_problem.entry(problem).or_default().push(&status.name);
             }
@@ -250,7 +249,7 @@ async fn await_warnings(
                 }
             }
         }));
-        let statuses = Vec::from_iter(progress.into_iter().map(|node| node.status));
+        let statuses = progress;
         warnings.extend(warnings_of(path, &statuses));
         if !is_pending || Instant::now() + POLL_INTERVAL >= deadline {
             break;
@@ -284,7 +283,7 @@ enum NodeProblem<'s> {
 }
 
 fn node_problem<'s>(
-    ApplyProgress { status, pending }: &'s ApplyProgress,
+    status: &'s NodeApplyStatus,
     path: &str,
     latest: Option<&String>,
 ) -> Option<NodeProblem<'s>> {
@@ -303,10 +302,8 @@ fn node_problem<'s>(
     if uses.clone().next().is_none() {
         return Some(NodeProblem::NotStarted("the node has not started to apply it"));
     }
-    let is_pending = |usage: &Use| {
-        pending.as_ref().map_or_else(|| usage.is_pending(), |all| all.contains(&usage.by))
-    };
-    let problems = uses.filter_map(|usage| match is_pending(usage) {
+    let pending = status.pending.as_deref().unwrap_or_default();
+    let problems = uses.filter_map(|usage| match pending.contains(&usage.by) {
         true => Some(NodeProblem::Applying),
         false => usage.why.as_deref().map(NodeProblem::Failed),
     });
@@ -324,8 +321,6 @@ mod tests {
         for (pending, why, expected) in [
             (json!(["storage/a"]), "any text", NodeProblem::Applying),
             (json!([]), Use::RUNNING, NodeProblem::Failed(Use::RUNNING)),
-            // An agent of an earlier release.
-            (Value::Null, Use::RUNNING, NodeProblem::Applying),
         ] {
             let usage = json!({"by": "storage/a", "at": "/mnt", "stamp": null, "why": why});
             let node = json!({

@@ -2,7 +2,6 @@
 //! `settings test`, which sends a test message to a notification or metrics target.
 
 use clap::Args;
-use peerage_api::Detailed;
 use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Use};
 use peerage_api::settings::GetDocument;
 
@@ -21,13 +20,12 @@ pub(super) async fn print_apply_status(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let request = Detailed(ListApplyStatus { path: args.path });
+    let request = ListApplyStatus { path: args.path };
     let progress = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
         return console.print_json(&progress);
     }
-    let request = request.0;
-    let statuses = Vec::from_iter(progress.into_iter().map(|node| node.status));
+    let statuses = progress;
     console.print_table(&apply_status_table(&statuses))?;
     console.print_info(format_args!("{}", summarize(&statuses)));
     effect::warnings_of(&request.path, &statuses).iter().for_each(|warning| console.warn(warning));

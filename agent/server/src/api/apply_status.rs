@@ -1,10 +1,8 @@
 //! Handlers that report the apply status of a document on each node, and that test notification and
 //! metric targets.
 
-use peerage_api::apply_status::{
-    ApplyProgress, ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use,
-};
-use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode};
+use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::approval;
@@ -19,21 +17,6 @@ use super::{Agent, List, Serve, VisibilityFilter};
 
 /// The `by` of the use which says that a document has no effect.
 pub(super) const STORED_ONLY: &str = "schema";
-
-impl Serve<Detailed<ListApplyStatus>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<ListApplyStatus>,
-    ) -> ApiResult<List<ApplyProgress>> {
-        let with_progress = |status: NodeApplyStatus| {
-            let pending = status.uses.iter().filter(|usage| usage.is_pending());
-            ApplyProgress { pending: Some(pending.map(|usage| usage.by.clone()).collect()), status }
-        };
-        let statuses = self.serve(caller, request).await?.all();
-        Ok(List::from_vec(statuses.into_iter().map(with_progress).collect()))
-    }
-}
 
 impl Serve<ListApplyStatus> for Agent {
     async fn serve(
@@ -63,14 +46,21 @@ impl Serve<ListApplyStatus> for Agent {
                 answered: false,
                 stamp: None,
                 uses: Vec::new(),
+                pending: None,
             });
             effects.extend(silent.collect::<Vec<_>>());
         }
         effects.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let visibility = self.visibility_filter(caller);
         let redact = move |replica: &Replica| {
-            let uses = effects.iter_mut().flat_map(|effect| &mut effect.uses);
-            uses.for_each(|usage| redact_hidden_documents(usage, replica, &visibility));
+            for effect in &mut effects {
+                for usage in &mut effect.uses {
+                    redact_hidden_documents(usage, replica, &visibility);
+                }
+                // This also names documents, so it is derived from what the caller sees.
+                let pending = effect.uses.iter().filter(|usage| usage.is_pending());
+                effect.pending = Some(pending.map(|usage| usage.by.clone()).collect());
+            }
             effects
         };
         Ok(List::from_vec(membership.replica.read(redact).await.map_err(write_error_to_api)?))
@@ -186,6 +176,7 @@ impl Agent {
             uses.push(Use { by, at, stamp: None, why });
         }
         Ok(NodeApplyStatus {
+            pending: None,
             name: self.node.name(),
             id: self.node.id().to_string(),
             answered: true,

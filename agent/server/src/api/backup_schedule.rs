@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use peerage_api::backup_schedule::{
-    ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails, ScheduledBackups,
-    SetBackupSchedule, StoredBackup,
+    GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule, StoredBackup,
 };
-use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Wait};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
 use peerage_base::age;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
@@ -29,22 +28,22 @@ const DEFAULT_KEEP: u32 = 14;
 const EVERY_S: std::ops::RangeInclusive<u64> = 60..=366 * 86_400;
 const KEEP_MAX: u32 = 1000;
 
-impl Serve<Detailed<GetBackupSchedule>> for Agent {
+impl Serve<GetBackupSchedule> for Agent {
     async fn serve(
         &self,
         caller: &Caller,
-        _: Detailed<GetBackupSchedule>,
-    ) -> ApiResult<Option<ScheduleDetails>> {
+        _: GetBackupSchedule,
+    ) -> ApiResult<Option<ScheduledBackups>> {
         self.scheduled_backups(caller).await
     }
 }
 
-impl Serve<ConfigureBackups> for Agent {
+impl Serve<SetBackupSchedule> for Agent {
     async fn serve(
         &self,
         caller: &Caller,
-        request: ConfigureBackups,
-    ) -> ApiResult<ScheduleDetails> {
+        request: SetBackupSchedule,
+    ) -> ApiResult<ScheduledBackups> {
         self.require_everywhere(caller, Privilege::BASE)?;
         let now_ms = self.now_ms();
         let decide = move |replica: &Replica, views: &Views, _: &_| {
@@ -57,19 +56,16 @@ impl Serve<ConfigureBackups> for Agent {
             ApiError::new(ErrorCode::Failed, "the backup schedule has just been removed")
         })?;
         // A notice is still about the schedule before.
-        Ok(ScheduleDetails {
-            schedule: ScheduledBackups { problem: None, ..scheduled.schedule },
-            ..scheduled
-        })
+        Ok(ScheduledBackups { problem: None, ..scheduled })
     }
 }
 
-impl Serve<Detailed<RemoveBackupSchedule>> for Agent {
+impl Serve<RemoveBackupSchedule> for Agent {
     async fn serve(
         &self,
         caller: &Caller,
-        _: Detailed<RemoveBackupSchedule>,
-    ) -> ApiResult<Option<ScheduleDetails>> {
+        _: RemoveBackupSchedule,
+    ) -> ApiResult<Option<ScheduledBackups>> {
         self.require_everywhere(caller, Privilege::BASE)?;
         let before = self.scheduled_backups(caller).await?;
         if before.is_some() {
@@ -81,38 +77,8 @@ impl Serve<Detailed<RemoveBackupSchedule>> for Agent {
     }
 }
 
-impl Serve<GetBackupSchedule> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        request: GetBackupSchedule,
-    ) -> ApiResult<Option<ScheduledBackups>> {
-        Ok(self.serve(caller, Detailed(request)).await?.map(|details| details.schedule))
-    }
-}
-
-impl Serve<SetBackupSchedule> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        request: SetBackupSchedule,
-    ) -> ApiResult<ScheduledBackups> {
-        Ok(self.serve(caller, ConfigureBackups::from(request)).await?.schedule)
-    }
-}
-
-impl Serve<RemoveBackupSchedule> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        request: RemoveBackupSchedule,
-    ) -> ApiResult<Option<ScheduledBackups>> {
-        Ok(self.serve(caller, Detailed(request)).await?.map(|details| details.schedule))
-    }
-}
-
 impl Agent {
-    async fn scheduled_backups(&self, caller: &Caller) -> ApiResult<Option<ScheduleDetails>> {
+    async fn scheduled_backups(&self, caller: &Caller) -> ApiResult<Option<ScheduledBackups>> {
         let membership = require_membership(&self.node)?;
         let now_ms = self.now_ms();
         let roster = membership.roster();
@@ -123,7 +89,9 @@ impl Agent {
             let time = |ms: u64| rfc3339(ms.min(1 << 44));
             let keep_within_s = schedule.age_min_s();
             let missing = last.iter().flat_map(|backup| backup.missing.clone()).collect();
-            let schedule = ScheduledBackups {
+            Some(ScheduledBackups {
+                keep_within_s,
+                missing,
                 every_s: schedule.every_s,
                 at: format!("{:02}:{:02}", schedule.at_s / 3600, schedule.at_s / 60 % 60),
                 keep: schedule.keep,
@@ -136,20 +104,19 @@ impl Agent {
                 }),
                 problem: schedule.pinned_storage(replica, &roster).err(),
                 storage: schedule.storage,
-            };
-            Some(ScheduleDetails { schedule, keep_within_s, missing })
+            })
         };
         let Some(mut scheduled) =
             membership.replica.read(read).await.map_err(write_error_to_api)?
         else {
             return Ok(None);
         };
-        let members = self.member_details_for(&Arc::new(caller.clone())).unwrap_or_default();
+        let members = self.members_for(&Arc::new(caller.clone())).unwrap_or_default();
         let reported = members.into_iter().find_map(|details| {
             let notice = details.notice(NoticeTopic::Backups)?;
-            Some(format!("{}: {}", details.member.name, notice.message))
+            Some(format!("{}: {}", details.name, notice.message))
         });
-        let schedule = &mut scheduled.schedule;
+        let schedule = &mut scheduled;
         schedule.problem = schedule.problem.take().or(reported.filter(|_| schedule.due));
         if !self.visibility_filter(caller).can_read(&format!("storage/{}", schedule.storage)) {
             let file = schedule.last.iter_mut().map(|backup| &mut backup.file);
@@ -167,14 +134,14 @@ impl Agent {
 }
 
 fn schedule_edits(
-    request: ConfigureBackups,
+    request: SetBackupSchedule,
     replica: &Replica,
     roster: &Roster,
     now_ms: u64,
 ) -> ApiResult<Edits> {
     let invalid = |why: &str| ApiError::new(ErrorCode::BadRequest, why);
     let before = BackupSchedule::of(replica);
-    let is_bare = request == ConfigureBackups::default();
+    let is_bare = request == SetBackupSchedule::default();
     let mut schedule = before.clone().unwrap_or(BackupSchedule {
         every_s: DEFAULT_EVERY_S,
         at_s: DEFAULT_AT_S,

@@ -1,10 +1,10 @@
 //! Handlers that follow and cancel a task. Any node passes them on to the node in the task's ID.
 
-use peerage_api::jobs::{CancelTask, FollowTask, TaskCancellation, TaskDetails};
+use peerage_api::jobs::{CancelTask, FollowTask, TaskCancellation};
 use peerage_api::members::Member;
 use peerage_api::migration::MigrationResult;
-use peerage_api::tasks::GetTask;
-use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode};
+use peerage_api::tasks::{GetTask, Task};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_jobs::CancelError;
 use peerage_model::access::Caller;
 use peerage_model::tasks::{JobState, TaskEntry, TaskStatus};
@@ -15,7 +15,7 @@ use super::tasks::{no_task_error, to_task};
 use super::{Agent, Serve, Target, authorize};
 
 impl Serve<FollowTask> for Agent {
-    async fn serve(&self, caller: &Caller, request: FollowTask) -> ApiResult<TaskDetails> {
+    async fn serve(&self, caller: &Caller, request: FollowTask) -> ApiResult<Task> {
         let id = &request.id;
         let member = self.node_of_task(&request.id)?;
         let task = if member.is_self {
@@ -63,7 +63,7 @@ impl Agent {
         let response = match self.ask_for_task(caller, member, request).await {
             // Version 0.2 can only show a task.
             Some(Err(error)) if error.code == ErrorCode::NotFound => {
-                let request = Detailed(GetTask { id: request.id.clone() });
+                let request = GetTask { id: request.id.clone() };
                 self.ask_for_task(caller, member, &request).await
             }
             response => response,
@@ -71,7 +71,7 @@ impl Agent {
         match (&response, member.id.parse()) {
             (Some(Err(error)), _) if error.code == ErrorCode::Forbidden => return Ok(None),
             // The caller's next list of guests must show what the job has done.
-            (Some(Ok(details)), Ok(node)) if details.task.record.status != TaskStatus::Running => {
+            (Some(Ok(details)), Ok(node)) if details.record.status != TaskStatus::Running => {
                 self.guests.refresh(node);
                 if let Some(target) = details.job.as_ref().and_then(migration_target) {
                     self.guests.refresh(target);

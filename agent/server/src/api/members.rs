@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberDetails, MemberState};
+use peerage_api::ApiResult;
+use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberState};
 use peerage_api::node::MemberCounts;
-use peerage_api::{ApiResult, Detailed};
 use peerage_cluster::roster::{self, MembershipState, Roster};
 use peerage_host::clock::rfc3339;
 use peerage_mesh::{Path, PeerStatus};
@@ -34,21 +34,8 @@ use super::{Agent, List, Serve, authorize_operation, partition_guard};
 
 impl Serve<ListMembers> for Agent {
     async fn serve(&self, caller: &Caller, _: ListMembers) -> ApiResult<List<Member>> {
-        Ok(List::from_vec(filtered_members(
-            &self.node,
-            self.visibility_filter(caller).notice_filter(),
-        )))
-    }
-}
-
-impl Serve<Detailed<ListMembers>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        _: Detailed<ListMembers>,
-    ) -> ApiResult<List<MemberDetails>> {
         let filter = self.visibility_filter(caller).notice_filter();
-        Ok(List::from_vec(member_details(&self.node, filter)))
+        Ok(List::from_vec(filtered_members(&self.node, filter)))
     }
 }
 
@@ -64,19 +51,10 @@ impl Agent {
     /// # Errors
     /// The caller may not list members.
     pub fn members_for(&self, caller: &Arc<Caller>) -> ApiResult<Vec<Member>> {
-        Ok(self.member_details_for(caller)?.into_iter().map(|details| details.member).collect())
-    }
-
-    /// Like [`members_for`](Self::members_for), with features and the topics of notices.
-    ///
-    /// # Errors
-    /// The caller may not list members.
-    #[doc(hidden)]
-    pub fn member_details_for(&self, caller: &Arc<Caller>) -> ApiResult<Vec<MemberDetails>> {
         let policy = self.sign_in.rights().policy();
         authorize_operation(&policy, caller, &ListMembers {})?;
         let visibility = super::VisibilityFilter::new(policy, caller.clone());
-        let members = member_details(&self.node, visibility.notice_filter());
+        let members = filtered_members(&self.node, visibility.notice_filter());
         Ok(members.into_iter().filter(|member| visibility.is_visible(member)).collect())
     }
 }
@@ -87,15 +65,11 @@ pub(super) fn list_members(node: &Node) -> Vec<Member> {
 }
 
 fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
-    member_details(node, filter).into_iter().map(|details| details.member).collect()
-}
-
-fn member_details(node: &Node, filter: NoticeFilter) -> Vec<MemberDetails> {
     let Some(view) = MembersSnapshot::capture(node, filter) else { return Vec::new() };
-    let mut members: Vec<MemberDetails> =
+    let mut members: Vec<Member> =
         view.roster.all().map(|member| view.details_of(member)).collect();
     // Current members come first. Each group is sorted by name.
-    members.sort_by(|MemberDetails { member: a, .. }, MemberDetails { member: b, .. }| {
+    members.sort_by(|a, b| {
         (a.state.is_gone(), &a.name, &a.id).cmp(&(b.state.is_gone(), &b.name, &b.id))
     });
     members
@@ -169,7 +143,7 @@ impl<'a> MembersSnapshot<'a> {
         })
     }
 
-    fn details_of(&self, record: &roster::Member) -> MemberDetails {
+    fn details_of(&self, record: &roster::Member) -> Member {
         let member = self.member_to_api(record);
         let mut features = None;
         let mut notice_topics: Vec<String> = Vec::new();
@@ -183,7 +157,7 @@ impl<'a> MembersSnapshot<'a> {
         }
         // The notices of an offline member are not shown.
         notice_topics.truncate(member.notices.len());
-        MemberDetails { member, features, notice_topics }
+        Member { features, notice_topics, ..member }
     }
 
     fn member_to_api(&self, member: &roster::Member) -> Member {
@@ -223,6 +197,8 @@ impl<'a> MembersSnapshot<'a> {
                 .filter(|_| member.is_current())
                 .cloned(),
             guests: None,
+            features: None,
+            notice_topics: Vec::new(),
         };
         let unaccepted = self.roster.why_unaccepted(member);
         let base = Member { accepted: unaccepted.is_none(), unaccepted, ..base };

@@ -1,7 +1,7 @@
 //! The handlers of the API operations, independent of the transport.
 //!
 //! Each handler is a trait impl in the module of its topic, such as
-//! `impl Serve<RenameMember> for Agent` in `roster.rs`. The front ends (the Unix socket, HTTPS, and
+//! `impl Serve<AcceptMember> for Agent` in `roster.rs`. The front ends (the Unix socket, HTTPS, and
 //! calls forwarded by other members) are generated from the
 //! [`operations!`](peerage_api::operations) table. [`authorize_operation`] checks privileges before a
 //! handler runs, and [`VisibilityFilter`] checks them for each item of the response, so handlers do not have

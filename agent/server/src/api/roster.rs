@@ -27,8 +27,12 @@ use super::{Agent, Serve, partition_guard};
 /// removed node.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Serve<RenameMember> for Agent {
-    async fn serve(&self, caller: &Caller, request: RenameMember) -> ApiResult<Renamed> {
+impl Agent {
+    pub(in crate::api) async fn rename_member(
+        &self,
+        caller: &Caller,
+        request: RenameMember,
+    ) -> ApiResult<Renamed> {
         let membership = require_membership(&self.node)?;
         let name: NodeName = request
             .name
@@ -116,8 +120,12 @@ impl Serve<RenameDataCenter> for Agent {
     }
 }
 
-impl Serve<RemoveMember> for Agent {
-    async fn serve(&self, caller: &Caller, request: RemoveMember) -> ApiResult<Removed> {
+impl Agent {
+    pub(in crate::api) async fn remove_member(
+        &self,
+        caller: &Caller,
+        request: RemoveMember,
+    ) -> ApiResult<Removed> {
         let node = self.node.clone();
         let caller = caller.clone();
         run_to_completion(async move {

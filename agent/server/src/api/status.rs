@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerage_api::node::{
-    self as api, CheckJoin, ClockStatus, Create, CreateDataCenter, Created, Departure, GetStatus,
+    self as api, CheckJoin, ClockStatus, CreateDataCenter, Created, Departure, GetStatus,
     IdentityReset, Join, JoinCheck, JoinChecks, JoinStep, Joined, Leave, Meet, Notice,
     ReconnectOutcome, ResetIdentity, SettingsSummary, Status, Traffic, UnreachedSeed, Web,
 };
@@ -150,12 +150,6 @@ pub(super) fn notice_to_api(
     }
 }
 
-impl Serve<Create> for Agent {
-    async fn serve(&self, caller: &Caller, Create { name }: Create) -> ApiResult<Created> {
-        self.serve(caller, CreateDataCenter { name, private: false }).await
-    }
-}
-
 impl Serve<CreateDataCenter> for Agent {
     async fn serve(&self, caller: &Caller, request: CreateDataCenter) -> ApiResult<Created> {
         let node = self.node.clone();
@@ -179,8 +173,8 @@ async fn create_cluster(
     })
 }
 
-impl Serve<Join> for Agent {
-    async fn serve(&self, _: &Caller, request: Join) -> ApiResult<Joined> {
+impl Agent {
+    pub(in crate::api) async fn join(&self, _: &Caller, request: Join) -> ApiResult<Joined> {
         let node = self.node.clone();
         run_to_completion(async move { join_cluster(&node, request).await }).await
     }
@@ -314,8 +308,12 @@ async fn reset_identity(node: &Node, request: ResetIdentity) -> ApiResult<Identi
     })
 }
 
-impl Serve<Leave> for Agent {
-    async fn serve(&self, caller: &Caller, request: Leave) -> ApiResult<Departure> {
+impl Agent {
+    pub(in crate::api) async fn leave(
+        &self,
+        caller: &Caller,
+        request: Leave,
+    ) -> ApiResult<Departure> {
         let node = self.node.clone();
         let visibility = self.visibility_filter(caller);
         run_to_completion(async move { leave_cluster(&node, &visibility, request).await }).await

@@ -4,10 +4,9 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use peerage_api::jobs::{TaskDetails, TaskDetailsPage};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
-use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Output, Since};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Since};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Caller, Privilege, Resource, decide};
 use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
@@ -34,22 +33,6 @@ const CONCURRENCY: usize = 64;
 
 impl Serve<ListTasks> for Agent {
     async fn serve(&self, caller: &Caller, request: ListTasks) -> ApiResult<TaskPage> {
-        let TaskDetailsPage { tasks, next, missing } =
-            self.serve(caller, Detailed(request)).await?;
-        Ok(TaskPage {
-            tasks: tasks.into_iter().map(|details| details.task).collect(),
-            next,
-            missing,
-        })
-    }
-}
-
-impl Serve<Detailed<ListTasks>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<ListTasks>,
-    ) -> ApiResult<TaskDetailsPage> {
         let limit =
             request.limit.map_or(DEFAULT_LIMIT, NonZeroU32::get).min(ListTasks::LIMIT_MAX) as usize;
         let filter = self.task_filter(&request)?;
@@ -70,7 +53,7 @@ impl Serve<Detailed<ListTasks>> for Agent {
         let limits = FanOut { node_timeout, ..FanOut::new(CONCURRENCY, TOTAL_TIMEOUT) };
         let filter = &filter;
         let visibility = &visibility;
-        let read = |(member, answer): (Member, Result<TaskDetailsPage, MemberError>)| async move {
+        let read = |(member, answer): (Member, Result<TaskPage, MemberError>)| async move {
             let id: NodeId = member.id.parse().ok()?;
             let mut has_more = false;
             let mut missing = None;
@@ -100,34 +83,27 @@ impl Serve<Detailed<ListTasks>> for Agent {
         members.retain(|member| {
             only.map_or(!member.state.is_gone(), |id| id.to_string() == member.id)
         });
-        let answers = self.fan_out(caller, members, limits, |_| Detailed(request.clone()));
+        let answers = self.fan_out(caller, members, limits, |_| request.clone());
         let mut answers = answers.map(read).buffer_unordered(CONCURRENCY);
-        let mut page = TaskDetailsPage::default();
+        let mut page = TaskPage::default();
         let mut has_more = false;
         while let Some(answer) = answers.next().await {
             let (tasks, node_has_more, missing) = answer.unwrap_or_default();
             page.tasks.extend(tasks);
-            page.tasks.sort_by(|a, b| b.task.record.id.cmp(&a.task.record.id));
+            page.tasks.sort_by(|a, b| b.record.id.cmp(&a.record.id));
             has_more |= node_has_more || page.tasks.len() > limit;
             page.tasks.truncate(limit);
             page.missing.extend(missing);
         }
         page.missing.sort_by(|a, b| a.node.cmp(&b.node));
-        page.next =
-            page.tasks.last().filter(|_| has_more).map(|details| details.task.record.id.clone());
+        page.next = page.tasks.last().filter(|_| has_more).map(|details| details.record.id.clone());
         Ok(page)
     }
 }
 
 impl Serve<GetTask> for Agent {
     async fn serve(&self, caller: &Caller, request: GetTask) -> ApiResult<Task> {
-        Ok(self.serve(caller, Detailed(request)).await?.task)
-    }
-}
-
-impl Serve<Detailed<GetTask>> for Agent {
-    async fn serve(&self, caller: &Caller, request: Detailed<GetTask>) -> ApiResult<TaskDetails> {
-        let id = &request.0.id;
+        let id = &request.id;
         let visibility = self.visibility_filter(caller);
         let member = self.node_of_task(id)?;
         let task = if member.is_self {
@@ -156,7 +132,7 @@ impl Agent {
         &self,
         member: &Member,
         id: &str,
-        response: Option<ApiResult<TaskDetails>>,
+        response: Option<ApiResult<Task>>,
     ) -> ApiResult<Option<TaskEntry>> {
         match response {
             Some(Ok(task)) => Ok(Some(to_entry(task)).filter(|task| task.id == id)),
@@ -258,21 +234,21 @@ pub(super) fn to_task(
     entry: TaskEntry,
     member: &Member,
     visibility: &VisibilityFilter,
-) -> Option<TaskDetails> {
+) -> Option<Task> {
     let (time_ms, _) = TaskRecord::parse_id(&entry.id)
         .filter(|(_, node)| !node.is_empty() && member.id.starts_with(node))?;
     let TaskEntry { record, job, .. } = visibility.redact_task(entry, &member.id);
     let node = member.name.clone();
     let node_id = member.id.clone();
-    Some(TaskDetails { task: Task { time: rfc3339(time_ms), node, node_id, record }, job })
+    Some(Task { time: rfc3339(time_ms), node, node_id, record, job })
 }
 
-fn to_entry(TaskDetails { task, job }: TaskDetails) -> TaskEntry {
-    TaskEntry { job, ..task.record.into() }
+fn to_entry(task: Task) -> TaskEntry {
+    TaskEntry { job: task.job, ..task.record.into() }
 }
 
-fn without_output(mut details: TaskDetails) -> TaskDetails {
-    details.task.record.output = String::new();
+fn without_output(mut details: Task) -> Task {
+    details.record.output = String::new();
     if let Some(job) = &mut details.job {
         (job.result, job.error) = (None, None);
     }

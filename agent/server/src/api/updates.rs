@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
 use peerage_api::members::Member;
-use peerage_api::updates::{GetUpdates, ListUpdates, NODES_TIMEOUT, NodeUpdates, UpdateDetails};
-use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Operation as _};
+use peerage_api::updates::{GetUpdates, ListUpdates, NODES_TIMEOUT, NodeUpdates};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
 use peerage_model::access::{Caller, Resource};
 use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_types::features::Feature;
@@ -22,12 +22,8 @@ const LIMITS: FanOut = FanOut { asks_suspects: true, ..FanOut::new(128, NODES_TI
 const NO_ANSWER: &str = "the node does not answer";
 const TOO_SLOW: &str = "the node is still reading its package lists: try again";
 
-impl Serve<Detailed<ListUpdates>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<ListUpdates>,
-    ) -> ApiResult<List<UpdateDetails>> {
+impl Serve<ListUpdates> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListUpdates) -> ApiResult<List<NodeUpdates>> {
         require_membership(&self.node)?;
         let policy = self.sign_in.rights().policy();
         let mut members = list_members(&self.node);
@@ -40,12 +36,8 @@ impl Serve<Detailed<ListUpdates>> for Agent {
     }
 }
 
-impl Serve<Detailed<GetUpdates>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<GetUpdates>,
-    ) -> ApiResult<UpdateDetails> {
+impl Serve<GetUpdates> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetUpdates) -> ApiResult<NodeUpdates> {
         let id = match self.resolve_target(&request.node)? {
             Target::Here => return Ok(self.local_updates(&request).await),
             Target::There(other) => other.id.to_string(),
@@ -57,19 +49,6 @@ impl Serve<Detailed<GetUpdates>> for Agent {
     }
 }
 
-impl Serve<ListUpdates> for Agent {
-    async fn serve(&self, caller: &Caller, request: ListUpdates) -> ApiResult<List<NodeUpdates>> {
-        let nodes = self.serve(caller, Detailed(request)).await?.all();
-        Ok(List::from_vec(nodes.into_iter().map(|node| node.updates).collect()))
-    }
-}
-
-impl Serve<GetUpdates> for Agent {
-    async fn serve(&self, caller: &Caller, request: GetUpdates) -> ApiResult<NodeUpdates> {
-        Ok(self.serve(caller, Detailed(request)).await?.updates)
-    }
-}
-
 impl Agent {
     /// Returns the summary of each member, in their order.
     pub(super) async fn updates_of_members(
@@ -77,7 +56,7 @@ impl Agent {
         caller: &Caller,
         members: &[Member],
         skip_packages: bool,
-    ) -> Vec<UpdateDetails> {
+    ) -> Vec<NodeUpdates> {
         let request = GetUpdates { summary: true, skip_packages, ..GetUpdates::default() };
         let _permit = self.fan_out_permits.acquire().await;
         self.updates_of(caller, members, &request).await
@@ -89,11 +68,12 @@ impl Agent {
         caller: &Caller,
         members: &[Member],
         request: &GetUpdates,
-    ) -> Vec<UpdateDetails> {
+    ) -> Vec<NodeUpdates> {
         let mut asked = members.to_vec();
         asked.retain(|member| !member.is_self && !self.lacks_feature(member, Feature::Rollouts));
-        let others = self.fan_out(caller, asked, LIMITS, |member| {
-            Detailed(GetUpdates { node: member.id.clone(), ..*request })
+        let others = self.fan_out(caller, asked, LIMITS, |member| GetUpdates {
+            node: member.id.clone(),
+            ..*request
         });
         let own = async {
             let member = members.iter().find(|member| member.is_self)?;
@@ -106,8 +86,7 @@ impl Agent {
         );
         let answer = |member: &Member| match answers.remove(&member.id) {
             Some(Ok(mut details)) => {
-                (details.updates.node, details.updates.id) =
-                    (member.name.clone(), member.id.clone());
+                (details.node, details.id) = (member.name.clone(), member.id.clone());
                 details
             }
             Some(Err(MemberError::TimedOut)) => unanswered(member, TOO_SLOW),
@@ -120,7 +99,7 @@ impl Agent {
         members.iter().map(answer).collect()
     }
 
-    async fn local_updates(&self, request: &GetUpdates) -> UpdateDetails {
+    async fn local_updates(&self, request: &GetUpdates) -> NodeUpdates {
         let version = Some(self.node.version().to_owned());
         let updates =
             NodeUpdates { node: self.node.name(), id: self.id(), version, ..Default::default() };
@@ -136,7 +115,7 @@ impl Agent {
             .await
         {
             Ok(HostResponse::Updates(report)) => report,
-            response => return NodeUpdates { message: response.err(), ..updates }.into(),
+            response => return NodeUpdates { message: response.err(), ..updates },
         };
         let is_known = report.error.is_none() && !skip_packages;
         // Only apt has an environment setting that blocks removals in a custom command.
@@ -155,11 +134,11 @@ impl Agent {
             ..updates
         };
         let removals = (is_known || !report.removals.is_empty()).then_some(report.removals);
-        UpdateDetails { updates, removals, blocks_removals }
+        NodeUpdates { removals, blocks_removals, ..updates }
     }
 }
 
-fn unanswered(member: &Member, why: &str) -> UpdateDetails {
+fn unanswered(member: &Member, why: &str) -> NodeUpdates {
     NodeUpdates {
         node: member.name.clone(),
         id: member.id.clone(),
@@ -167,5 +146,4 @@ fn unanswered(member: &Member, why: &str) -> UpdateDetails {
         message: Some(why.to_owned()),
         ..NodeUpdates::default()
     }
-    .into()
 }

@@ -529,7 +529,7 @@ impl Drains {
         unseen: Vec<String>,
     ) -> DrainReport {
         let maintenance = membership.marks().maintenance(&membership.me).cloned();
-        DrainReport { node: self.node.name(), maintenance, steps, unseen }
+        DrainReport { node: self.node.name(), maintenance, steps, unseen, ..DrainReport::default() }
     }
 }
 

@@ -11,9 +11,10 @@ use axum::extract::Path;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::guests::Guest;
-use peerage_api::jobs::{FollowTask, TaskDetails};
+use peerage_api::jobs::FollowTask;
 use peerage_api::migration::MigrateGuest;
 use peerage_api::snapshots::AddSnapshot;
+use peerage_api::tasks::Task;
 use peerage_api::text::url_encoded;
 use peerage_api::vm_backups::BackUpVm;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
@@ -71,7 +72,7 @@ enum Step {
     Waiting,
     /// The request has been sent, and its node checks it.
     Starting,
-    Started(Box<TaskDetails>),
+    Started(Box<Task>),
     /// It was refused.
     Failed(ApiError),
     /// The task with this ID can no longer be followed.
@@ -293,7 +294,7 @@ fn render_step(view: &View, step: &Step) -> Markup {
                 } }
             }
             Step::Started(details) => {
-                @let record = &details.task.record;
+                @let record = &details.record;
                 td { (render_status(view, details)) }
                 td.break { p {
                     @match details.outcome::<IgnoredAny>() {

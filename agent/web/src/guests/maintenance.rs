@@ -5,9 +5,7 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiResult;
-use peerage_api::guests::{
-    DrainDetails, DrainReport, EndMaintenance, Engine, StartDrain, StepOutcome,
-};
+use peerage_api::guests::{DrainNode, DrainReport, Engine, ResumeNode, StepOutcome};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
@@ -35,14 +33,13 @@ pub(super) async fn show_drain_plan(view: View, Path(node): Path<String>) -> Res
     let migrate = view.query_value("migrate").is_some();
     // Each refresh would check the migrations again.
     let view = if migrate { view.without_live_updates() } else { view };
-    let request =
-        StartDrain { node: node.clone(), migrate, dry_run: true, ..StartDrain::default() };
+    let request = DrainNode { node: node.clone(), migrate, dry_run: true, ..DrainNode::default() };
     let plan = view.call(request).await;
     render_plan_page(&view, &node, PlanKind::Drain, &plan)
 }
 
 pub(super) async fn show_resume_plan(view: View, Path(node): Path<String>) -> Response {
-    let request = EndMaintenance { node: node.clone(), dry_run: true, ..EndMaintenance::default() };
+    let request = ResumeNode { node: node.clone(), dry_run: true, ..ResumeNode::default() };
     let plan = view.call(request).await;
     render_plan_page(&view, &node, PlanKind::Resume, &plan)
 }
@@ -52,13 +49,13 @@ pub(super) async fn drain_node(
     Path(node): Path<String>,
     Form(MaintenanceForm { reason, mark_only, migrate }): Form<MaintenanceForm>,
 ) -> Response {
-    let request = StartDrain {
+    let request = DrainNode {
         node: node.clone(),
         reason,
         mark_only,
         migrate: migrate && !mark_only,
         detach: true,
-        ..StartDrain::default()
+        ..DrainNode::default()
     };
     redirect_to_node(&view, &node, &view.call(request).await)
 }
@@ -68,7 +65,7 @@ pub(super) async fn resume_node(
     Path(node): Path<String>,
     Form(MaintenanceForm { mark_only, migrate, .. }): Form<MaintenanceForm>,
 ) -> Response {
-    let request = EndMaintenance {
+    let request = ResumeNode {
         node: node.clone(),
         migrate: migrate && !mark_only,
         mark_only,
@@ -78,7 +75,7 @@ pub(super) async fn resume_node(
     redirect_to_node(&view, &node, &view.call(request).await)
 }
 
-fn redirect_to_node(view: &View, node: &str, answer: &ApiResult<DrainDetails>) -> Response {
+fn redirect_to_node(view: &View, node: &str, answer: &ApiResult<DrainReport>) -> Response {
     match answer {
         Ok(_) => Redirect::to(&format!("/nodes/{}", url_encoded(node, false))).into_response(),
         Err(error) => view.render_error_page(error),
@@ -91,14 +88,14 @@ fn render_plan_page(
     view: &View,
     node: &str,
     kind: PlanKind,
-    details: &ApiResult<DrainDetails>,
+    details: &ApiResult<DrainReport>,
 ) -> Response {
     let member = match view.find_member(node) {
         Ok(member) => member,
         Err(error) => return view.render_error_page(&error),
     };
     let labels = &view.messages().guests;
-    let plan = details.as_ref().map(|details| &details.report);
+    let plan = details.as_ref();
     let (title, explanation) = match kind {
         PlanKind::Drain => ((labels.drain_named)(&member.name), labels.drain_means),
         PlanKind::Resume => ((labels.end_named)(&member.name), labels.end_means),
@@ -159,14 +156,14 @@ fn render_steps(view: &View, plan: &DrainReport) -> Markup {
 }
 
 /// Renders the form's fields. Migration is offered only if the plan has guests that it applies to.
-fn render_options(view: &View, kind: PlanKind, details: &ApiResult<DrainDetails>) -> Markup {
+fn render_options(view: &View, kind: PlanKind, details: &ApiResult<DrainReport>) -> Markup {
     let labels = &view.messages().guests;
     let migration = &view.messages().migration;
     let is_drain = kind == PlanKind::Drain;
     let may_migrate = view.denial_reason(Privilege::GuestMigrate.on(Resource::Root)).is_none();
     let is_preview = view.query_value("migrate").is_some();
     let has_migrated = details.as_ref().is_ok_and(|details| !details.migrated.is_empty());
-    let has_vms = details.as_ref().is_ok_and(|details| has_migratable_guests(&details.report));
+    let has_vms = details.as_ref().is_ok_and(|details| has_migratable_guests(&details));
     let has_no_plan = details.is_err();
     let reason_input = html! { input #reason name="reason" maxlength="200"; };
     html! {

@@ -144,7 +144,7 @@ async fn wait_for_outcome(
         if let Some(outcome) = details.outcome() {
             return Some(outcome);
         }
-        if details.task.record.status != TaskStatus::Running {
+        if details.record.status != TaskStatus::Running {
             return None;
         }
         sleep(FOLLOW_DELAY).await;

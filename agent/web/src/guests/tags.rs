@@ -3,7 +3,6 @@
 use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::Detailed;
 use peerage_api::guests::{Engine, TagGuest, TagNode};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Privilege, Resource};
@@ -108,7 +107,7 @@ pub(super) async fn save_node_tags(
 ) -> Response {
     let (add, remove) = submitted.added_and_removed_tags();
     let back = format!("/nodes/{}", url_encoded(&node, false));
-    match view.call(Detailed(TagNode { node, add, remove })).await {
+    match view.call(TagNode { node, add, remove }).await {
         Ok(tagged) => view.continue_after_warnings(&tagged.vm_warnings, &back),
         Err(error) => view.render_error_page(&error),
     }
@@ -122,7 +121,7 @@ pub(super) async fn save_guest_tags(
     let back =
         format!("/guests/{}/{engine}/{}", url_encoded(&node, false), url_encoded(&key, false));
     let (add, remove) = submitted.added_and_removed_tags();
-    match view.call(Detailed(TagGuest { node, engine, key, add, remove })).await {
+    match view.call(TagGuest { node, engine, key, add, remove }).await {
         Ok(tagged) => view.continue_after_warnings(&tagged.vm_warnings, &back),
         Err(error) => view.render_error_page(&error),
     }

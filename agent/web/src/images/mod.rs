@@ -257,7 +257,7 @@ async fn render_task(view: &View) -> Markup {
         Ok(details) => details,
         Err(error) => return view.render_error(&error),
     };
-    let record = &details.task.record;
+    let record = &details.record;
     html! {
         section.panel #image-task data-live[record.status == TaskStatus::Running] {
             header { h2.break { (record.target) } (render_status(view, &details)) }

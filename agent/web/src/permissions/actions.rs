@@ -1,8 +1,8 @@
 //! The actions of the Permissions forms. Each calls one API operation.
 
 use peerage_api::access::{
-    AddGrant, AddGroup, AddRole, AddUser, ChangePassword, EndSession, RemoveGrant, RemoveGroup,
-    RemoveRole, RemoveUser, RevokeToken, SetGroup, SetRole, SetUser, SignOut,
+    AddGrant, AddGroup, AddRole, AddUser, EndSession, RemoveGrant, RemoveGroup, RemoveRole,
+    RemoveUser, RevokeToken, SetGroup, SetPassword, SetRole, SetUser, SignOut,
 };
 use peerage_api::realms::RemoveRealm;
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode, Span};
@@ -147,7 +147,7 @@ async fn run_user_action(
                 Some(submitted.field_value("current").to_owned()).filter(|text| !text.is_empty());
             let password = submitted.field_value("password").to_owned();
             let revoke_tokens = submitted.non_empty_value("revoke_tokens").is_some();
-            let request = ChangePassword { user, password, current, revoke_tokens };
+            let request = SetPassword { user, password, current, revoke_tokens };
             return Some(view.call(request).await.map(drop));
         }
         "sign-out" => return Some(view.call(SignOut { user }).await.map(drop)),

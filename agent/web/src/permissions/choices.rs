@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
-use peerage_api::access::{ListGroups, ListTokens, ListUsers};
+use peerage_api::access::{ListGroups, ListTokens};
 use peerage_api::certs::ListCerts;
 use peerage_api::guests::GetTree;
 use peerage_api::pools::ListPools;
@@ -33,7 +33,7 @@ fn render_datalist(id: &str, options: impl IntoIterator<Item = String>) -> Marku
 
 /// Renders the suggestions for users, as `user:NAME`.
 pub(super) async fn render_user_suggestions(view: &View) -> Markup {
-    let users = view.visible_items(ListUsers {}).await;
+    let users = view.visible_users().await;
     render_datalist(USERS, users.into_iter().map(|user| format!("user:{}", user.name)))
 }
 
@@ -49,11 +49,8 @@ pub(super) async fn list_grantees(view: &View) -> Vec<(String, String)> {
     let choice = |kind: &str, label: &str, name: String| {
         (format!("{kind}:{name}"), format!("{label}{colon}{name}"))
     };
-    let users = view
-        .visible_items(ListUsers {})
-        .await
-        .into_iter()
-        .map(|user| choice("user", labels.user, user.name));
+    let users =
+        view.visible_users().await.into_iter().map(|user| choice("user", labels.user, user.name));
     let groups = view
         .visible_items(ListGroups {})
         .await

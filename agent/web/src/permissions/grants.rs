@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use peerage_api::Detailed;
 use peerage_api::access::{Grant, ListGrants, ListRoles};
 use peerage_model::access::{POOLS_PATH, Privilege, Resource};
 
@@ -58,7 +57,7 @@ async fn render_grants_table(
     grants: &[Grant],
     path: &str,
 ) -> Markup {
-    let checked = view.visible_items(Detailed(ListGrants {})).await.into_iter();
+    let checked = view.visible_items(ListGrants {}).await.into_iter();
     let warnings = BTreeMap::from_iter(
         checked.filter_map(|checked| Some((checked.grant.id, checked.warning?))),
     );

@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::access::{Group, ListGrants, ListGroups, ListUsers, User};
+use peerage_api::access::{Group, ListGroups, User};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
 
@@ -76,8 +76,8 @@ pub(super) async fn render_group_page(
     };
     let labels = &view.messages().permissions;
     let current_page = PermissionsPage::Group(group.id.clone());
-    let users = view.visible_items(ListUsers {}).await;
-    let mut granted = view.visible_items(ListGrants {}).await;
+    let users = view.visible_users().await;
+    let mut granted = view.visible_grants().await;
     granted.retain(|grant| grant.to.strip_prefix("group:") == Some(&group.name));
     let draft = FormRenderer::new(view, "set-group", &current_page, rejected);
     let line = |now| TextInput { initial_value: now, ..TextInput::default() };

@@ -25,8 +25,8 @@ use axum::extract::{Form, Path, Query};
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::access::{ListGrants, ListGroups, ListRoles, ListTokens, ListUsers};
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::access::{ListGroups, ListRoles, ListTokens, ListUsers};
+use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
@@ -160,7 +160,7 @@ async fn render_confirmation_page(
 async fn build_confirmation(view: &View, action: &str, id: &str) -> Option<AccessConfirmation> {
     Some(match action {
         "end" => {
-            let grants = view.visible_items(ListGrants {}).await;
+            let grants = view.visible_grants().await;
             grants::build_removal_confirmation(view, grants.iter().find(|grant| grant.id == id)?)
         }
         "revoke" => {
@@ -168,7 +168,7 @@ async fn build_confirmation(view: &View, action: &str, id: &str) -> Option<Acces
             tokens::build_revocation_confirmation(view, tokens.iter().find(|token| token.id == id)?)
         }
         "remove-user" => {
-            let users = view.visible_items(ListUsers {}).await;
+            let users = view.visible_users().await;
             users::build_removal_confirmation(view, users.iter().find(|user| user.id == id)?)
         }
         "remove-group" => {
@@ -237,8 +237,8 @@ async fn render_overview(
     check_query: &PermissionCheckQuery,
     rejected: Option<&RejectedForm>,
 ) -> Response {
-    let users = view.visible_items(Detailed(ListUsers {})).await;
-    let grants = view.visible_items(ListGrants {}).await;
+    let users = view.visible_items(ListUsers {}).await;
+    let grants = view.visible_grants().await;
     let tab = rejected
         .map_or_else(|| Tab::selected(view), |rejected| Tab::of_action(&rejected.form_name));
     let labels = &view.messages().permissions;
@@ -306,7 +306,7 @@ async fn render_guest_permissions(
         Ok(detail) => detail,
         Err(error) => return view.render_error_page(&error),
     };
-    let mut grants = view.visible_items(ListGrants {}).await;
+    let mut grants = view.visible_grants().await;
     let pool_paths = pools::paths_reaching(view, &detail.guest);
     grants.retain(|grant| {
         grant.path == detail.path

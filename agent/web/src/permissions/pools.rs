@@ -5,7 +5,6 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::get;
 use maud::{Markup, html};
-use peerage_api::access::ListGrants;
 use peerage_api::guests::{Guest, ListGuests};
 use peerage_api::pools::{GetPool, ListPools, POOLS_PATH, Pool, PoolGuest, pool_path};
 use peerage_api::text::url_encoded;
@@ -279,7 +278,7 @@ async fn render_grants_panel(
     path: &str,
     rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let mut granted = view.visible_items(ListGrants {}).await;
+    let mut granted = view.visible_grants().await;
     granted.retain(|grant| grant.path == path || (grant.propagate && grant.path == POOLS_PATH));
     html! {
         (grants::render_grants_on(view, page, &granted, rejected, path).await)

@@ -3,17 +3,15 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::access::{
-    Group, ListGrants, ListGroups, ListSessions, ListTokens, ListUsers, Token, User,
+    Group, ListGroups, ListSessions, ListTokens, ListUsers, Token, User, UserDetails,
 };
-use peerage_api::realms::UserDetails;
-use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
 
-use super::choices;
 use super::confirm::render_breadcrumbs;
 use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};
 use super::return_to::PermissionsPage;
-use super::{grants, tokens, users};
+use super::{choices, grants, tokens, users};
 use crate::page::with_error_status;
 use crate::sessions;
 use crate::view::View;
@@ -24,7 +22,7 @@ pub(super) async fn render_user_page(
     id: &str,
     rejected: Option<&RejectedForm>,
 ) -> Response {
-    let users = view.visible_items(Detailed(ListUsers {})).await;
+    let users = view.visible_items(ListUsers {}).await;
     let Some(details @ UserDetails { user, realm }) =
         users.iter().find(|details| details.user.id == id || details.user.name == id)
     else {
@@ -38,7 +36,7 @@ pub(super) async fn render_user_page(
     let of_groups = groups.iter().filter(|group| group.users.contains(&user.name));
     let mut whom: Vec<String> = of_groups.map(|group| format!("group:{}", group.name)).collect();
     whom.push(format!("user:{}", user.name));
-    let mut granted = view.visible_items(ListGrants {}).await;
+    let mut granted = view.visible_grants().await;
     granted.retain(|grant| whom.contains(&grant.to));
     let mut tokens = view.visible_items(ListTokens {}).await;
     tokens.retain(|token| token.user == user.name);

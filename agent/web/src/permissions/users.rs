@@ -1,8 +1,7 @@
 //! Users: the table, and the form that adds one.
 
 use maud::{Markup, html};
-use peerage_api::access::{Group, User};
-use peerage_api::realms::UserDetails;
+use peerage_api::access::{Group, User, UserDetails};
 use peerage_model::access::{Privilege, Resource};
 
 use super::confirm::AccessConfirmation;

@@ -156,7 +156,8 @@ async fn render_first_steps(view: &View, has_checklist: bool) -> Markup {
     if view.denial_reason(Privilege::AccessModify.on(Resource::Root)).is_some() {
         return Markup::default();
     }
-    let has_password = view.visible_items(ListUsers {}).await.iter().any(|user| user.password);
+    let has_password =
+        view.visible_items(ListUsers {}).await.iter().any(|listed| listed.user.password);
     html! {
         @if !has_password { (render_item("info", &html! { p { (cluster.no_administrator) } }, administrator::PATH, cluster.add_administrator)) }
         @if !has_checklist && view.current_members().count() == 1 { (render_item("info", &html! { p { (labels.first_steps_how) } }, JOIN_INFORMATION, view.messages().shell.invite)) }

@@ -10,10 +10,8 @@ use axum::extract::Path;
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use maud::{Markup, html};
-use peerage_api::Detailed;
 use peerage_api::guests::{Engine, GetGuest};
-use peerage_api::jobs::{TaskDetails, TaskDetailsPage};
-use peerage_api::tasks::{GetTask, ListTasks, Task, TaskStatus};
+use peerage_api::tasks::{GetTask, ListTasks, Task, TaskPage, TaskStatus};
 use peerage_server::api::Agent;
 
 use self::actions::OBJECTS;
@@ -109,23 +107,23 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
         before: value("before"),
         ..ListTasks::default()
     };
-    let page = match view.call(Detailed(request)).await {
+    let page = match view.call(request).await {
         Ok(page) => page,
         Err(error) => return view.render_error(&error),
     };
     let opened = match value("open") {
-        Some(id) => Some(view.call(Detailed(GetTask { id })).await),
+        Some(id) => Some(view.call(GetTask { id }).await),
         None => None,
     };
     let (opened, error) =
         opened.map_or((None, None), |result| (result.as_ref().ok().cloned(), result.err()));
-    let is_running = |details: &TaskDetails| details.task.record.status == TaskStatus::Running;
+    let is_running = |details: &Task| details.record.status == TaskStatus::Running;
     let is_cheap = node.is_some() || view.current_members().count() <= BAR_NODES_MAX;
     let is_live = opened.iter().any(is_running) || is_cheap && page.tasks.iter().any(is_running);
     // A task that a link opens is shown even if newer ones have pushed it off the page.
-    let beyond = opened.iter().filter(|opened| {
-        page.tasks.iter().all(|details| details.task.record.id != opened.task.record.id)
-    });
+    let beyond = opened
+        .iter()
+        .filter(|opened| page.tasks.iter().all(|details| details.record.id != opened.record.id));
     html! {
         div.stack {
             @if let Some(error) = error { (view.render_error(&error)) }
@@ -135,7 +133,7 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
                 @if page.tasks.is_empty() && opened.is_none() { div.nil { p { (labels.none) } } } @else {
                     table.list.cards {
                         thead { tr { @for heading in [labels.time, view.messages().nodes.node, labels.user, labels.action, labels.target, labels.duration, view.messages().lists.status] { th { (heading) } } } }
-                        tbody { @for task in beyond.chain(&page.tasks) { (render_row(view, task, opened.as_ref().filter(|details| details.task.record.id == task.task.record.id))) } }
+                        tbody { @for task in beyond.chain(&page.tasks) { (render_row(view, task, opened.as_ref().filter(|details| details.record.id == task.record.id))) } }
                     }
                 }
                 @if page.next.is_some() || value("before").is_some() {
@@ -149,7 +147,7 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
     }
 }
 
-fn render_missing(view: &View, page: &TaskDetailsPage) -> Markup {
+fn render_missing(view: &View, page: &TaskPage) -> Markup {
     html! {
         @if !page.missing.is_empty() {
             div.notice.warned #missing {
@@ -185,9 +183,9 @@ fn render_filters(view: &View, with_node: bool) -> Markup {
 }
 
 /// Renders a task, and its output if it is `opened`.
-fn render_row(view: &View, details: &TaskDetails, opened: Option<&TaskDetails>) -> Markup {
+fn render_row(view: &View, details: &Task, opened: Option<&Task>) -> Markup {
     let labels = &view.messages().tasks;
-    let Task { time, node, record, .. } = &details.task;
+    let Task { time, node, record, .. } = details;
     let url = view.url_with(&["open"], opened.is_none().then_some(("open", &record.id)));
     html! {
         tr id={ "t" (record.id) } {
@@ -199,7 +197,7 @@ fn render_row(view: &View, details: &TaskDetails, opened: Option<&TaskDetails>) 
             td.nowrap { @if let Some(ms) = record.duration_ms { (view.format_duration(ms.div_ceil(1000))) } }
             td { (render_status(view, details)) }
         }
-        @if let Some(TaskDetails { task, .. }) = opened {
+        @if let Some(task) = opened {
             tr.detail data-key="output" { td colspan="7" {
                 @if task.record.output.is_empty() { p.soft { (labels.no_output) } }
                 @else { div.task-output { @for line in task.record.output.lines() { p { (view.render_message(line)) } } } }
@@ -225,28 +223,27 @@ impl View {
 }
 
 /// Returns the running tasks if the bar is open, since newer tasks soon displace a long job.
-async fn running_tasks(view: &View) -> Option<Vec<TaskDetails>> {
+async fn running_tasks(view: &View) -> Option<Vec<Task>> {
     view.query_value("open")?;
     let status = Some(TaskStatus::Running);
     let limit = NonZeroU32::new(BAR_TASKS);
     // Without a time limit, a node of version 0.2 would read its whole log.
     let request = ListTasks { status, limit, since: "24h".parse().ok(), ..ListTasks::default() };
-    Some(view.call(Detailed(request)).await.ok()?.tasks)
+    Some(view.call(request).await.ok()?.tasks)
 }
 
 async fn show_bar_contents(view: View) -> Response {
-    let latest = Detailed(ListTasks { limit: NonZeroU32::new(BAR_TASKS), ..ListTasks::default() });
+    let latest = ListTasks { limit: NonZeroU32::new(BAR_TASKS), ..ListTasks::default() };
     let (page, running) = tokio::join!(view.call(latest), running_tasks(&view));
     let page = match page {
         Ok(page) => page,
         Err(error) => return view.render_error_page(&error),
     };
     let mut older = running.unwrap_or_default();
-    older.retain(|details| page.next.as_ref().is_some_and(|last| details.task.record.id < *last));
+    older.retain(|details| page.next.as_ref().is_some_and(|last| details.record.id < *last));
     let count = |status| {
         let (class, label) = status_badge(&view, status);
-        let count =
-            page.tasks.iter().filter(|details| details.task.record.status == status).count();
+        let count = page.tasks.iter().filter(|details| details.record.status == status).count();
         let text =
             (view.messages().tasks.of_recent)(count, page.tasks.len(), &label.to_lowercase());
         html! { @if count > 0 { span.s.(class) { (text) } " " } }
@@ -255,7 +252,7 @@ async fn show_bar_contents(view: View) -> Response {
         span #task-summary {
             (count(TaskStatus::Running)) (count(TaskStatus::Failed))
             @if let Some(details) = page.tasks.first() {
-                @let record = &details.task.record;
+                @let record = &details.record;
                 span.newest data-running[record.status == TaskStatus::Running] {
                     (view.messages().tasks.latest) (view.messages().forms.space) (render_badge(&view, details)) " · "
                     (action_label(&view, &record.action)) " " code { (record.target) }
@@ -265,7 +262,7 @@ async fn show_bar_contents(view: View) -> Response {
         }
         div #task-rows { table { tbody {
             @for details in page.tasks.iter().chain(&older) {
-                @let Task { time, node, record, .. } = &details.task;
+                @let Task { time, node, record, .. } = details;
                 tr data-key=(record.id) {
                     td { (view.render_time(time)) }
                     td.wide { (node) } td.wide { (record.user) }

@@ -3,8 +3,8 @@
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::jobs::{CancelTask, TaskDetails};
-use peerage_api::tasks::TaskStatus;
+use peerage_api::jobs::CancelTask;
+use peerage_api::tasks::{Task, TaskStatus};
 use peerage_api::text::url_encoded;
 use peerage_types::released::warnings_in;
 use serde::de::IgnoredAny;
@@ -27,9 +27,9 @@ pub(super) fn status_badge(view: &View, status: TaskStatus) -> (&'static str, &'
     }
 }
 
-pub(super) fn render_badge(view: &View, details: &TaskDetails) -> Markup {
+pub(super) fn render_badge(view: &View, details: &Task) -> Markup {
     let labels = &view.messages().tasks;
-    let status = details.task.record.status;
+    let status = details.record.status;
     let is_cancelled = details.job.as_ref().is_some_and(|job| job.cancelled_by.is_some());
     let (class, label) = status_badge(view, status);
     let label = match status {
@@ -40,7 +40,7 @@ pub(super) fn render_badge(view: &View, details: &TaskDetails) -> Markup {
     html! { span.s.(class) { (label) } }
 }
 
-pub(super) fn render_progress(view: &View, details: &TaskDetails) -> Markup {
+pub(super) fn render_progress(view: &View, details: &Task) -> Markup {
     html! {
         @if let Some(progress) = details.job.as_ref().and_then(|job| job.progress) {
             progress max="100" value=(progress.percent()) aria-label=(view.messages().tasks.progress) {}
@@ -51,8 +51,8 @@ pub(super) fn render_progress(view: &View, details: &TaskDetails) -> Markup {
 
 impl View {
     /// Renders a task that the user has just started, above the page of what it changes.
-    pub(crate) fn render_task_notice(&self, details: &TaskDetails) -> Markup {
-        let record = &details.task.record;
+    pub(crate) fn render_task_notice(&self, details: &Task) -> Markup {
+        let record = &details.record;
         let outcome = details.outcome::<IgnoredAny>();
         // The Hardware page shows the warnings of a change among those of the VM.
         let warnings =
@@ -85,8 +85,8 @@ impl View {
     }
 }
 
-pub(crate) fn render_status(view: &View, details: &TaskDetails) -> Markup {
-    let record = &details.task.record;
+pub(crate) fn render_status(view: &View, details: &Task) -> Markup {
+    let record = &details.record;
     let job = details.job.as_ref();
     html! {
         div.task-status data-running[record.status == TaskStatus::Running] {

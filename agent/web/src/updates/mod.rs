@@ -9,10 +9,10 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::get;
 use maud::{Markup, html};
-use peerage_api::rollout::{CreateRollout, GetRollout};
+use peerage_api::Operation as _;
+use peerage_api::rollout::{GetRollout, StartRollout};
 use peerage_api::text::url_encoded;
-use peerage_api::updates::{GetUpdates, ListUpdates, UpdateDetails};
-use peerage_api::{Detailed, Operation as _};
+use peerage_api::updates::{GetUpdates, ListUpdates, NodeUpdates};
 use peerage_model::updates::list_removals;
 use peerage_server::api::Agent;
 
@@ -31,10 +31,8 @@ pub(super) fn routes() -> Router<Agent> {
 }
 
 async fn show_cluster_updates(view: View) -> Response {
-    let (nodes, latest) = tokio::join!(
-        view.visible_items(Detailed(ListUpdates::default())),
-        view.call(GetRollout {})
-    );
+    let (nodes, latest) =
+        tokio::join!(view.visible_items(ListUpdates::default()), view.call(GetRollout {}));
     let content = html! {
         div.stack {
             @if let Ok(Some(latest)) = &latest { (rollout::render_panel(&view, latest, false)) }
@@ -50,12 +48,12 @@ async fn show_cluster_updates(view: View) -> Response {
 }
 
 async fn show_node_updates(view: View, Path(node): Path<String>) -> Response {
-    let details = match view.call(Detailed(GetUpdates { node, ..GetUpdates::default() })).await {
+    let details = match view.call(GetUpdates { node, ..GetUpdates::default() }).await {
         Ok(details) => details,
         Err(error) => return view.render_error_page(&error),
     };
     let labels = &view.messages().updates;
-    let updates = &details.updates;
+    let updates = &details;
     let removals = details.removals.as_deref().unwrap_or_default();
     let content = html! {
         header.head {
@@ -96,11 +94,11 @@ async fn show_node_updates(view: View, Path(node): Path<String>) -> Response {
 }
 
 fn render_new_button(view: &View, query: &str) -> Markup {
-    let is_allowed = view.denial_reason(CreateRollout::default().requirement()).is_none();
+    let is_allowed = view.denial_reason(StartRollout::default().requirement()).is_none();
     html! { @if is_allowed { a.btn.primary href={ (new_rollout::PATH) (query) } { (view.messages().updates.new_rollout) } } }
 }
 
-fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
+fn render_nodes(view: &View, nodes: &[NodeUpdates]) -> Markup {
     let labels = &view.messages().updates;
     let headings = [
         view.messages().nodes.node,
@@ -111,10 +109,9 @@ fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
         labels.rollouts,
     ];
     // What holds for all nodes, such as a missing helper, is said once.
-    let first =
-        nodes.first().and_then(|node| node.updates.message.as_ref()).filter(|_| nodes.len() > 1);
-    let common = first
-        .filter(|first| nodes.iter().all(|node| node.updates.message.as_ref() == Some(*first)));
+    let first = nodes.first().and_then(|node| node.message.as_ref()).filter(|_| nodes.len() > 1);
+    let common =
+        first.filter(|first| nodes.iter().all(|node| node.message.as_ref() == Some(*first)));
     html! {
         @if let Some(message) = common {
             div.notice #all-nodes { i.g.info aria-hidden="true" {} p { b { (labels.on_each_node) } (view.messages().forms.space) (view.render_message(message)) } }
@@ -123,7 +120,7 @@ fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
             table.list.cards {
                 thead { tr { @for heading in headings { th { (heading) } } } }
                 tbody {
-                    @for UpdateDetails { updates: node, removals, .. } in nodes {
+                    @for node @ NodeUpdates { removals, .. } in nodes {
                         tr data-key=(node.id) {
                             td.lead-c { a href={ "/nodes/" (node.id) "/updates" } { (node.node) } }
                             td data-th="peerage" { (node.version.as_deref().unwrap_or_default()) }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::rollout::{CreateRollout, RolloutStatus};
+use peerage_api::rollout::{RolloutStatus, StartRollout};
 use peerage_api::updates::ListUpdates;
 use peerage_api::{ApiError, Operation as _};
 use serde::Deserialize;
@@ -42,7 +42,7 @@ pub(super) async fn review_or_start(view: View, Form(form): Form<RolloutForm>) -
     let command = form.command.clone();
     let on = form.on.trim().to_owned();
     match view
-        .call(CreateRollout {
+        .call(StartRollout {
             command,
             on,
             drain,
@@ -61,7 +61,7 @@ pub(super) async fn review_or_start(view: View, Form(form): Form<RolloutForm>) -
 }
 
 async fn render_form(view: &View, form: &RolloutForm, error: Option<&ApiError>) -> Response {
-    if let Some(denied) = view.render_denied_notice(CreateRollout::default().requirement()) {
+    if let Some(denied) = view.render_denied_notice(StartRollout::default().requirement()) {
         return with_error_status(error, render_page(view, &denied));
     }
     let labels = &view.messages().updates;

@@ -4,7 +4,7 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::members::{Member, MemberState};
-use peerage_api::rollout::CreateRollout;
+use peerage_api::rollout::StartRollout;
 use peerage_api::updates::{REBOOT, SHUTDOWN};
 use peerage_api::{ApiError, ErrorCode, Operation as _};
 use serde::Deserialize;
@@ -34,7 +34,7 @@ pub(super) struct PowerForm {
 pub(crate) fn render_power_buttons(view: &View, member: &Member) -> Markup {
     let labels = &view.messages().updates;
     html! {
-        @if member.state == MemberState::Alive && view.denial_reason(CreateRollout::default().requirement()).is_none() {
+        @if member.state == MemberState::Alive && view.denial_reason(StartRollout::default().requirement()).is_none() {
             a.btn #reboot href={ "/nodes/" (member.id) "/power/reboot" } { (labels.reboot) }
             a.btn #shutdown href={ "/nodes/" (member.id) "/power/shutdown" } { (labels.shutdown) }
         }
@@ -54,7 +54,7 @@ pub(super) async fn start(
     Form(PowerForm { drain, migrate, force }): Form<PowerForm>,
 ) -> Response {
     let request = match view.find_member(&node) {
-        Ok(member) => CreateRollout { drain, migrate, force, ..request(&member.id, action) },
+        Ok(member) => StartRollout { drain, migrate, force, ..request(&member.id, action) },
         Err(error) => return view.render_error_page(&error),
     };
     match view.call(request).await {
@@ -63,9 +63,9 @@ pub(super) async fn start(
     }
 }
 
-fn request(node: &str, action: PowerAction) -> CreateRollout {
+fn request(node: &str, action: PowerAction) -> StartRollout {
     let command = [REBOOT, SHUTDOWN][action as usize].to_owned();
-    CreateRollout { command, on: node.to_owned(), ..CreateRollout::default() }
+    StartRollout { command, on: node.to_owned(), ..StartRollout::default() }
 }
 
 /// `refused` is whether the refused request asked for a drain and for migrations, and its error.
@@ -80,7 +80,7 @@ async fn render_page(
         Err(error) => return view.render_error_page(&error),
     };
     let check =
-        |force| view.call(CreateRollout { force, dry_run: true, ..request(&member.id, action) });
+        |force| view.call(StartRollout { force, dry_run: true, ..request(&member.id, action) });
     let mut plan = check(false).await;
     let mut obstacle = None;
     if plan.as_ref().is_err_and(|error| error.code == ErrorCode::NeedsForce) {

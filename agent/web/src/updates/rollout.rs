@@ -8,7 +8,7 @@ use peerage_api::rollout::{
     RolloutStep, StepPhase,
 };
 use peerage_api::text::list_names;
-use peerage_api::{ApiError, Detailed, ErrorCode, Operation as _};
+use peerage_api::{ApiError, ErrorCode, Operation as _};
 use serde::Deserialize;
 
 use crate::menu::Page;
@@ -44,13 +44,11 @@ pub(super) async fn control_rollout(
 ) -> Response {
     let go_on = |skip| view.call(ContinueRollout { skip, force });
     let result = match action {
-        ControlAction::Pause => {
-            view.call(Detailed(PauseRollout {})).await.map(|details| details.unconfirmed)
-        }
+        ControlAction::Pause => view.call(PauseRollout {}).await.map(|details| details.unconfirmed),
         ControlAction::Continue => go_on(false).await.map(|_| Vec::new()),
         ControlAction::Skip => go_on(true).await.map(|_| Vec::new()),
         ControlAction::Cancel => {
-            view.call(Detailed(CancelRollout {})).await.map(|details| details.unconfirmed)
+            view.call(CancelRollout {}).await.map(|details| details.unconfirmed)
         }
     };
     match result {

@@ -4,7 +4,7 @@ use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{HasDetails, JsonResponse, Listed, Method, Operation, Recording, Restricted, Span};
+use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted, Span};
 
 /// Lists the grants visible to the caller, default grants first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -12,7 +12,7 @@ use crate::{HasDetails, JsonResponse, Listed, Method, Operation, Recording, Rest
 pub struct ListGrants {}
 
 impl Operation for ListGrants {
-    type Answer = Listed<Grant>;
+    type Answer = Listed<CheckedGrant>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/grants";
     const PRIVILEGE: Privilege = Privilege::AccessAudit;
@@ -61,7 +61,7 @@ impl Restricted for Grant {
 /// A role granted or denied to a principal on a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CheckedGrant {
-    /// The released fields.
+    /// The grant.
     #[serde(flatten)]
     pub grant: Grant,
     /// Why its path matches nothing, and which path may have been meant.
@@ -73,14 +73,6 @@ impl Restricted for CheckedGrant {
     fn requirement(&self) -> Option<Requirement<'_>> {
         self.grant.requirement()
     }
-}
-
-impl HasDetails for ListGrants {
-    type Details = Listed<CheckedGrant>;
-}
-
-impl HasDetails for AddGrant {
-    type Details = JsonResponse<CheckedGrant>;
 }
 
 /// Grants or denies a role. Requires the privilege `access.modify` on the path.
@@ -113,7 +105,7 @@ fn default_true() -> bool {
 }
 
 impl Operation for AddGrant {
-    type Answer = JsonResponse<Grant>;
+    type Answer = JsonResponse<CheckedGrant>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/grants";
     const PRIVILEGE: Privilege = Privilege::AccessModify;

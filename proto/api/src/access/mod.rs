@@ -20,8 +20,8 @@ pub use sessions::{
 pub use tokens::{CreateToken, CreatedToken, ListTokens, RevokeToken, Token};
 pub use totp::{SetTotp, TotpStatus};
 pub use users::{
-    AddUser, CanUser, ChangePassword, ListUsers, PasswordChanged, RemoveUser, SetPassword, SetUser,
-    User, Verdict,
+    AddUser, CanUser, ListUsers, PasswordChanged, RemoveUser, SetPassword, SetUser, User,
+    UserDetails, UserRealm, Verdict,
 };
 
 use schemars::JsonSchema;

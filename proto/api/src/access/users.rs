@@ -1,11 +1,10 @@
 //! Cluster users.
 
-use peerage_model::access::{Privilege, Requirement, Resource};
+use peerage_model::access::{Privilege, RealmUserState, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Gone;
-use super::Token;
+use super::{Gone, Token};
 use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted, Span};
 
 /// Lists the users visible to the caller, sorted by name.
@@ -14,7 +13,7 @@ use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted, Span
 pub struct ListUsers {}
 
 impl Operation for ListUsers {
-    type Answer = Listed<User>;
+    type Answer = Listed<UserDetails>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/users";
     const PRIVILEGE: Privilege = Privilege::AccessAudit;
@@ -155,8 +154,7 @@ impl Operation for RemoveUser {
 /// Changes a user's password and ends all their sessions. Tokens are revoked only on request.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "SetPassword")]
-pub struct ChangePassword {
+pub struct SetPassword {
     /// The user's name or id.
     pub user: String,
     /// The new password.
@@ -170,18 +168,18 @@ pub struct ChangePassword {
 }
 
 /// Omits the passwords.
-impl std::fmt::Debug for ChangePassword {
+impl std::fmt::Debug for SetPassword {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ChangePassword({:?}, ..)", self.user)
+        write!(f, "SetPassword({:?}, ..)", self.user)
     }
 }
 
-impl Operation for ChangePassword {
+impl Operation for SetPassword {
     type Answer = JsonResponse<PasswordChanged>;
-    const METHOD: Method = SetPassword::METHOD;
-    const PATH: &'static str = SetPassword::PATH;
-    const PRIVILEGE: Privilege = SetPassword::PRIVILEGE;
-    const TASK: Recording = SetPassword::TASK;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "access/users/{user}/password";
+    const PRIVILEGE: Privilege = Privilege::AccessKeys;
+    const TASK: Recording = Recording::As("user.password");
 
     fn resource(&self) -> Resource<'_> {
         Resource::Account(&self.user)
@@ -201,39 +199,6 @@ pub struct PasswordChanged {
     /// The tokens that were revoked.
     #[serde(default)]
     pub revoked_tokens: Vec<Token>,
-}
-
-/// Changes a user's password and ends all their sessions. Unlike [`ChangePassword`], it cannot
-/// revoke their tokens.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SetPassword {
-    /// The user's name or id.
-    pub user: String,
-    /// The new password.
-    pub password: String,
-    /// The current password. Required when users change their own.
-    #[serde(default)]
-    pub current: Option<String>,
-}
-
-/// Omits the passwords.
-impl std::fmt::Debug for SetPassword {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "SetPassword({:?}, ..)", self.user)
-    }
-}
-
-impl Operation for SetPassword {
-    type Answer = JsonResponse<User>;
-    const METHOD: Method = Method::Post;
-    const PATH: &'static str = "access/users/{user}/password";
-    const PRIVILEGE: Privilege = Privilege::AccessKeys;
-    const TASK: Recording = Recording::As("user.password");
-
-    fn resource(&self) -> Resource<'_> {
-        Resource::Account(&self.user)
-    }
 }
 
 /// Checks whether a user has a privilege on a path, and explains why.
@@ -270,4 +235,44 @@ pub struct Verdict {
     pub reason: String,
     /// How to obtain the privilege, if the user lacks it.
     pub hint: Option<String>,
+}
+
+/// A user, with the link to a realm.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UserDetails {
+    /// The user.
+    #[serde(flatten)]
+    pub user: User,
+    /// The link; null for a local user.
+    #[serde(default)]
+    pub realm: Option<UserRealm>,
+}
+
+/// A user's link to a realm.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UserRealm {
+    /// The realm.
+    pub name: String,
+    /// What identifies the user there.
+    pub subject: String,
+    /// Whether the realm gives the user access.
+    pub state: RealmUserState,
+    /// When the user's API tokens stop working without another sign-in, as RFC 3339; null if they do not.
+    pub tokens_end: Option<String>,
+    /// The groups that the realm's rules give the user.
+    pub groups: Vec<String>,
+}
+
+impl UserDetails {
+    /// Returns the user's own groups, and those from the realm.
+    pub fn all_groups(&self) -> Vec<&str> {
+        let mapped_groups = self.realm.iter().flat_map(|link| &link.groups);
+        self.user.groups.iter().chain(mapped_groups).map(String::as_str).collect()
+    }
+}
+
+impl Restricted for UserDetails {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        self.user.requirement()
+    }
 }

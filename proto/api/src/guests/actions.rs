@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::snapshots::AcceptedJob;
-use crate::{JsonResponse, Method, Operation, Recording, Span, WRITE_TIMEOUT};
+use crate::{JsonResponse, Method, Operation, Recording, Span, WRITE_TIMEOUT, WithVmWarnings};
 
 /// Starts, stops, restarts, kills, pauses or resumes a guest, and waits for completion. A guest
 /// that does not stop in time is reported as a failure. Only Docker and Podman kill it in that
@@ -190,7 +190,7 @@ pub struct TagGuest {
 }
 
 impl Operation for TagGuest {
-    type Answer = JsonResponse<Tagged>;
+    type Answer = JsonResponse<WithVmWarnings<Tagged>>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/tags";
     const PRIVILEGE: Privilege = Privilege::NodeModify;
@@ -216,7 +216,7 @@ pub struct TagNode {
 }
 
 impl Operation for TagNode {
-    type Answer = JsonResponse<Tagged>;
+    type Answer = JsonResponse<WithVmWarnings<Tagged>>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "members/{node}/tags";
     const PRIVILEGE: Privilege = Privilege::NodeModify;

@@ -36,6 +36,10 @@ pub struct DrainNode {
     /// be reachable.
     #[serde(default)]
     pub mark_only: bool,
+    /// Whether to migrate its VMs to the other nodes, and stop only what cannot move. This needs
+    /// `guest.migrate` on `/`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub migrate: bool,
 }
 
 impl Operation for DrainNode {
@@ -79,6 +83,9 @@ pub struct ResumeNode {
     /// reachable.
     #[serde(default)]
     pub mark_only: bool,
+    /// Whether to bring back the VMs that the drain has migrated. This needs `guest.migrate` on `/`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub migrate: bool,
 }
 
 impl Operation for ResumeNode {
@@ -105,121 +112,8 @@ impl Operation for ResumeNode {
     }
 }
 
-/// Puts a node into maintenance and stops its guests one at a time. Requires `guest.power` on each
-/// guest. The drain continues if the caller disconnects.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "DrainNode")]
-pub struct StartDrain {
-    /// The node to drain.
-    pub node: String,
-    /// Whether to only report the plan.
-    #[serde(default)]
-    pub dry_run: bool,
-    /// The reason, shown with the node's maintenance state.
-    #[serde(default)]
-    pub reason: String,
-    /// The timeout for each guest, as for a single power action.
-    #[serde(default)]
-    pub timeout: Option<Span>,
-    /// Whether to return the plan immediately instead of waiting for the result.
-    #[serde(default)]
-    pub detach: bool,
-    /// Whether to only mark the node as in maintenance, without stopping guests. The node need not
-    /// be reachable.
-    #[serde(default)]
-    pub mark_only: bool,
-    /// Whether to migrate its VMs to the other nodes, and stop only what cannot move. This needs
-    /// `guest.migrate` on `/`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub migrate: bool,
-}
-
-impl Operation for StartDrain {
-    type Answer = JsonResponse<DrainDetails>;
-    const METHOD: Method = Method::Post;
-    const PATH: &'static str = "members/{node}/drain";
-    const PRIVILEGE: Privilege = Privilege::NodeModify;
-    const TASK: Recording = Recording::ByHandler;
-
-    fn resource(&self) -> Resource<'_> {
-        Resource::Node(&self.node)
-    }
-
-    fn timeout(&self) -> Duration {
-        DRAIN_TIMEOUT
-    }
-
-    fn is_dry_run(&self) -> bool {
-        self.dry_run
-    }
-
-    fn task(&self) -> Option<TaskSpec<'_>> {
-        self.mark_only.then(|| TaskSpec::new("node.maintenance"))
-    }
-}
-
-impl From<DrainNode> for StartDrain {
-    fn from(DrainNode { node, dry_run, reason, timeout, detach, mark_only }: DrainNode) -> Self {
-        Self { node, dry_run, reason, timeout, detach, mark_only, migrate: false }
-    }
-}
-
-/// Starts the guests that a drain stopped, in reverse order, and ends the maintenance once all are
-/// running. A drain in progress stops after its current guest.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "ResumeNode")]
-pub struct EndMaintenance {
-    /// The node to resume.
-    pub node: String,
-    /// Whether to only report the plan.
-    #[serde(default)]
-    pub dry_run: bool,
-    /// Whether to return the plan immediately instead of waiting for the result.
-    #[serde(default)]
-    pub detach: bool,
-    /// Whether to only end the maintenance, without starting guests. The node need not be
-    /// reachable.
-    #[serde(default)]
-    pub mark_only: bool,
-    /// Whether to bring back the VMs that the drain has migrated. This needs `guest.migrate` on `/`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub migrate: bool,
-}
-
-impl Operation for EndMaintenance {
-    type Answer = JsonResponse<DrainDetails>;
-    const METHOD: Method = Method::Post;
-    const PATH: &'static str = "members/{node}/resume";
-    const PRIVILEGE: Privilege = Privilege::NodeModify;
-    const TASK: Recording = Recording::ByHandler;
-
-    fn resource(&self) -> Resource<'_> {
-        Resource::Node(&self.node)
-    }
-
-    fn timeout(&self) -> Duration {
-        DRAIN_TIMEOUT
-    }
-
-    fn is_dry_run(&self) -> bool {
-        self.dry_run
-    }
-
-    fn task(&self) -> Option<TaskSpec<'_>> {
-        self.mark_only.then(|| TaskSpec::new("node.resume"))
-    }
-}
-
-impl From<ResumeNode> for EndMaintenance {
-    fn from(ResumeNode { node, dry_run, detach, mark_only }: ResumeNode) -> Self {
-        Self { node, dry_run, detach, mark_only, migrate: false }
-    }
-}
-
 /// The plan or result of a drain or resume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainReport {
     /// The name of the node.
     pub node: String,
@@ -230,24 +124,7 @@ pub struct DrainReport {
     /// Why the node's guest list may be incomplete. If there is any reason, guests that are not in
     /// `steps` could still be running.
     pub unseen: Vec<String>,
-}
-
-impl DrainReport {
-    /// Returns whether no step failed and the node's guest list was complete.
-    pub fn is_complete(&self) -> bool {
-        self.unseen.is_empty() && self.steps.iter().all(|step| step.outcome != StepOutcome::Failed)
-    }
-}
-
-/// The plan or result of a drain or resume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "DrainReport")]
-pub struct DrainDetails {
-    /// The released fields.
-    #[serde(flatten)]
-    pub report: DrainReport,
-    /// The ID of the task that stops or starts the guests. Null for a dry run, for `mark_only`, and
-    /// from a node of version 0.2 or older.
+    /// The ID of the task that stops or starts the guests. Null for a dry run, and for `mark_only`.
     #[serde(default)]
     pub task: Option<String>,
     /// In a dry run, the keys of the guests that a drain would migrate, or that a resume can bring back.
@@ -258,9 +135,10 @@ pub struct DrainDetails {
     pub vm_warnings: Vec<String>,
 }
 
-impl From<DrainReport> for DrainDetails {
-    fn from(report: DrainReport) -> Self {
-        Self { report, task: None, migrated: Vec::new(), vm_warnings: Vec::new() }
+impl DrainReport {
+    /// Returns whether no step failed and the node's guest list was complete.
+    pub fn is_complete(&self) -> bool {
+        self.unseen.is_empty() && self.steps.iter().all(|step| step.outcome != StepOutcome::Failed)
     }
 }
 

@@ -10,10 +10,7 @@ mod query;
 pub use actions::{
     PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask, TagGuest, TagNode, Tagged,
 };
-pub use maintenance::{
-    DrainDetails, DrainNode, DrainReport, DrainStep, EndMaintenance, ResumeNode, StartDrain,
-    StepOutcome,
-};
+pub use maintenance::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
 pub use peerage_model::guests::{
     Action, Engine, Health, Kind, Maintenance, Manager, ManagerKind, Moment, Phase,
     PowerRequirement, State, Summary,

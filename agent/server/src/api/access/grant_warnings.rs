@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants};
 use peerage_api::guests::Guest;
 use peerage_api::target::Target;
-use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_model::access::{
     Caller, Grantee, KnownObjects, Privilege, Resource, is_mistyped_path, unmatched_path_warning,
@@ -26,26 +26,18 @@ struct VisibleObjects {
     pool_deny_warning: Option<String>,
 }
 
-impl Serve<Detailed<ListGrants>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<ListGrants>,
-    ) -> ApiResult<List<CheckedGrant>> {
-        let grants = self.serve(caller, request).await?.all();
+impl Serve<ListGrants> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListGrants) -> ApiResult<List<CheckedGrant>> {
+        let grants = self.list_grants(caller, request).await?.all();
         let paths: Vec<&str> = grants.iter().map(|grant| grant.path.as_str()).collect();
         let objects = self.objects_for(caller, &paths).await;
         Ok(List::from_vec(grants.into_iter().map(|grant| objects.check(grant)).collect()))
     }
 }
 
-impl Serve<Detailed<AddGrant>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<AddGrant>,
-    ) -> ApiResult<CheckedGrant> {
-        let grant = self.serve(caller, request).await?;
+impl Serve<AddGrant> for Agent {
+    async fn serve(&self, caller: &Caller, request: AddGrant) -> ApiResult<CheckedGrant> {
+        let grant = self.add_grant(caller, request).await?;
         let objects = self.objects_for(caller, &[&grant.path]).await;
         Ok(objects.check(grant))
     }

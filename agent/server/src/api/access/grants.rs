@@ -20,8 +20,12 @@ use crate::api::{Agent, List, Serve};
 /// Prefix of the IDs of default grants.
 const DEFAULT_ID_PREFIX: &str = "default:";
 
-impl Serve<ListGrants> for Agent {
-    async fn serve(&self, _: &Caller, _: ListGrants) -> ApiResult<List<api::Grant>> {
+impl Agent {
+    pub(in crate::api) async fn list_grants(
+        &self,
+        _: &Caller,
+        _: ListGrants,
+    ) -> ApiResult<List<api::Grant>> {
         let policy = self.sign_in.rights().policy();
         let mut grants: Vec<_> = policy
             .access
@@ -98,8 +102,12 @@ fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Gran
     }
 }
 
-impl Serve<AddGrant> for Agent {
-    async fn serve(&self, caller: &Caller, mut request: AddGrant) -> ApiResult<api::Grant> {
+impl Agent {
+    pub(in crate::api) async fn add_grant(
+        &self,
+        caller: &Caller,
+        mut request: AddGrant,
+    ) -> ApiResult<api::Grant> {
         check_length("the reason", request.reason.as_deref(), REASON_CHARS_MAX)
             .at_field("reason")?;
         if request.until.is_some_and(|span| span.duration().is_zero()) {

@@ -3,8 +3,8 @@
 use std::mem;
 
 use peerage_api::access::{
-    self as api, AddUser, CanUser, ChangePassword, Gone, ListUsers, PasswordChanged, RemoveUser,
-    SetPassword, SetUser, SignOut, SignedOut, Verdict,
+    self as api, AddUser, CanUser, Gone, PasswordChanged, RemoveUser, SetPassword, SetUser,
+    SignOut, SignedOut, Verdict,
 };
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_crdt::{Edit, Path};
@@ -21,17 +21,7 @@ use super::write::{
     AccessTxContext, bad_name_error, check_length, commit_access_edits, expiry_ms, find_user,
     not_found_error, removal_edits, resolve_groups, resolve_groups_to_leave, validate_new_name,
 };
-use crate::api::{Agent, List, Serve};
-
-impl Serve<ListUsers> for Agent {
-    async fn serve(&self, _: &Caller, _: ListUsers) -> ApiResult<List<api::User>> {
-        let policy = self.sign_in.rights().policy();
-        let mut users: Vec<_> =
-            policy.access.accounts().map(|account| user_to_api(account, &policy.access)).collect();
-        users.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(List::from_vec(users))
-    }
-}
+use crate::api::{Agent, Serve};
 
 pub(super) fn user_to_api(account: &Account, access: &Access) -> api::User {
     api::User {
@@ -189,23 +179,11 @@ impl Serve<RemoveUser> for Agent {
 }
 
 impl Serve<SetPassword> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetPassword) -> ApiResult<api::User> {
-        let SetPassword { user, password, current } = request;
-        let request = ChangePassword { user, password, current, revoke_tokens: false };
-        Ok(self.serve(caller, request).await?.user)
-    }
-}
-
-impl Serve<ChangePassword> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        mut request: ChangePassword,
-    ) -> ApiResult<PasswordChanged> {
+    async fn serve(&self, caller: &Caller, mut request: SetPassword) -> ApiResult<PasswordChanged> {
         let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let hash = self.hash_new_password(mem::take(&mut request.password), &name).await?;
         let revokes = request.revoke_tokens;
-        let decide = move |tx: &AccessTxContext<'_>, request: ChangePassword| {
+        let decide = move |tx: &AccessTxContext<'_>, request: SetPassword| {
             let id = find_user(tx.access, &request.user)?.id;
             if let Some(link) = tx.access.realms().link(&id) {
                 let message = format!(

@@ -10,10 +10,10 @@ use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 use peerage_types::released;
 
-use crate::api::{Agent, Serve, commit};
+use crate::api::{Agent, commit};
 
-impl Serve<TagNode> for Agent {
-    async fn serve(
+impl Agent {
+    pub(in crate::api) async fn tag_node(
         &self,
         caller: &Caller,
         TagNode { node, add, remove }: TagNode,
@@ -27,8 +27,8 @@ impl Serve<TagNode> for Agent {
     }
 }
 
-impl Serve<TagGuest> for Agent {
-    async fn serve(
+impl Agent {
+    pub(in crate::api) async fn tag_guest(
         &self,
         caller: &Caller,
         TagGuest { node, engine, key, add, remove }: TagGuest,

@@ -1,10 +1,7 @@
 //! Handlers for node maintenance. Draining (stopping a node's guests) and resuming run on the
 //! affected node itself. Any node can set or clear another node's maintenance flag.
 
-use peerage_api::guests::{
-    DrainDetails, DrainNode, DrainReport, DrainStep, EndMaintenance, ResumeNode, StartDrain,
-    StepOutcome,
-};
+use peerage_api::guests::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Wait};
 use peerage_crdt::Replica;
 use peerage_jobs::JobWaiter;
@@ -24,12 +21,6 @@ use crate::api::{Agent, FeedEvent, Serve, commit};
 
 impl Serve<DrainNode> for Agent {
     async fn serve(&self, caller: &Caller, request: DrainNode) -> ApiResult<DrainReport> {
-        Ok(self.serve(caller, StartDrain::from(request)).await?.report)
-    }
-}
-
-impl Serve<StartDrain> for Agent {
-    async fn serve(&self, caller: &Caller, request: StartDrain) -> ApiResult<DrainDetails> {
         // The VMs are read first, because the drain can move them away.
         let mut vm_warnings = Vec::new();
         if let Ok(node) = self.resolve_node_id(&request.node) {
@@ -39,12 +30,12 @@ impl Serve<StartDrain> for Agent {
                 vm_warnings.extend(vms.migration_warnings());
             }
         }
-        Ok(DrainDetails { vm_warnings, ..self.start_drain(caller, request).await? })
+        Ok(DrainReport { vm_warnings, ..self.start_drain(caller, request).await? })
     }
 }
 
 impl Agent {
-    async fn start_drain(&self, caller: &Caller, request: StartDrain) -> ApiResult<DrainDetails> {
+    async fn start_drain(&self, caller: &Caller, request: DrainNode) -> ApiResult<DrainReport> {
         self.check_migrate_flag(caller, request.migrate, request.mark_only)?;
         let membership = require_membership(&self.node)?;
         let node = self.resolve_node_id(&request.node)?;
@@ -63,7 +54,7 @@ impl Agent {
                 .await;
         }
         if node != membership.me {
-            let request = StartDrain { node: node.to_string(), ..request };
+            let request = DrainNode { node: node.to_string(), ..request };
             return self.forward_to_node(caller, node, &request).await;
         }
         let drains = self.guests.drains.clone();
@@ -73,7 +64,7 @@ impl Agent {
                 true => self.guests.plan_departures(&membership, &mut plan).await,
                 false => Vec::new(),
             };
-            return Ok(DrainDetails { migrated, ..plan.into() });
+            return Ok(DrainReport { migrated, ..plan });
         }
         let migrating = request.migrate.then(|| self.guests.clone());
         let drain = Drain {
@@ -106,12 +97,6 @@ impl Agent {
 
 impl Serve<ResumeNode> for Agent {
     async fn serve(&self, caller: &Caller, request: ResumeNode) -> ApiResult<DrainReport> {
-        Ok(self.serve(caller, EndMaintenance::from(request)).await?.report)
-    }
-}
-
-impl Serve<EndMaintenance> for Agent {
-    async fn serve(&self, caller: &Caller, request: EndMaintenance) -> ApiResult<DrainDetails> {
         self.check_migrate_flag(caller, request.migrate, request.mark_only)?;
         let membership = require_membership(&self.node)?;
         let node = self.resolve_node_id(&request.node)?;
@@ -119,7 +104,7 @@ impl Serve<EndMaintenance> for Agent {
             return self.set_maintenance_mark(caller, node, None, request.dry_run).await;
         }
         if node != membership.me {
-            let request = EndMaintenance { node: node.to_string(), ..request };
+            let request = ResumeNode { node: node.to_string(), ..request };
             return self.forward_to_node(caller, node, &request).await;
         }
         let drains = self.guests.drains.clone();
@@ -129,9 +114,9 @@ impl Serve<EndMaintenance> for Agent {
         let plan = self.authorize_plan(caller, plan)?;
         let away = Vec::from_iter(away.into_iter().filter(|step| plan.steps.contains(step)));
         if request.dry_run {
-            return Ok(DrainDetails {
+            return Ok(DrainReport {
                 migrated: away.into_iter().map(|step| step.key).collect(),
-                ..plan.into()
+                ..plan
             });
         }
         let drain = Drain {
@@ -144,7 +129,7 @@ impl Serve<EndMaintenance> for Agent {
         let job = drains.start_resume(drain, request.migrate.then(|| self.guests.clone()));
         let mut details = describe_job(job, request.detach.then_some(plan)).await?;
         if !request.migrate && !request.detach {
-            details.report.steps.extend(away);
+            details.steps.extend(away);
         }
         Ok(details)
     }
@@ -159,13 +144,13 @@ pub(in crate::api) fn is_unknown_migrate_flag(error: &ApiError) -> bool {
 async fn describe_job(
     job: JobWaiter<DrainReport>,
     plan: Option<DrainReport>,
-) -> ApiResult<DrainDetails> {
+) -> ApiResult<DrainReport> {
     let task = Some(job.saved_id().await);
     let report = match plan {
         Some(plan) => plan,
         None => job.wait().await?,
     };
-    Ok(DrainDetails { task, ..report.into() })
+    Ok(DrainReport { task, ..report })
 }
 
 impl Agent {
@@ -270,7 +255,7 @@ impl Agent {
         node: NodeId,
         mark: Option<Maintenance>,
         dry_run: bool,
-    ) -> ApiResult<DrainDetails> {
+    ) -> ApiResult<DrainReport> {
         let name = self.node_name(&node);
         let marks = self.node_and_guest_labels();
         let forgotten =
@@ -309,8 +294,8 @@ impl Agent {
         let maintenance = self.node_and_guest_labels().maintenance(&node).cloned();
         self.authorize_plan(
             caller,
-            DrainReport { node: name, maintenance, steps, unseen: Vec::new() },
+            DrainReport { node: name, maintenance, steps, ..DrainReport::default() },
         )
-        .map(DrainDetails::from)
+        .map(DrainReport::from)
     }
 }

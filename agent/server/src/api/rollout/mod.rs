@@ -8,7 +8,7 @@ use peerage_api::members::MemberState;
 use peerage_api::rollout::{
     CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutStatus, StoppedRollout,
 };
-use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode, Operation, Span, Wait};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, Span, Wait};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_model::rollout::{Progress, Rollout, RolloutRecords, RolloutState};
@@ -30,13 +30,7 @@ impl Serve<GetRollout> for Agent {
 }
 
 impl Serve<PauseRollout> for Agent {
-    async fn serve(&self, caller: &Caller, request: PauseRollout) -> ApiResult<RolloutStatus> {
-        Ok(self.serve(caller, Detailed(request)).await?.status)
-    }
-}
-
-impl Serve<Detailed<PauseRollout>> for Agent {
-    async fn serve(&self, caller: &Caller, _: Detailed<PauseRollout>) -> ApiResult<StoppedRollout> {
+    async fn serve(&self, caller: &Caller, _: PauseRollout) -> ApiResult<StoppedRollout> {
         self.control_rollout(caller, Wait::All, |mut rollout, progress| {
             if progress.state == RolloutState::Failed {
                 return Err(ApiError::new(
@@ -107,17 +101,7 @@ impl Serve<ContinueRollout> for Agent {
 }
 
 impl Serve<CancelRollout> for Agent {
-    async fn serve(&self, caller: &Caller, request: CancelRollout) -> ApiResult<RolloutStatus> {
-        Ok(self.serve(caller, Detailed(request)).await?.status)
-    }
-}
-
-impl Serve<Detailed<CancelRollout>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        _: Detailed<CancelRollout>,
-    ) -> ApiResult<StoppedRollout> {
+    async fn serve(&self, caller: &Caller, _: CancelRollout) -> ApiResult<StoppedRollout> {
         let by = self.caller_label(caller);
         self.control_rollout(caller, Wait::All, move |rollout, _| Ok(rollout.cancel_edit(&by)))
             .await

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use peerage_api::guests::{DrainDetails, ListGuests, StartDrain, StepOutcome};
+use peerage_api::guests::{DrainNode, DrainReport, ListGuests, StepOutcome};
 use peerage_api::members::Member;
-use peerage_api::rollout::{CreateRollout, RolloutStatus, StepPhase};
-use peerage_api::updates::UpdateDetails;
+use peerage_api::rollout::{RolloutStatus, StartRollout, StepPhase};
+use peerage_api::updates::NodeUpdates;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::Caller;
 use peerage_model::updates::{REBOOT, SHUTDOWN, list_removals};
@@ -36,14 +36,14 @@ impl Agent {
         caller: &Caller,
         members: &[Member],
     ) -> ApiResult<()> {
-        let request = |member: &Member| StartDrain {
+        let request = |member: &Member| DrainNode {
             node: member.id.clone(),
             migrate: true,
             dry_run: true,
-            ..StartDrain::default()
+            ..DrainNode::default()
         };
         // An older node rejects the field at once, whatever else is in the request.
-        let probe = |member: &Member| StartDrain { mark_only: true, ..request(member) };
+        let probe = |member: &Member| DrainNode { mark_only: true, ..request(member) };
         let mut probes =
             self.fan_out(caller, members.to_vec(), FanOut::new(32, DRY_RUNS.total_timeout), probe);
         while let Some((Member { name, .. }, answer)) = probes.next().await {
@@ -67,8 +67,8 @@ impl Agent {
             .map(|(member, plan)| (member, plan.ok()));
         let (own, others) = tokio::join!(own, others.collect::<Vec<_>>());
         for (member, plan) in others.into_iter().chain(own) {
-            let stopped = plan.map(|DrainDetails { report, migrated, .. }| {
-                let steps = report.steps.into_iter();
+            let stopped = plan.map(|DrainReport { steps, migrated, .. }| {
+                let steps = steps.into_iter();
                 Vec::from_iter(
                     steps
                         .filter(|step| {
@@ -92,7 +92,7 @@ impl Agent {
         &self,
         notes: &mut PlanNotes,
         caller: &Caller,
-        request: &CreateRollout,
+        request: &StartRollout,
         members: &[Member],
     ) {
         if request.command != SHUTDOWN {
@@ -113,7 +113,7 @@ impl Agent {
     pub(super) async fn notes_on_guests(
         &self,
         caller: &Caller,
-        request: &CreateRollout,
+        request: &StartRollout,
     ) -> PlanNotes {
         let stops_host = request.reboot || [REBOOT, SHUTDOWN].contains(&request.command.as_str());
         if request.drain || !stops_host {
@@ -135,8 +135,8 @@ impl Agent {
 }
 
 impl PlanNotes {
-    pub(super) fn add_removals(&mut self, nodes: Vec<UpdateDetails>, request: &CreateRollout) {
-        for UpdateDetails { updates, removals, blocks_removals } in nodes {
+    pub(super) fn add_removals(&mut self, nodes: Vec<NodeUpdates>, request: &StartRollout) {
+        for NodeUpdates { id, removals, blocks_removals, .. } in nodes {
             let note = match removals.as_deref() {
                 Some([]) => continue,
                 Some(all) if request.allow_removals || !blocks_removals => {
@@ -150,7 +150,7 @@ impl PlanNotes {
 "the upgrade may remove packages without asking, because this node has an older version or a custom command".to_owned() }
 None => continue,
             };
-            self.0.entry(updates.id).or_default().push(note);
+            self.0.entry(id).or_default().push(note);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_api::members::Member;
-use peerage_api::rollout::{CreateRollout, RolloutStatus, StartRollout};
+use peerage_api::rollout::{RolloutStatus, StartRollout};
 use peerage_api::target::Target;
 use peerage_api::updates::NodeUpdates;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
@@ -29,13 +29,7 @@ use crate::api::{Agent, Serve};
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Serve<StartRollout> for Agent {
-    async fn serve(&self, caller: &Caller, request: StartRollout) -> ApiResult<RolloutStatus> {
-        self.serve(caller, CreateRollout::from(request)).await
-    }
-}
-
-impl Serve<CreateRollout> for Agent {
-    async fn serve(&self, caller: &Caller, mut request: CreateRollout) -> ApiResult<RolloutStatus> {
+    async fn serve(&self, caller: &Caller, mut request: StartRollout) -> ApiResult<RolloutStatus> {
         request.drain |= request.migrate;
         self.check_migrate_flag(caller, request.migrate, false)?;
         let membership = require_membership(&self.node)?;
@@ -75,7 +69,7 @@ impl Serve<CreateRollout> for Agent {
             .filter(|member| member.id.parse().is_ok_and(|id| !skipped.contains(&id)));
         let reachable = Vec::from_iter(reachable);
         let mut hosts = self.updates_of_members(caller, &reachable, true).await;
-        check_commands(&Vec::from_iter(hosts.iter().map(|host| host.updates.clone())), &request)?;
+        check_commands(&hosts, &request)?;
         let mut notes = self.notes_on_guests(caller, &request).await;
         self.add_waiting_backups(&mut notes, caller, &request, &reachable).await;
         if request.migrate {
@@ -88,7 +82,7 @@ impl Serve<CreateRollout> for Agent {
             notes.add_removals(hosts, &request);
         }
 
-        let CreateRollout {
+        let StartRollout {
             command, drain, migrate, reboot, allow_removals, force, dry_run, ..
         } = request;
         let by = self.caller_label(caller);
@@ -230,7 +224,7 @@ pub(super) fn check_reachable(
 }
 
 /// Fails unless each node allows the commands that the rollout needs.
-fn check_commands(nodes: &[NodeUpdates], request: &CreateRollout) -> ApiResult<()> {
+fn check_commands(nodes: &[NodeUpdates], request: &StartRollout) -> ApiResult<()> {
     let refused = |why: String| ApiError::new(ErrorCode::Refused, why);
     if nodes.is_empty() {
         return Err(refused("none of the selected nodes is reachable".to_owned()));

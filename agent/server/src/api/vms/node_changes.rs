@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerage_api::guests::{Guest, TagGuest, TagNode, Tagged};
 use peerage_api::members::{RemoveMember, Removed, RenameMember, Renamed};
 use peerage_api::node::{Departure, Join, Joined, Leave};
-use peerage_api::node_vms::{GetNodeVms, JobSelection, NodeVms, WithVmWarnings, join_names};
+use peerage_api::node_vms::{GetNodeVms, JobSelection, NodeVms, join_names};
 use peerage_api::pools::PooledGuest;
 use peerage_api::target::{Key, PoolReading, Subject, Target};
 use peerage_api::vm_backups::JobFilter;
-use peerage_api::{ApiResult, Detailed};
+use peerage_api::{ApiResult, WithVmWarnings};
 use peerage_cluster::roster::is_same_name;
 use peerage_model::access::{Caller, Grantee, Privilege, Resource, ResourcePath, Scope};
 use peerage_model::guests::{Engine, Health, Kind};
@@ -28,74 +28,58 @@ impl Serve<GetNodeVms> for Agent {
     }
 }
 
-impl Serve<Detailed<RenameMember>> for Agent {
+impl Serve<RenameMember> for Agent {
     async fn serve(
         &self,
         caller: &Caller,
-        Detailed(request): Detailed<RenameMember>,
+        request: RenameMember,
     ) -> ApiResult<WithVmWarnings<Renamed>> {
         let node = request.node.clone();
-        self.compare_selections(caller, &node, self.serve(caller, request)).await
+        self.compare_selections(caller, &node, self.rename_member(caller, request)).await
     }
 }
 
-impl Serve<Detailed<TagNode>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<TagNode>,
-    ) -> ApiResult<WithVmWarnings<Tagged>> {
+impl Serve<TagNode> for Agent {
+    async fn serve(&self, caller: &Caller, request: TagNode) -> ApiResult<WithVmWarnings<Tagged>> {
         let node = request.node.clone();
-        self.compare_selections(caller, &node, self.serve(caller, request)).await
+        self.compare_selections(caller, &node, self.tag_node(caller, request)).await
     }
 }
 
-impl Serve<Detailed<TagGuest>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<TagGuest>,
-    ) -> ApiResult<WithVmWarnings<Tagged>> {
+impl Serve<TagGuest> for Agent {
+    async fn serve(&self, caller: &Caller, request: TagGuest) -> ApiResult<WithVmWarnings<Tagged>> {
         let node = request.node.clone();
-        self.compare_selections(caller, &node, self.serve(caller, request)).await
+        self.compare_selections(caller, &node, self.tag_guest(caller, request)).await
     }
 }
 
-impl Serve<Detailed<RemoveMember>> for Agent {
+impl Serve<RemoveMember> for Agent {
     async fn serve(
         &self,
         caller: &Caller,
-        Detailed(request): Detailed<RemoveMember>,
+        request: RemoveMember,
     ) -> ApiResult<WithVmWarnings<Removed>> {
         // The removal discards the node's inventory, so the VMs are read first.
         let mut vm_warnings = Vec::new();
         if let Ok(node) = self.resolve_node_id(&request.node) {
             vm_warnings = self.node_vms(caller, node).await.departure_warnings();
         }
-        let result = self.serve(caller, request).await?;
+        let result = self.remove_member(caller, request).await?;
         Ok(WithVmWarnings { result, vm_warnings })
     }
 }
 
-impl Serve<Detailed<Leave>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<Leave>,
-    ) -> ApiResult<WithVmWarnings<Departure>> {
+impl Serve<Leave> for Agent {
+    async fn serve(&self, caller: &Caller, request: Leave) -> ApiResult<WithVmWarnings<Departure>> {
         let vm_warnings = self.node_vms(caller, self.node.id()).await.departure_warnings();
-        let result = self.serve(caller, request).await?;
+        let result = self.leave(caller, request).await?;
         Ok(WithVmWarnings { result, vm_warnings })
     }
 }
 
-impl Serve<Detailed<Join>> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        Detailed(request): Detailed<Join>,
-    ) -> ApiResult<WithVmWarnings<Joined>> {
-        let result = self.serve(caller, request).await?;
+impl Serve<Join> for Agent {
+    async fn serve(&self, caller: &Caller, request: Join) -> ApiResult<WithVmWarnings<Joined>> {
+        let result = self.join(caller, request).await?;
         let vm_warnings =
             if result.already { Vec::new() } else { self.join_warnings(caller).await };
         Ok(WithVmWarnings { result, vm_warnings })

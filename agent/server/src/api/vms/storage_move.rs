@@ -8,7 +8,7 @@
 use std::path::Path as FilePath;
 use std::time::Duration;
 
-use peerage_api::backup_schedule::ConfigureBackups;
+use peerage_api::backup_schedule::SetBackupSchedule;
 use peerage_api::jobs::{CancelTask, FollowTask};
 use peerage_api::settings::{Fields, WriteOutcome};
 use peerage_api::storage_move::{MoveStorage, RelocateVm, StorageMove};
@@ -302,7 +302,7 @@ impl MoveJob {
             let details = agent.serve(caller, FollowTask::until_end(&id)).await?;
             if let Some(outcome) = details.outcome::<IgnoredAny>() {
                 let whole = agent.serve(caller, FollowTask::after(&id, 0)).await?;
-                for warning in warnings_in(&whole.task.record.output) {
+                for warning in warnings_in(&whole.record.output) {
                     job.report(&warning_line(&warning));
                 }
                 return outcome.map(drop);
@@ -311,7 +311,7 @@ impl MoveJob {
                 agent.serve(caller, CancelTask { id }).await?;
                 return self.check_cancelled();
             }
-            if details.task.record.status != TaskStatus::Running {
+            if details.record.status != TaskStatus::Running {
                 let name = accepted.node;
                 let message = format!("{name} does not answer");
                 return Err(ApiError::new(ErrorCode::NodeUnreachable, message));
@@ -351,7 +351,8 @@ impl MoveJob {
         if !self.change.has_schedule {
             return;
         }
-        let accepted = self.agent.serve_authorized(&self.caller, ConfigureBackups::default()).await;
+        let accepted =
+            self.agent.serve_authorized(&self.caller, SetBackupSchedule::default()).await;
         if let Err(ApiError { message: why, .. }) = accepted {
             self.job.report(&format!(
                 "the backups of the cluster's configuration are suspended until an administrator \

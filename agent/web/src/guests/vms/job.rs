@@ -10,7 +10,7 @@ use axum::extract::Path;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use peerage_api::guests::{Engine, GetGuest};
-use peerage_api::jobs::{FollowTask, TaskDetails};
+use peerage_api::jobs::FollowTask;
 use peerage_api::migration::MigrationResult;
 use peerage_api::tasks::Task;
 use peerage_api::text::url_encoded;
@@ -61,7 +61,7 @@ async fn wait_for_failure(view: &View, id: &str) -> Option<ApiError> {
 }
 
 /// Fetches a task with its output from the first line on.
-async fn fetch_task(view: &View, id: &str) -> ApiResult<TaskDetails> {
+async fn fetch_task(view: &View, id: &str) -> ApiResult<Task> {
     let skipped_lines = 0;
     view.call(FollowTask::after(id, skipped_lines)).await
 }
@@ -71,7 +71,7 @@ async fn fetch_task(view: &View, id: &str) -> ApiResult<TaskDetails> {
 pub(super) async fn fetch_job_warnings(view: &View) -> Option<Vec<String>> {
     let id = view.query_value("task")?;
     let details = fetch_task(view, &id).await.ok()?;
-    Some(warnings_in(&details.task.record.output))
+    Some(warnings_in(&details.record.output))
 }
 
 pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
@@ -86,7 +86,7 @@ pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
     };
     match view.call(request).await {
         Ok(detail) => {
-            let tab = tab_of_action(&details.task.record.action);
+            let tab = tab_of_action(&details.record.action);
             let url = format!("{}{tab}?task={}", guest_url(&detail.guest), url_encoded(&id, false));
             Redirect::to(&url).into_response()
         }
@@ -96,8 +96,8 @@ pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
 }
 
 /// Returns the guest on whose page a job can be followed.
-fn guest_of_task(details: &TaskDetails) -> Option<GetGuest> {
-    let Task { node_id, record, .. } = &details.task;
+fn guest_of_task(details: &Task) -> Option<GetGuest> {
+    let Task { node_id, record, .. } = details;
     if let Some(Ok(MigrationResult { node_id, engine, key, .. })) = details.outcome() {
         return Some(GetGuest { node: node_id, engine, key });
     }
@@ -125,9 +125,9 @@ fn tab_of_action(action: &str) -> &'static str {
 }
 
 /// Renders the page of a job. It reloads until the job ends, and also while it `awaits_vm`.
-fn render_job_page(view: &View, details: &TaskDetails, awaits_vm: bool) -> Response {
+fn render_job_page(view: &View, details: &Task, awaits_vm: bool) -> Response {
     let labels = &view.messages().vms;
-    let Task { node, record, .. } = &details.task;
+    let Task { node, record, .. } = details;
     let title = action_label(view, &record.action);
     let outcome = details.outcome::<IgnoredAny>();
     let is_unfinished = outcome.is_none();

@@ -3,10 +3,10 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_api::ApiError;
 use peerage_api::access::ListUsers;
 use peerage_api::doctor::Finding;
 use peerage_api::realms::{LinkUser, RealmDetails, SyncRealm, TestRealm};
-use peerage_api::{ApiError, Detailed};
 use peerage_services::realms::redirect_url;
 
 use super::form::option_texts;
@@ -138,7 +138,7 @@ async fn render_page(
 
 async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedFields) -> Markup {
     let labels = &view.messages().realms;
-    let mut users = view.visible_items(Detailed(ListUsers {})).await;
+    let mut users = view.visible_items(ListUsers {}).await;
     users.retain(|user| user.realm.as_ref().is_some_and(|link| link.name == realm.realm));
 
     html! {

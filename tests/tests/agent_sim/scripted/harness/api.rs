@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerage_api::invites::CreateInvite;
 use peerage_api::members::{ListMembers, Member};
-use peerage_api::node::{Create, GetStatus, Join};
+use peerage_api::node::{CreateDataCenter, GetStatus, Join};
 use peerage_api::settings::{GetDocument, SetFields};
 use peerage_api::{ApiResult, ErrorCode, Operation};
 use peerage_node::node::Node;
@@ -51,7 +51,8 @@ impl Cluster {
     }
 
     pub(super) fn create_cluster(&mut self, host: usize) {
-        self.call(host, Create { name: "Simulated".into() }).expect("the cluster is created");
+        self.call(host, CreateDataCenter { name: "Simulated".into(), private: false })
+            .expect("the cluster is created");
     }
 
     /// Joins `host` to the cluster with an invitation from `inviter`.

@@ -84,10 +84,12 @@ impl<'a> AccessWriter<'a> {
         client: &'a Client,
         report: &'a mut Report,
     ) -> Result<Self, ApiError> {
-        let users = client.call(&ListUsers {}).await?;
+        let users =
+            client.call(&ListUsers {}).await?.into_iter().map(|listed| listed.user).collect();
         let groups = client.call(&ListGroups {}).await?;
         let roles = client.call(&ListRoles {}).await?;
-        let grants = client.call(&ListGrants {}).await?;
+        let grants =
+            client.call(&ListGrants {}).await?.into_iter().map(|listed| listed.grant).collect();
         let history = History::read(client).await?;
         Ok(Self {
             config,

@@ -1,8 +1,8 @@
 //! Links users to realms, and lists users with their links.
 
-use peerage_api::access::ListUsers;
-use peerage_api::realms::{LinkUser, UnlinkUser, UserDetails, UserRealm};
-use peerage_api::{ApiError, ApiResult, Detailed, ErrorCode};
+use peerage_api::access::{ListUsers, UserDetails, UserRealm};
+use peerage_api::realms::{LinkUser, UnlinkUser};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
     Access, Account, Caller, Groups, Identity, Privilege, Realm, Resource, access_name,
@@ -17,8 +17,8 @@ use crate::api::{Agent, List, Serve, authorize};
 /// Maximum length of a subject, or of a name in a directory.
 const SUBJECT_BYTES_MAX: usize = 255;
 
-impl Serve<Detailed<ListUsers>> for Agent {
-    async fn serve(&self, _: &Caller, _: Detailed<ListUsers>) -> ApiResult<List<UserDetails>> {
+impl Serve<ListUsers> for Agent {
+    async fn serve(&self, _: &Caller, _: ListUsers) -> ApiResult<List<UserDetails>> {
         let access = self.access();
         let mut users: Vec<_> =
             access.accounts().map(|account| user_details(account, &access)).collect();
