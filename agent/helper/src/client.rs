@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use peerage_base::descriptor::receive_fd;
-use peerage_model::guests::{PowerOrder, PowerOutcome, Report, Source};
+use peerage_model::guests::{Report, Source};
 use peerage_model::helper::BackupUpload;
 use peerage_model::helper::{FilesOutcome, FilesRequest, HostRequest, HostResponse};
 use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request};
@@ -136,7 +136,7 @@ impl HelperClient {
             HostRequest::CheckNetwork
             | HostRequest::ApplyNetwork(_)
             | HostRequest::ReconcileNetwork(_) => "network",
-            HostRequest::CheckDisks | HostRequest::CheckDisksWithCounters => "disks",
+            HostRequest::CheckDisksWithCounters => "disks",
             HostRequest::ReadGuestLog { .. } => "logs",
             HostRequest::CheckUpdates { .. }
             | HostRequest::StartJob { .. }
@@ -150,20 +150,12 @@ impl HelperClient {
         }
     }
 
-    /// Sends a backup to a storage, and returns the path of the file.
+    /// Sends a backup to a storage, and returns the path of the file. Every backup younger than
+    /// `age_min_s` is kept.
     ///
     /// # Errors
     /// If the helper does not run, does not allow the storage, or cannot write the file.
-    pub async fn store_backup(&self, upload: BackupUpload, file: File) -> Result<String, String> {
-        self.store_backup_keeping(upload, 0, file).await
-    }
-
-    /// Like [`Self::store_backup`], but keeps every backup younger than `age_min_s`.
-    ///
-    /// # Errors
-    /// The same.
-    #[doc(hidden)]
-    pub async fn store_backup_keeping(
+    pub async fn store_backup(
         &self,
         upload: BackupUpload,
         age_min_s: u64,
@@ -273,7 +265,7 @@ impl HelperClient {
             }
             Some(HelperResponse::Off) => Ok(Some(off)),
             Some(HelperResponse::Failed(why)) => Err(why),
-            Some(HelperResponse::Done { .. } | HelperResponse::Taken(_)) => Ok(None),
+            Some(HelperResponse::Done { .. }) => Ok(None),
         }
     }
 
@@ -314,25 +306,6 @@ impl HelperClient {
             None => {
                 Err("the privileged helper, which queries this engine, does not respond".to_owned())
             }
-        }
-    }
-
-    /// Starts or stops a guest. The inner error comes from the engine, or says that the helper
-    /// exited during the request.
-    ///
-    /// # Errors
-    /// If the allowlist does not permit it. The message says how to allow it.
-    pub async fn power(
-        &self,
-        order: PowerOrder,
-        configured_path: Option<PathBuf>,
-    ) -> Result<Result<PowerOutcome, String>, String> {
-        let source = order.source;
-        match self.call(&Request::Power { order, place: configured_path }).await {
-            Ok(Some(HelperResponse::Taken(outcome))) => Ok(outcome),
-            Ok(Some(HelperResponse::Failed(why))) => Err(why),
-            Ok(_) => Err(self.explain_absence(not_running_message(source, "power"))),
-            Err(why) => Ok(Err(why)),
         }
     }
 

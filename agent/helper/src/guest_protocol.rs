@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use peerage_guest::console::ConsoleRequest;
 use peerage_guest::vm::{VmContext, VmRequest};
 use peerage_guest::{GuestOperation, GuestRef};
-use peerage_types::features::Feature;
 use serde::{Deserialize, Serialize};
 
 /// A request whose response is a `Result` with a [`GuestError`](peerage_guest::GuestError).
@@ -17,7 +16,7 @@ pub(super) enum GuestRequest {
     GuestOperation {
         operation: GuestOperation,
         configured_path: Option<PathBuf>,
-        /// Whether an [`OutputLine`] may precede the result. An older helper ignores this field.
+        /// Whether an [`OutputLine`] may precede the result.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         wants_output: bool,
     },
@@ -29,43 +28,6 @@ pub(super) enum GuestRequest {
     ObserveAddresses,
     /// Its result is the helper's advertisement of features.
     Features,
-}
-
-impl GuestRequest {
-    /// Returns the feature without which a helper cannot parse this request.
-    pub(super) fn feature(&self) -> Option<Feature> {
-        match self {
-            Self::GuestOperation { operation: GuestOperation::Reset(_), .. } => {
-                Some(Feature::GuestReset)
-            }
-            Self::GuestOperation { .. } => Some(Feature::GuestOperations),
-            Self::Console { .. } => Some(Feature::Consoles),
-            Self::Vm { request: VmRequest::Ownership(_), .. } => Some(Feature::VmOwners),
-            Self::Vm { request, .. } if request.needs_failover() => Some(Feature::Failover),
-            Self::Vm { request: VmRequest::Import(_), .. } => Some(Feature::VmImport),
-            Self::Vm { request, .. } if request.needs_live_changes() => Some(Feature::LiveChanges),
-            Self::Vm { request, .. } if request.transfers_backup() => Some(Feature::RemoteRestore),
-            Self::Vm { request: VmRequest::ListUsage | VmRequest::Relocate(..), .. } => {
-                Some(Feature::VmUsage)
-            }
-            Self::Vm { request: VmRequest::ObserveHost | VmRequest::CheckDisks(_), .. } => {
-                Some(Feature::VmHealth)
-            }
-            Self::Vm { request: VmRequest::ListDevices | VmRequest::UndoAdoption(_), .. } => {
-                Some(Feature::VmHardware)
-            }
-            Self::Vm { request, .. } if request.has_new_hardware() => Some(Feature::VmHardware),
-            Self::Vm { request, .. } if request.has_new_cloud_init_options() => {
-                Some(Feature::CloudInitChanges)
-            }
-            Self::Vm { request: VmRequest::ImportImage(_) | VmRequest::SendImage(_), .. } => {
-                Some(Feature::ImageImport)
-            }
-            Self::Vm { .. } => Some(Feature::Vms),
-            Self::ObserveAddresses => Some(Feature::VmAddresses),
-            Self::Features => None,
-        }
-    }
 }
 
 /// A line that an engine has logged during an operation.

@@ -19,13 +19,11 @@ use futures_util::FutureExt as _;
 use peerage_base::descriptor::send_fd;
 use peerage_base::task::spawn_blocking;
 use peerage_engines::EngineSite;
-use peerage_engines::OutputSink;
-use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_model::certs::DnsProvider;
 use peerage_model::guests::Source;
 use peerage_model::helper::{
-    FileAttributes, FilesOutcome, FilesRequest, GeneratedFile, HelperResponse, HostRequest,
-    HostResponse, NewFile, REQUEST_BYTES_MAX, Request,
+    FilesOutcome, FilesRequest, HelperResponse, HostRequest, HostResponse, REQUEST_BYTES_MAX,
+    Request,
 };
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -246,20 +244,6 @@ impl HelperServer {
         Ok(install::install_files(&allowlist, files, is_dry_run).await)
     }
 
-    /// Serves a request for one file that inherits nothing. Returns whether the file differed.
-    async fn execute_for_one_file(
-        &self,
-        request: fn(Vec<GeneratedFile>) -> FilesRequest,
-        file: NewFile,
-        stream: &UnixStream,
-    ) -> Result<bool, String> {
-        let file =
-            GeneratedFile { file, inherited: FileAttributes::default(), hides_output: false };
-        let FilesOutcome { mut files, rejection } =
-            self.execute_files_request(request(vec![file]), stream).await?;
-        rejection.map_or_else(|| files.pop().unwrap_or(Ok(false)), Err)
-    }
-
     async fn execute_request(
         &self,
         request: Request,
@@ -282,12 +266,6 @@ impl HelperServer {
                 let with = RunOptions { input: &input, has_secrets, ..RunOptions::default() };
                 run_command(&command, listed, with).await?;
                 true
-            }
-            Request::Compare(file) => {
-                self.execute_for_one_file(FilesRequest::CompareFiles, file, stream).await?
-            }
-            Request::Write(file) => {
-                self.execute_for_one_file(FilesRequest::InstallFiles, file, stream).await?
             }
             Request::Follow { section, texts, is_known } => {
                 let Some(follow) = allowlist.section_target(&section).cloned() else {
@@ -380,15 +358,6 @@ impl HelperServer {
                     ));
                 }
                 hook.apply_change(&change).await?
-            }
-            Request::Power { order, place } => {
-                let operation = GuestOperation::Power(order);
-                return Ok(match self.perform(&operation, place, &OutputSink::default()).await {
-                    Ok(GuestOutcome::Power(outcome)) => HelperResponse::Taken(Ok(outcome)),
-                    Ok(_) => HelperResponse::Failed(GuestError::UnexpectedResponse.to_string()),
-                    Err(GuestError::NotAllowed(remedy)) => HelperResponse::Failed(remedy),
-                    Err(error) => HelperResponse::Taken(Err(error.to_string())),
-                });
             }
             Request::Guests { .. } => {
                 return Err("the engine returned more than one list of guests".to_owned());

@@ -21,7 +21,6 @@ use peerage_model::settings::applies_to_node;
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
-use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use peerage_types::notice::NoticeTopic;
 use tokio::time::sleep;
@@ -214,13 +213,6 @@ impl Scheduler<'_> {
     /// the first member gets a rank, so that the failure is reported once.
     fn rank(&self, storage: Option<&BackupStorage>) -> Option<u64> {
         let mut nodes = self.membership.members.alive();
-        let metadata = self.membership.vitals.all();
-        nodes.retain(|node| {
-            !metadata
-                .borrow()
-                .get(node)
-                .is_some_and(|meta| meta.extension.lacks(Feature::ScheduledBackups))
-        });
         nodes.insert(self.membership.me);
         let mut ranked = Vec::from_iter(
             nodes
@@ -266,7 +258,7 @@ impl Scheduler<'_> {
             bytes: file.metadata().map_err(|error| error.to_string())?.len(),
             keep: schedule.keep,
         };
-        let file = self.helper.store_backup_keeping(upload, age_min_s, file).await?;
+        let file = self.helper.store_backup(upload, age_min_s, file).await?;
         let last = LastBackup { due_ms, made_ms, node: self.membership.me, file, missing };
         let (path, edit) = last.edit();
         self.membership

@@ -19,7 +19,6 @@ use peerage_node::membership::Membership;
 use peerage_node::membership::join_debounce::JoinDebounce;
 use peerage_node::node::Node;
 use peerage_swim::liveness::State;
-use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use sha2::{Digest, Sha256};
@@ -227,13 +226,10 @@ impl TaskCopies {
     }
 }
 
-/// Returns the other online members, except those known to keep no tasks.
+/// Returns the other online members.
 fn candidates(membership: &Membership) -> BTreeSet<NodeId> {
     let mut alive = membership.members.alive();
-    let metadata = membership.vitals.all().borrow().clone();
-    let is_old =
-        |node: &NodeId| metadata.get(node).is_some_and(|meta| meta.extension.lacks(Feature::Tasks));
-    alive.retain(|node| *node != membership.me && !is_old(node));
+    alive.remove(&membership.me);
     alive
 }
 

@@ -134,9 +134,6 @@ pub(crate) fn dispatch(
         VmRequest::CheckDisks(location) => {
             observe::check_disks(worker, &location).map(VmOutcome::DiskFaults)
         }
-        VmRequest::ListImages(storage) => {
-            images::list(worker, &storage, images::FOR_VMS).map(VmOutcome::Images)
-        }
         VmRequest::ListAllImages(storage) => {
             images::list(worker, &storage, images::ALL_KINDS).map(VmOutcome::Images)
         }
@@ -145,10 +142,6 @@ pub(crate) fn dispatch(
         }
         VmRequest::ListUsage => usage::list(worker).map(VmOutcome::Usage),
         VmRequest::ListDevices => passthrough::listing::list(worker).map(VmOutcome::Devices),
-        VmRequest::AddImage { image, size, sha256 } => {
-            let order = upload::verbatim_order(&image, size, sha256.as_deref())?;
-            upload::receive(worker, &order, frames).map(VmOutcome::Image)
-        }
         VmRequest::ImportImage(order) => {
             upload::receive(worker, &order, frames).map(VmOutcome::Image)
         }

@@ -3,7 +3,6 @@
 //! The *spec* is peerage's own description of the VM, from which libvirt's *definition* is
 //! generated. Root can edit the definition with virsh, so operations first compare the two.
 
-use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::{HardwareItem, VmDetails, VmId};
 use peerage_vm::domain::Domain;
 use peerage_vm::plan::{EMULATION_WARNING, Plan};
@@ -198,12 +197,7 @@ impl Vm {
     fn warnings(&self, worker: &Worker) -> Vec<String> {
         let mut warnings = Vec::new();
         if !self.spec.platform.kvm {
-            // Programs written for 0.3 get the same answer about its VMs.
-            let is_of_0_3 = self.spec.platform.revision == FIRST_REVISION;
-            let released =
-                "the VM is emulated and slow, because its host had no KVM when it was created";
-            let warning = if is_of_0_3 { released } else { EMULATION_WARNING };
-            warnings.push(warning.to_owned());
+            warnings.push(EMULATION_WARNING.to_owned());
         }
         if let Err(error) = self.check_unchanged(ExternalEdits::Refuse) {
             warnings.push(error.message);

@@ -137,7 +137,7 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
     }
 }
 
-/// `with_usage` adds the load and memory from the node metadata, which version 0.1 also sends.
+/// `with_usage` adds the load and memory from the node metadata.
 fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup {
     let labels = &view.messages().nodes;
     let is_old = member.state != MemberState::Alive;

@@ -5,7 +5,6 @@ use std::fmt;
 use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_model::guests::{Maintenance, Summary};
 use peerage_types::notice::SharedNotice;
-use peerage_types::released;
 use peerage_types::time::is_in_future;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,6 @@ use super::target::{Key, Subject};
 use super::{JsonResponse, Listed, Method, Operation, Recording, Restricted, deserialize_flag};
 use crate::WithVmWarnings;
 
-pub use peerage_types::features::Feature;
 pub use peerage_types::notice::NoticeTopic;
 
 /// Lists the members, sorted by name.
@@ -225,27 +223,9 @@ impl Restricted for Member {
 }
 
 impl Member {
-    /// Returns whether the member is known to lack a feature.
-    pub fn lacks(&self, feature: Feature) -> bool {
-        if let Some(names) = &self.features {
-            return !names.iter().any(|name| name == feature.as_str());
-        }
-        let features = self.version.as_deref().and_then(released::features);
-        features.is_some_and(|features| !features.has(feature))
-    }
-
     /// Returns the member's notice of this topic.
     pub fn notice(&self, topic: NoticeTopic) -> Option<&SharedNotice> {
-        for (index, notice) in self.notices.iter().enumerate() {
-            let name = match self.notice_topics.get(index) {
-                Some(name) => name.as_str(),
-                None => released::notice_topic(notice),
-            };
-            if name == topic.as_str() {
-                return Some(notice);
-            }
-        }
-        None
+        self.notices.get(self.notice_topics.iter().position(|name| name == topic.as_str())?)
     }
 }
 

@@ -6,21 +6,19 @@
 //! interoperate. Metadata is always displayed with its age and the node's state, so that a stale
 //! value never looks live.
 
-mod extension;
 mod record;
 mod table;
 
 use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
+use peerage_types::features::Features;
 use peerage_types::id::NodeId;
-use peerage_types::notice::SharedNotice;
+use peerage_types::notice::{SHARED_NOTICES_MAX, SharedNotice};
 use serde::{Deserialize, Serialize};
 
 use crate::guests::Summary;
 
-pub use extension::MetaExtension;
-pub use peerage_types::released::is_version_0_1;
 pub use record::RECORD_BYTES_MAX;
 pub use table::{InvalidMessage, MESSAGE_MAX, MetaExchangeOutcome, NodeMetaTable, RETENTION};
 
@@ -75,7 +73,7 @@ mod name {
 
 /// The metadata that a node reports about itself. Values that are absent, or that this version
 /// cannot parse, are `None` or empty.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct NodeMeta {
     /// The agent's version.
     pub version: Option<String>,
@@ -113,6 +111,10 @@ pub struct NodeMeta {
     pub web_port: Option<u16>,
     /// A summary of the node's guests; `None` if it has no engine.
     pub guests: Option<Summary>,
+    /// What the node can do.
+    pub features: Option<Features>,
+    /// The topic of each of `notices`, unless all equal their kinds. A newer version may have unknown ones.
+    pub topics: Vec<String>,
 }
 
 /// The number of changes that a node has seen. Counts are comparable only between nodes that have
@@ -151,6 +153,12 @@ impl NodeMeta {
         steady(self) != steady(before)
     }
 
+    /// Returns the topic of each notice.
+    pub fn notice_topics(&self) -> Vec<String> {
+        let kinds = self.notices.iter().map(|notice| &notice.kind).skip(self.topics.len());
+        self.topics.iter().chain(kinds).take(self.notices.len()).cloned().collect()
+    }
+
     /// Encodes the metadata as key-value facts, omitting those longer than [`FACT_LEN_MAX`].
     pub fn facts(&self) -> BTreeMap<String, String> {
         let steps = |bytes: u64| bytes / MEMORY_STEP_BYTES * MEMORY_STEP_BYTES;
@@ -176,6 +184,8 @@ impl NodeMeta {
             (name::OBJECTORS, Some(objectors).filter(|objectors| !objectors.is_empty())),
             (name::WEB_PORT, self.web_port.map(|port| port.to_string())),
             (name::GUESTS, self.guests.as_ref().map(Summary::write)),
+            (name::FEATURES, self.features.as_ref().map(Features::advertisement)),
+            (name::TOPICS, (!self.topics.is_empty()).then(|| self.topics.join(" "))),
         ]
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?)))
@@ -214,6 +224,11 @@ impl NodeMeta {
             name::NOTICES => self.notices = SharedNotice::decode_list(value),
             name::DIGEST if value.len() <= 2 * DIGEST_LEN_MAX => {
                 self.digest = HEXLOWER.decode(value.as_bytes()).ok();
+            }
+            name::FEATURES => self.features = Some(Features::parse(value)),
+            name::TOPICS => {
+                let each = value.split_ascii_whitespace().take(SHARED_NOTICES_MAX);
+                self.topics = each.map(strip_control_chars).collect();
             }
             name::HELD => self.held = ChangeCount::parse(value),
             name::ADDRESSES => {
@@ -258,6 +273,8 @@ mod tests {
             objectors: vec![NodeId([7; 32]), NodeId([8; 32])],
             web_port: Some(4748),
             guests: Some(Summary { digest: 7, vms: 1, containers: 2, ..Summary::default() }),
+            features: Some(Features::current()),
+            topics: vec!["disk".into()],
         }
     }
 

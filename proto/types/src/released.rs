@@ -8,73 +8,10 @@
 
 use std::fmt::Display;
 
-use crate::features::{ADDED_IN_0_2, Features};
-use crate::notice::{NoticeTopic, SharedNotice};
-
-/// Returns the features of a release that advertises none, and `None` for any other version.
-pub fn features(version: &str) -> Option<Features> {
-    match version.get(..4)? {
-        "0.1." => Some(Features::default()),
-        "0.2." => Some(Features::of(ADDED_IN_0_2)),
-        "0.3." => Some(Features::of_0_3()),
-        _ => None,
-    }
-}
-
-/// Returns whether an agent's version is 0.1, which lacks the later features.
-pub fn is_version_0_1(version: Option<&str>) -> bool {
-    version.is_some_and(|version| version.starts_with("0.1."))
-}
-
-/// Returns the name of the topic of a notice that was shared without one.
-pub fn notice_topic(notice: &SharedNotice) -> &str {
-    let topic = match notice.message.as_str() {
-        r"the migration of a VM is in doubt" => NoticeTopic::Migration,
-        r"interrupted work on a VM or an image cannot be finished or undone" => {
-            NoticeTopic::VmRecovery
-        }
-        r"the backup of a VM has failed or is overdue" => NoticeTopic::VmBackups,
-        _ => return &notice.kind,
-    };
-    topic.as_str()
-}
-
-/// Returns whether a helper has failed because it does not know the request.
-pub fn is_unknown_helper_request(message: &str) -> bool {
-    message.contains(r"unknown variant")
-}
-
-/// Returns whether a node has rejected a drain because it does not know the field `migrate`.
-pub fn is_unknown_migrate_field(message: &str) -> bool {
-    message.contains(r"unknown field") && message.contains("migrate")
-}
-
-/// Returns whether the reason in a released `DialError`, which is only text, is a rejected protocol.
-pub fn is_unknown_protocol(reason: &str) -> bool {
-    reason.ends_with(r"the node does not know this protocol")
-}
-
 /// Returns where a helper's error begins to quote a command. The released response is only text, so
 /// every helper must keep these words.
 pub fn command_output_start(message: &str) -> Option<usize> {
     [r" failed (", r", and was ended"].into_iter().filter_map(|marker| message.find(marker)).min()
-}
-
-/// Returns whether the hint of a `not_found` error is that of an unknown route, which suggests
-/// other routes.
-pub fn is_unknown_route(hint: &str) -> bool {
-    hint.contains("/api/v1/")
-}
-
-/// Returns whether the message of a refusal says that peerage does not manage a VM.
-pub fn is_unmanaged_vm(message: &str) -> bool {
-    message.contains(r"peerage does not manage the VM")
-}
-
-/// Returns whether an error says that the user may not read a file. Callers of the released
-/// `doctor::run` pass such an error without a code of its own.
-pub fn is_permission_denied(message: &str) -> bool {
-    message.contains(r"Permission denied")
 }
 
 /// Separates the problems that one error lists.

@@ -1,9 +1,9 @@
 //! The checks of `peerage doctor` for the backup jobs of VMs. Unlike the nodes' notices, they name the
 //! job or the VM, and cover the VMs of nodes that are down.
 
+use peerage_api::ApiError;
 use peerage_api::doctor::Finding;
 use peerage_api::vm_backups::{BackupState, GetBackupCoverage, ListBackupJobs, VmCoverage};
-use peerage_api::{ApiError, ErrorCode};
 
 use crate::Client;
 
@@ -13,11 +13,7 @@ const CHECK: &str = "backups";
 const VMS_LISTED_MAX: usize = 20;
 
 pub(super) async fn check_backup_jobs(client: &Client) -> Result<Vec<Finding>, ApiError> {
-    let mut jobs = match client.call(&ListBackupJobs {}).await {
-        // An agent that is too old for jobs has none.
-        Err(error) if error.code == ErrorCode::NotFound => Vec::new(),
-        result => result?,
-    };
+    let mut jobs = client.call(&ListBackupJobs {}).await?;
     jobs.retain(|job| job.enabled);
     if jobs.is_empty() {
         return Ok(Vec::new());

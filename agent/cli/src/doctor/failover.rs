@@ -1,8 +1,8 @@
 //! The checks of `peerage doctor` for failover. A cluster that does not use it gets no finding.
 
+use peerage_api::ApiError;
 use peerage_api::doctor::Finding;
 use peerage_api::failover::{FailoverVm, GetFailover, LeaseState, WantedState};
-use peerage_api::{ApiError, ErrorCode};
 
 use crate::Client;
 
@@ -13,11 +13,7 @@ const REMEDY: &str = "`peerage failover status` shows each node's reason";
 const VMS_LISTED_MAX: usize = 20;
 
 pub(super) async fn check_failover(client: &Client) -> Result<Vec<Finding>, ApiError> {
-    let mut status = match client.call(&GetFailover::default()).await {
-        // An agent that is too old for failover has none.
-        Err(error) if error.code == ErrorCode::NotFound => return Ok(Vec::new()),
-        result => result?,
-    };
+    let mut status = client.call(&GetFailover::default()).await?;
 
     let mut findings = Vec::new();
     if let Some(order) = &status.disarmed {

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use peerage_api::doctor::{CheckNode, Finding};
-use peerage_api::members::{Feature, ListMembers, Member, MemberState};
+use peerage_api::members::{ListMembers, Member, MemberState};
 use peerage_api::node::GetStatus;
-use peerage_api::{ApiError, ErrorCode, Exit, released};
+use peerage_api::{ApiError, ErrorCode, Exit};
 
 use super::config::Setting;
 use super::findings::{Row, fail_on_failures, print_rows};
@@ -125,7 +125,7 @@ async fn diagnose(
 /// Reports a configuration that could not be loaded. A file that this user may not read can still
 /// be correct, so it is only skipped.
 fn config_finding(error: &ApiError) -> Finding {
-    if error.code == ErrorCode::Forbidden || released::is_permission_denied(&error.message) {
+    if error.code == ErrorCode::Forbidden {
         return not_checked("the configuration", error);
     }
     failure("config", error, "correct the file; `peerage config show` checks it")
@@ -138,9 +138,7 @@ fn failure(check: &str, error: &ApiError, default_remedy: &str) -> Finding {
 /// Runs the checks of the node `own`. The others run theirs too, or only probe its port.
 async fn check_nodes(own: &str, all: bool, client: &Client) -> Vec<Row> {
     let direct = client.clone().through(None);
-    let mut listed = direct.call(&ListMembers {}).await.unwrap_or_default();
-    listed.retain(|details| !details.lacks(Feature::Doctor));
-    let members = listed;
+    let members = direct.call(&ListMembers {}).await.unwrap_or_default();
     let takes_part = |member: &&Member| member.name != own && member.state == MemberState::Alive;
     let others = members.iter().filter(takes_part).take(if all { usize::MAX } else { WITNESSES });
     let others = others.map(|member| {
@@ -175,10 +173,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadable_configuration_is_skipped_by_its_code_or_its_released_text() {
+    fn unreadable_configuration_is_skipped_by_its_code() {
         let check = |code, message: &str| config_finding(&ApiError::new(code, message)).check;
         assert_eq!(check(ErrorCode::Forbidden, "unreadable"), "skipped");
-        assert_eq!(check(ErrorCode::BadRequest, "Permission denied (os error 13)"), "skipped");
         assert_eq!(check(ErrorCode::BadRequest, "invalid"), "config");
     }
 }

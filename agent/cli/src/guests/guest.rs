@@ -315,7 +315,7 @@ async fn run_power_action(
     let doing = format!("waiting for the {action} (Ctrl-C does not cancel it)");
     if let ([guest], false) = (&guests[..], is_target) {
         let powered = console.with_progress(&doing, send_request(guest)).await?;
-        powered.print(args.detach, console)?;
+        powered.print(console)?;
         let wait = wait_until_ready(guest, ready, Instant::now(), client, console).await?;
         let report = SingleReport { powered, wait };
         if console.wants_json() {
@@ -334,7 +334,7 @@ async fn run_power_action(
         let name = guest.full_name();
         match outcome {
             Ok(powered) => {
-                powered.print(args.detach, console)?;
+                powered.print(console)?;
                 succeeded.push((results.len(), guest));
                 results.push(json!(powered));
             }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use peerage_api::ApiError;
 use peerage_api::guests::{Engine, Guest};
 use peerage_api::pools::ListPools;
-use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
 use crate::Client;
@@ -22,11 +22,7 @@ pub(super) struct WithPool<'a, T> {
 
 impl PoolNames {
     pub(super) async fn fetch(client: &Client) -> Result<Self, ApiError> {
-        let pools = match client.call(&ListPools {}).await {
-            // An agent that is too old for pools has none.
-            Err(error) if error.code == ErrorCode::NotFound => Vec::new(),
-            result => result?,
-        };
+        let pools = client.call(&ListPools {}).await?;
         let mut names = BTreeMap::new();
         for pool in pools {
             for guest in pool.guests.into_iter().filter(|guest| !guest.conflict) {

@@ -1,4 +1,4 @@
-//! Runs one power action as a task, or in one long request on a node of version 0.2 or older.
+//! Runs one power action as a task.
 
 use peerage_api::guests::{Action, Guest, PowerGuest, PowerTask, Powered, StartPowerTask};
 use peerage_api::{ApiError, ErrorCode};
@@ -18,14 +18,9 @@ pub(super) enum PowerReport {
 
 impl PowerReport {
     /// Prints the outcome to stderr, and the ID of a detached task to stdout.
-    pub(super) fn print(&self, detach: bool, console: &mut Console) -> CliResult {
+    pub(super) fn print(&self, console: &mut Console) -> CliResult {
         match self {
             Self::Ended(Powered { guest, message, .. }) => {
-                if detach {
-                    console.warn(format_args!(
-                        "{guest}: --detach was ignored, because an agent runs an older version"
-                    ));
-                }
                 console.print_info(format_args!("{guest}: {message}"));
                 Ok(())
             }
@@ -46,14 +41,7 @@ pub(super) async fn run_power_task(
     detach: bool,
     client: &Client,
 ) -> Result<PowerReport, ApiError> {
-    let PowerTask { task, operation } =
-        match client.call(&StartPowerTask::from(request.clone())).await {
-            // Either the route or the guest is missing, so nothing has begun.
-            Err(error) if error.code == ErrorCode::NotFound => {
-                return client.call(&request).await.map(PowerReport::Ended);
-            }
-            started => started?,
-        };
+    let PowerTask { task, operation } = client.call(&StartPowerTask::from(request.clone())).await?;
     if detach {
         let guest = guest.full_name();
         let action = request.action;

@@ -5,7 +5,7 @@ mod output;
 use std::time::Duration;
 
 use peerage_api::jobs::{CancelTask, FollowTask, Progress};
-use peerage_api::tasks::{GetTask, Task, TaskStatus};
+use peerage_api::tasks::{Task, TaskStatus};
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -195,16 +195,7 @@ pub(super) fn format_bar(progress: Progress) -> String {
 
 /// Returns the current state of a task.
 async fn poll(request: &FollowTask, client: &Client) -> Result<Task, ApiError> {
-    let details = match client.call(request).await {
-        // An agent of version 0.2 can only show the task.
-        Err(error) if error.code == ErrorCode::NotFound => {
-            let shown = client.call(&GetTask { id: request.id.clone() }).await;
-            shown.map_err(
-                |failure| if failure.code == ErrorCode::Forbidden { error } else { failure },
-            )?
-        }
-        details => details?,
-    };
+    let details = client.call(request).await?;
     if details.record.status == TaskStatus::Unknown {
         let message = format!("{} does not answer", details.node);
         return Err(ApiError::new(ErrorCode::NodeUnreachable, message));

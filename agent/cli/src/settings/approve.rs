@@ -69,7 +69,7 @@ pub(super) async fn approve_destination(
 }
 
 /// Warns if a document's secrets are withheld until its destination is approved. Errors are
-/// ignored, because older agents and backups do not support the query.
+/// ignored, because backups do not support the query.
 pub(super) async fn warn_if_approval_pending(path: &str, client: &Client, console: &mut Console) {
     if let Ok(Some(pending)) = find_pending_approval(path, client).await {
         print_approval_warning(&pending, console);

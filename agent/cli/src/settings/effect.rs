@@ -60,7 +60,7 @@ pub(crate) struct StoredOnly(Vec<SectionInfo>);
 
 impl StoredOnly {
     /// Fetches the marks of the section that contains `path`, or of all if it is empty. There are
-    /// none for a free-form document, or from an older agent.
+    /// none for a free-form document.
     pub(crate) async fn fetch(path: &str, client: &Client) -> Self {
         Self(client.call(&ListSections { section: path.to_owned() }).await.unwrap_or_default())
     }

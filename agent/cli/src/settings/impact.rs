@@ -1,9 +1,9 @@
 //! Names the VMs and backup jobs that a command's changes to storages and networks affect.
 
+use peerage_api::ApiError;
 use peerage_api::apply::PlannedChange;
 use peerage_api::impact::{DocumentStates, ListImpact, SECTIONS, concerns_vms};
 use peerage_api::settings::ListDocuments;
-use peerage_api::{ApiError, ErrorCode};
 
 use crate::text::to_single_line;
 use crate::{Client, Console};
@@ -58,8 +58,6 @@ pub(crate) async fn warn(request: Option<ListImpact>, client: &Client, console: 
                 console.warn(to_single_line(&format!("{}; {}", impact.message, impact.hint)));
             }
         }
-        // An older agent lacks the operation.
-        Err(error) if error.code == ErrorCode::NotFound => {}
         Err(error) => console.warn(format!("the effect on VMs is unknown: {}", error.message)),
     }
 }

@@ -10,7 +10,6 @@ use peerage_guest::console::ConsoleRequest;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX};
 use peerage_types::features::Features;
-use peerage_types::released;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixStream;
@@ -37,20 +36,10 @@ impl HelperClient {
     ) -> Result<GuestOutcome, GuestError> {
         let request = GuestRequest::GuestOperation {
             operation: operation.clone(),
-            configured_path: configured_path.clone(),
+            configured_path,
             wants_output: on_output.is_some(),
         };
-        match (self.exchange_guest(&request, operation.capability(), on_output).await, operation) {
-            // Guests must start again after an upgrade, even if that has not restarted the helper.
-            (Err(GuestError::HelperOutdated), GuestOperation::Power(order)) => {
-                let outcome = self
-                    .power(order.clone(), configured_path)
-                    .await
-                    .map_err(GuestError::NotAllowed)?;
-                outcome.map(GuestOutcome::Power).map_err(GuestError::Failed)
-            }
-            (result, _) => result.map(|(outcome, _)| outcome),
-        }
+        Ok(self.exchange_guest(&request, operation.capability(), on_output).await?.0)
     }
 
     /// Starts a console, and returns the socket that carries its messages.
@@ -96,7 +85,7 @@ impl HelperClient {
             .map_err(GuestError::failed)
     }
 
-    /// Returns the features that the helper advertises. Those of 0.1 to 0.3 do not answer this.
+    /// Returns the features that the helper advertises.
     pub(crate) async fn advertised_features(&self) -> Option<Features> {
         let stream = self.connect_and_send(&GuestRequest::Features).await.ok()?;
         let mut line = Vec::new();
@@ -107,11 +96,8 @@ impl HelperClient {
 
     /// Returns the error for a request that the helper could not read. The features are not cached,
     /// because the helper can be upgraded at any time.
-    async fn explain_rejection(&self, request: &GuestRequest, why: String) -> GuestError {
-        let is_outdated = match self.advertised_features().await {
-            Some(features) => request.feature().is_some_and(|feature| !features.has(feature)),
-            None => released::is_unknown_helper_request(&why),
-        };
+    async fn explain_rejection(&self, why: String) -> GuestError {
+        let is_outdated = self.advertised_features().await != Some(Features::current());
         if is_outdated { GuestError::HelperOutdated } else { GuestError::Failed(why) }
     }
 
@@ -135,7 +121,7 @@ impl HelperClient {
             }
 
             if let Ok(HelperResponse::Failed(why)) = serde_json::from_slice(&line) {
-                return Ok(Err(self.explain_rejection(request, why).await));
+                return Ok(Err(self.explain_rejection(why).await));
             }
             let result = serde_json::from_slice::<Result<T, GuestError>>(&line)?;
             Ok(result.map(|value| (value, socket)))

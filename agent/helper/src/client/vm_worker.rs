@@ -50,17 +50,7 @@ impl HelperClient {
             _ if request.guest_kind() == Some(Kind::Container) => "containers",
             _ => "vms",
         };
-        let send = async |request, context| {
-            self.request_socket(&GuestRequest::Vm { request, context }, capability).await
-        };
-        let socket = match context.without_volume_storages() {
-            Some(reduced) => match send(request.clone(), context).await {
-                // The helper of 0.3 cannot read those, and can still serve the VMs on other storages.
-                Err(GuestError::HelperOutdated) => send(request, reduced).await,
-                result => result,
-            },
-            None => send(request, context).await,
-        };
+        let socket = self.request_socket(&GuestRequest::Vm { request, context }, capability).await;
         let socket = socket.map_err(|error| match error {
             GuestError::NotAllowed(_) | GuestError::HelperOutdated => {
                 VmErrorKind::NotAllowed.error(error)

@@ -29,7 +29,8 @@ impl HelperServer {
     pub(super) async fn serve_guest_request(&self, request: GuestRequest, mut stream: UnixStream) {
         match request {
             GuestRequest::Features => {
-                respond(&mut stream, &Ok::<_, GuestError>(Features::advertisement())).await;
+                respond(&mut stream, &Ok::<_, GuestError>(Features::current().advertisement()))
+                    .await;
             }
             GuestRequest::GuestOperation { operation, configured_path, wants_output } => {
                 let result = if wants_output {

@@ -92,22 +92,12 @@ impl HelperServer {
                 let _lock = self.lock_resource("job".to_owned()).await;
                 Ok(HostResponse::Job(job::last_job(&self.job_dir()?).filter(|job| job.id == id)))
             }
-            HostRequest::StoreBackup(upload) => {
-                self.store_backup(&allowlist, upload, 0, stream).await
-            }
             HostRequest::StoreBackupKeeping(upload, age_min_s) => {
                 self.store_backup(&allowlist, upload, age_min_s, stream).await
             }
-            HostRequest::CheckDisks | HostRequest::CheckDisksWithCounters
-                if allowlist.disks.is_some() =>
-            {
+            HostRequest::CheckDisksWithCounters if allowlist.disks.is_some() => {
                 let _lock = self.lock_resource("disks".to_owned()).await;
-                match HostTask::CheckDisks.run().await? {
-                    HostResponse::DiskCheck(check) if request == HostRequest::CheckDisks => {
-                        Ok(HostResponse::Disks(check.report))
-                    }
-                    response => Ok(response),
-                }
+                HostTask::CheckDisks.run().await
             }
             HostRequest::ApplyNetwork(plan) if allowlist.network.is_some() => {
                 let _lock = self.lock_resource("network".to_owned()).await;

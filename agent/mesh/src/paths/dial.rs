@@ -14,7 +14,6 @@ use peerage_cluster::wire::{ALPN_BULK, Refusal};
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
 use peerage_types::links::{NAMES_MAX, canonical};
-use peerage_types::released;
 use peerage_types::time::HumanDuration;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, TransportConfig};
 use quinn_proto::TransportErrorCode;
@@ -28,10 +27,6 @@ use crate::wire::tls::Identity;
 
 /// Delay before the next address is dialled in parallel.
 pub(crate) const STAGGER: Duration = Duration::from_millis(150);
-
-/// The TLS alert with which a node rejects an ALPN protocol (RFC 7301, section 3.2).
-const NO_APPLICATION_PROTOCOL: u8 = 120;
-const UNKNOWN_PROTOCOL: &str = "the node does not know this protocol";
 
 /// Address lookup for nodes. It is queried on every dial, so roster changes need no notification.
 pub trait Addresses: Send + Sync + 'static {
@@ -121,12 +116,6 @@ pub enum DialError {
 }
 
 impl DialError {
-    /// Returns whether the node has answered, but is too old for this kind of connection.
-    #[doc(hidden)]
-    pub fn is_unknown_protocol(&self) -> bool {
-        matches!(self, Self::Unreachable { tried, .. } if tried.iter().any(|(_, why)| released::is_unknown_protocol(why)))
-    }
-
     /// Classifies this error for the backoff policy.
     pub(crate) fn failure_kind(&self) -> Failure {
         match self {
@@ -479,9 +468,6 @@ impl Dialler {
                 DialError::WrongKey { at, found: wrong_key.found, is_self }
             }
             None if is_refused_for_capacity(&error) => DialError::Full,
-            None if is_closed_with(&error, TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL)) => {
-                unreachable(UNKNOWN_PROTOCOL.to_owned())
-            }
             None => unreachable(error.to_string()),
         })
     }

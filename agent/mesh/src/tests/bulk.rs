@@ -180,16 +180,5 @@ async fn bulk_connection_needs_a_member_and_a_permitted_address() {
     let elsewhere = [non_member.address().into()];
     let error =
         with_timeout(b.mesh.dial_bulk(a.id, BulkRoute::Only(&elsewhere))).await.unwrap_err();
-    assert!(!error.is_unknown_protocol() && a.bulk.try_recv().is_err(), "{error:?}");
-}
-
-/// A release rejects the bulk protocol as this version rejects another.
-#[tokio::test(start_paused = true)]
-async fn unknown_protocol_is_distinguished_from_an_unreachable_node() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
-    let addresses = [b.address().into()];
-    let dial = a.mesh.pool.dialler.race_addresses(b.id, b"peerage-later", &addresses);
-    assert!(with_timeout(dial).await.unwrap_err().is_unknown_protocol());
+    assert!(a.bulk.try_recv().is_err(), "{error:?}");
 }

@@ -9,6 +9,7 @@ use peerage_host::links::NetworkStateFn;
 use peerage_mesh::Mesh;
 use peerage_model::node_meta::NodeMeta;
 use peerage_types::address::Address;
+use peerage_types::features::Features;
 use peerage_types::identity::Keypair;
 use peerage_types::time::Now;
 use serde_bytes::ByteBuf;
@@ -65,6 +66,7 @@ impl<D> MembershipDeps<D> {
     /// Returns this node's initial metadata.
     pub(super) fn initial_node_meta(&self) -> NodeMeta {
         NodeMeta {
+            features: Some(Features::current()),
             version: Some(self.version.clone()),
             boot: Some(self.boot),
             started_ms: Some(agent_start_time_ms(self.clock.now())),

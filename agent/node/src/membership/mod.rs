@@ -46,7 +46,6 @@ use peerage_mesh::Mesh;
 use peerage_model::guests::Labels;
 use peerage_types::features::Feature;
 use peerage_types::id::{DataCenterId, NodeId};
-use peerage_types::released;
 use tokio::sync::{mpsc, watch};
 
 use crate::admission::PendingAdmissions;
@@ -120,16 +119,10 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Returns whether another member is known to lack a feature. Without the member's metadata,
-    /// only a connected release is recognized.
-    #[doc(hidden)]
+    /// Returns whether another member is known to lack a feature.
     pub fn lacks_feature(&self, node: &NodeId, feature: Feature) -> bool {
         let metadata = self.vitals.all().borrow().clone();
-        if let Some(entry) = metadata.get(node) {
-            return entry.extension.lacks(feature);
-        }
-        let Some(peer) = self.mesh.peer(*node) else { return false };
-        let features = peer.hello.version.as_deref().and_then(released::features);
+        let features = metadata.get(node).and_then(|entry| entry.vitals.features.as_ref());
         features.is_some_and(|features| !features.has(feature))
     }
 

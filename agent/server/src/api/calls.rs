@@ -200,14 +200,6 @@ impl Agent {
         let head = CallHead { asker };
         match timeout(ACCEPT_TIMEOUT, open_call_stream(mesh, *id, &head)).await {
             Ok(Ok(stream)) => Ok(OutgoingCall { stream, node }),
-            Ok(Err(CallOpenError::Unsupported)) => {
-                let message = format!(
-                    "{name} runs an older version, which does not accept this request from \
-                     another node"
-                );
-                Err(ApiError::new(ErrorCode::Refused, message)
-                    .hint(format!("run the command on that host, or upgrade peerage on {name}")))
-            }
             Ok(Err(CallOpenError::Busy)) => {
                 let message = format!("{name} has reached its limit of forwarded calls");
                 Err(ApiError::new(ErrorCode::Busy, message).hint("try again in a moment"))
@@ -306,8 +298,6 @@ fn just_joined_error() -> ApiError {
 
 /// Why a node did not accept a call.
 enum CallOpenError {
-    /// The node's version does not support this kind of call or caller.
-    Unsupported,
     /// The node is at its limit of concurrent calls.
     Busy,
     /// The connection failed.
@@ -327,7 +317,6 @@ async fn open_call_stream(
         Ok(Some(_)) => Ok(tokio::io::join(recv, send)),
         Err(FrameError::Stream(error)) => Err(match error.downcast::<quinn::ReadError>() {
             Ok(quinn::ReadError::Reset(code)) => match StreamCode::from(code.into_inner()) {
-                StreamCode::UnknownKind | StreamCode::Unknown => CallOpenError::Unsupported,
                 StreamCode::Busy => CallOpenError::Busy,
                 _ => CallOpenError::Failed,
             },

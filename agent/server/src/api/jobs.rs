@@ -3,7 +3,7 @@
 use peerage_api::jobs::{CancelTask, FollowTask, TaskCancellation};
 use peerage_api::members::Member;
 use peerage_api::migration::MigrationResult;
-use peerage_api::tasks::{GetTask, Task};
+use peerage_api::tasks::Task;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_jobs::CancelError;
 use peerage_model::access::Caller;
@@ -37,19 +37,7 @@ impl Serve<CancelTask> for Agent {
         let Target::There(node) = self.resolve_target(&member.id)? else {
             return self.cancel_local(caller, request.id).await;
         };
-        let error = match self.ask(caller, node, &request).await {
-            Err(error) if error.code == ErrorCode::NotFound => error,
-            response => return response,
-        };
-        // If the node shows the task, it is the route that was not found.
-        match self.ask_for_task(caller, &member, &GetTask { id: request.id }).await {
-            Some(Ok(_)) => {
-                let name = member.name;
-                let message = format!("{name} runs an older version, which cannot cancel tasks");
-                Err(ApiError::new(ErrorCode::Refused, message))
-            }
-            _ => Err(error),
-        }
+        self.ask(caller, node, &request).await
     }
 }
 
@@ -60,14 +48,7 @@ impl Agent {
         member: &Member,
         request: &FollowTask,
     ) -> ApiResult<Option<TaskEntry>> {
-        let response = match self.ask_for_task(caller, member, request).await {
-            // Version 0.2 can only show a task.
-            Some(Err(error)) if error.code == ErrorCode::NotFound => {
-                let request = GetTask { id: request.id.clone() };
-                self.ask_for_task(caller, member, &request).await
-            }
-            response => response,
-        };
+        let response = self.ask_for_task(caller, member, request).await;
         match (&response, member.id.parse()) {
             (Some(Err(error)), _) if error.code == ErrorCode::Forbidden => return Ok(None),
             // The caller's next list of guests must show what the job has done.

@@ -24,7 +24,7 @@ use peerage_node::node::Node;
 use peerage_swim::isolation::Connectivity;
 use peerage_swim::liveness::{self, State};
 use peerage_types::address::Address;
-use peerage_types::features::{Feature, Features};
+use peerage_types::features::Features;
 use peerage_types::id::NodeId;
 use peerage_types::notice::{ActiveNotices, NoticeTopic, SharedNotice};
 use peerage_types::released;
@@ -40,12 +40,6 @@ impl Serve<ListMembers> for Agent {
 }
 
 impl Agent {
-    /// Returns whether a member is known to lack a feature.
-    pub(super) fn lacks_feature(&self, member: &Member, feature: Feature) -> bool {
-        let Some(membership) = self.node.membership() else { return false };
-        member.id.parse::<NodeId>().is_ok_and(|id| membership.lacks_feature(&id, feature))
-    }
-
     /// Returns the members that the caller may see.
     ///
     /// # Errors
@@ -152,8 +146,8 @@ impl<'a> MembersSnapshot<'a> {
             notice_topics
                 .extend(self.own_notices.active().map(|(topic, _)| topic.as_str().to_owned()));
         } else if let Some(entry) = self.vitals.get(&record.id) {
-            features = entry.extension.features.as_ref().map(Features::names);
-            notice_topics.clone_from(&entry.extension.notice_topics);
+            features = entry.vitals.features.as_ref().map(Features::names);
+            notice_topics = entry.vitals.notice_topics();
         }
         // The notices of an offline member are not shown.
         notice_topics.truncate(member.notices.len());

@@ -21,7 +21,7 @@ use peerage_types::id::NodeId;
 
 use super::agent::run_to_completion;
 use super::failure::require_membership;
-use super::fan_out::{FanOut, MemberError};
+use super::fan_out::FanOut;
 use super::members::list_members;
 use super::{Agent, Serve, Target, VisibilityFilter};
 
@@ -138,8 +138,6 @@ impl Serve<ListMigrations> for Agent {
                         list.migrations.retain(|migration| migration.node_id == member.id);
                         migrations.extend(list.migrations);
                     }
-                    // An older version has no migrations.
-                    Err(MemberError::Failed(error)) if error.code == ErrorCode::NotFound => {}
                     Err(_) => {
                         let requirement = AUDIT.on(Resource::Node(&member.id));
                         if visibility.authorize(requirement).is_ok() {

@@ -156,7 +156,7 @@ fn inherit_scope(
 fn unreported_nodes(fields: &Fields, asked: &BTreeMap<&str, String>) -> Vec<DocumentOnNode> {
     let (state, reason) = match fields.get("disable").is_some_and(|value| value == true) {
         true => (DocumentState::Disabled, None),
-        false => (DocumentState::Unknown, Some("the node does not answer, or runs version 0.1")),
+        false => (DocumentState::Unknown, Some("the node does not answer")),
     };
     let listed = fields.get("nodes").and_then(Value::as_array);
     let listed = listed.map(|nodes| BTreeSet::from_iter(nodes.iter().filter_map(Value::as_str)));

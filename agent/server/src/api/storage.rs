@@ -65,7 +65,7 @@ fn unreported_status(
     let mut fields = effective_fields(path, document, roster);
     let (state, reason) = match fields.remove("disable").is_some_and(|value| value == true) {
         true => (StorageState::Disabled, None),
-        false => (StorageState::Unknown, Some("the node does not answer, or runs version 0.1")),
+        false => (StorageState::Unknown, Some("the node does not answer")),
     };
     let is_named = |member: &&Member| {
         only.is_none_or(|only| only == member.id) && applies_to_node(&fields, roster, &member.id)

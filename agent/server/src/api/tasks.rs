@@ -10,7 +10,6 @@ use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Since};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Caller, Privilege, Resource, decide};
 use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
-use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -65,7 +64,7 @@ impl Serve<ListTasks> for Agent {
             } else {
                 let copy = timeout_at(deadline, self.copied_tasks(id)).await.ok().flatten();
                 missing = may_see_node(visibility, &member)
-                    .then(|| missing_node(self, &member, copy.is_some()));
+                    .then(|| missing_node(&member, copy.is_some()));
                 copy.unwrap_or_default()
             };
             let tasks = records
@@ -268,11 +267,10 @@ fn may_see_node(visibility: &VisibilityFilter, member: &Member) -> bool {
     may(Privilege::MemberAudit) || may(Privilege::EventsAudit)
 }
 
-fn missing_node(agent: &Agent, member: &Member, has_copy: bool) -> MissingNode {
+fn missing_node(member: &Member, has_copy: bool) -> MissingNode {
     let name = &member.name;
-    let message = match agent.lacks_feature(member, Feature::Tasks) {
-        true => format!("{name} runs version 0.1, which records no tasks"),
-        false if has_copy => format!(
+    let message = match has_copy {
+        true => format!(
             "{name} does not answer: only its recent tasks are shown, from a copy on another node"
         ),
         false => format!("{name} does not answer, and no other node has a copy of its tasks"),

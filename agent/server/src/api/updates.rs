@@ -8,7 +8,6 @@ use peerage_api::updates::{GetUpdates, ListUpdates, NODES_TIMEOUT, NodeUpdates};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
 use peerage_model::access::{Caller, Resource};
 use peerage_model::helper::{HostRequest, HostResponse};
-use peerage_types::features::Feature;
 use tokio::time::timeout;
 
 use super::failure::require_membership;
@@ -70,7 +69,7 @@ impl Agent {
         request: &GetUpdates,
     ) -> Vec<NodeUpdates> {
         let mut asked = members.to_vec();
-        asked.retain(|member| !member.is_self && !self.lacks_feature(member, Feature::Rollouts));
+        asked.retain(|member| !member.is_self);
         let others = self.fan_out(caller, asked, LIMITS, |member| GetUpdates {
             node: member.id.clone(),
             ..*request
@@ -93,8 +92,7 @@ impl Agent {
             Some(Err(MemberError::Failed(error))) if error.code != ErrorCode::NodeUnreachable => {
                 unanswered(member, &error.message)
             }
-            Some(Err(_)) => unanswered(member, NO_ANSWER),
-            None => unanswered(member, "the node runs version 0.1: upgrade peerage on it by hand"),
+            Some(Err(_)) | None => unanswered(member, NO_ANSWER),
         };
         members.iter().map(answer).collect()
     }

@@ -13,7 +13,6 @@ use peerage_model::helper::{
 };
 use peerage_model::settings::{TYPE, effective_fields_for_node};
 use peerage_types::id::NodeId;
-use peerage_types::released;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -170,7 +169,7 @@ impl StorageConsumer {
             }
             HostRequest::ActivateDirectory { id, storage, libvirt }
         };
-        let response = timeout(MOUNT_TIMEOUT, request_activation(context, request)).await;
+        let response = timeout(MOUNT_TIMEOUT, context.helper.request_host(&request)).await;
         let activated = |usage, limitation| {
             *self.usage.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
             *self.limitation.lock().unwrap_or_else(PoisonError::into_inner) = limitation;
@@ -264,25 +263,4 @@ pub(super) fn unmount_task_path() -> Path {
 
 pub(super) fn storage_id(path: &Path) -> String {
     path.as_str().strip_prefix(STORAGES).unwrap_or_default().to_owned()
-}
-
-/// Sends a request to the helper. One that was not restarted since 0.3 can only measure an RBD pool.
-async fn request_activation(
-    context: &ApplyContext,
-    request: HostRequest,
-) -> Result<HostResponse, String> {
-    let response = context.helper.request_host(&request).await;
-    let is_unknown = response.as_ref().is_err_and(|why| released::is_unknown_helper_request(why));
-    let HostRequest::ActivateRbd { id, mut volume, data_pool } = request else { return response };
-    if !is_unknown {
-        return response;
-    }
-
-    if let Volume::Rbd { pool, .. } = &mut *volume
-        && let Some(data_pool) = data_pool
-    {
-        *pool = data_pool;
-    }
-    let request = HostRequest::ActivateVolume { id, volume, libvirt: false, is_active: false };
-    context.helper.request_host(&request).await
 }

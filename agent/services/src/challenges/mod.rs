@@ -175,9 +175,6 @@ impl Prover {
         };
         let reply = match timeout(time_limit, asking).await {
             Ok(Ok(bytes)) => Reply::decode(&bytes).map_err(|_| "its reply cannot be read"),
-            Ok(Err(RpcError::Declined(StreamCode::UnknownKind | StreamCode::Unknown))) => {
-                Err("its agent is too old: upgrade it")
-            }
             Ok(Err(_)) | Err(_) => Err("it did not reply in time"),
         };
         reply.unwrap_or_else(|why| Reply::Refused(why.into()))

@@ -33,10 +33,9 @@ impl GuestProblems {
 
 #[cfg(test)]
 mod tests {
-    use peerage_api::vm_backups::BACKUP_NOTICE;
+
     use peerage_node::notices::testing::{emitted_events, notices};
     use peerage_types::notice::SharedNotice;
-    use peerage_types::released;
 
     use super::*;
 
@@ -63,17 +62,5 @@ mod tests {
                 "engines no migration of a VM is in doubt on this node any more"
             ]
         );
-    }
-
-    /// The banner and the doctor of 0.3 recognize notices by their text.
-    #[test]
-    fn notices_about_vms_keep_their_released_text() {
-        for (topic, message) in [
-            (NoticeTopic::Migration, IN_DOUBT_NOTICE),
-            (NoticeTopic::VmRecovery, RECOVERY_NOTICE),
-            (NoticeTopic::VmBackups, BACKUP_NOTICE),
-        ] {
-            assert_eq!(released::notice_topic(&SharedNotice::new(topic, message)), topic.as_str());
-        }
     }
 }

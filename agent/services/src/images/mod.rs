@@ -75,14 +75,7 @@ impl Images {
     pub async fn list(&self, id: &StorageId) -> Result<ImageList, ApiError> {
         let ActiveStorage { location, context } = self.find_storage(id).await?;
         let id = id.as_str().to_owned();
-        let outcome =
-            match self.vms.query(VmRequest::ListAllImages(id.clone()), context.clone()).await {
-                // A helper that has not restarted since an upgrade does not know that request.
-                Err(error) if error.code == ErrorCode::Refused => {
-                    self.vms.query(VmRequest::ListImages(id), context).await
-                }
-                outcome => outcome,
-            };
+        let outcome = self.vms.query(VmRequest::ListAllImages(id), context).await;
         let VmOutcome::Images(all) = outcome? else {
             return Err(unexpected_outcome());
         };

@@ -12,7 +12,6 @@ use peerage_model::resources::gossip::{RecordTable, record_interval};
 use peerage_model::resources::history::{Range, Series};
 use peerage_model::resources::{Figure, Record, node_prefix};
 use peerage_node::membership::Membership;
-use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use rand::seq::IndexedRandom;
 use tokio::sync::mpsc;
@@ -187,17 +186,9 @@ fn may_average(period: Duration, has_changed: bool, members: usize) -> bool {
     !period.is_zero() && (!has_changed || period < record_interval(members) + SAMPLE_INTERVAL)
 }
 
-/// Chooses among the peers that are connected anyway. Version 0.1 does not take part.
+/// Chooses among the peers that are connected anyway.
 fn choose_partner(membership: &Membership) -> Option<NodeId> {
-    let metadata = membership.vitals.all().borrow().clone();
-    let mut peers = membership.members.active_view().alive;
-    peers.retain(|peer| {
-        metadata
-            .get(peer)
-            .and_then(|meta| meta.extension.features.as_ref())
-            .is_some_and(|features| features.has(Feature::Resources))
-    });
-    peers.choose(&mut rand::rng()).copied()
+    membership.members.active_view().alive.choose(&mut rand::rng()).copied()
 }
 
 #[cfg(test)]

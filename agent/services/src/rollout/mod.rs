@@ -18,7 +18,6 @@ use peerage_model::rollout::{Plan, Progress, ROOT, Rollout, RolloutRecords, Roll
 use peerage_model::updates::SHUTDOWN;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
-use peerage_types::features::Feature;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -197,17 +196,9 @@ async fn report_failure(node: &Node, membership: &Membership, mut records: Recor
             |progress| {
                 let failed = progress.current?;
                 let marks = membership.marks();
-                let metadata = membership.vitals.all();
-                let is_old = |node: &_| {
-                    metadata
-                        .borrow()
-                        .get(node)
-                        .is_some_and(|meta| meta.extension.lacks(Feature::Rollouts))
-                };
                 let candidates = membership.members.alive().into_iter().chain([membership.me]);
-                let reporter = candidates.min_by_key(|node| {
-                    (is_old(node), marks.maintenance(node).is_some(), *node == failed, *node)
-                });
+                let reporter = candidates
+                    .min_by_key(|node| (marks.maintenance(node).is_some(), *node == failed, *node));
                 (reporter == Some(membership.me)).then(|| {
                     NoticeText::new(
                         format!("the rollout has stopped at {}", roster.name_of(&failed)),

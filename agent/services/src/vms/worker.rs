@@ -41,12 +41,10 @@ impl QueryLimits {
     /// Returns the semaphore of the storages or the VM that a request is about.
     fn semaphore_for(&self, request: &VmRequest) -> Arc<Semaphore> {
         let key = match request {
-            VmRequest::ListImages(storage) | VmRequest::ListAllImages(storage) => storage.clone(),
+            VmRequest::ListAllImages(storage) => storage.clone(),
             VmRequest::ListDevices => "devices:".to_owned(),
             VmRequest::CheckDisks(location) => format!("disks:{location}"),
-            VmRequest::AddImage { image, .. } | VmRequest::RemoveImage(image) => {
-                image.storage().to_owned()
-            }
+            VmRequest::RemoveImage(image) => image.storage().to_owned(),
             VmRequest::ImportImage(order) => order.storage.clone(),
             VmRequest::Create(_, options) => {
                 let disks = options.disks.iter().filter_map(|disk| disk.storage.as_deref());

@@ -78,10 +78,6 @@ impl Side<'_> {
     fn remove_source_metadata(&self, spec: &VmSpec, skipped_disks: Vec<Disk>) -> Result<()> {
         let mut used_by_new_owner = self.spec_on_shared_storages(spec);
         used_by_new_owner.disks.extend(skipped_disks);
-        // A VM with failover never goes to 0.3, and a takeover needs the record if its target dies.
-        if spec.failover.is_none() {
-            ownership::release(self.worker, &used_by_new_owner)?;
-        }
         ownership::remove_stale(self.worker, spec, Some(&used_by_new_owner))?;
         dependents::release(spec, Some(&used_by_new_owner))
     }

@@ -40,10 +40,10 @@ pub(super) enum Message {
         checks: MigrationChecks,
         copied: BTreeSet<u8>,
         shared: BTreeSet<String>,
-        /// The newest format of a spec that the target can store. 0.3 does not send it.
+        /// The newest format of a spec that the target can store. A source of 0.4 requires it.
         #[serde(default)]
         newest_format: Option<u32>,
-        /// Whether the target has read the offer's snapshots. 0.3 ignores them.
+        /// Whether the target has read the offer's snapshots. A source of 0.4 requires it.
         #[serde(default)]
         takes_snapshots: bool,
         /// The target, as the lease record of a VM with failover will name it.

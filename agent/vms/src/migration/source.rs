@@ -14,7 +14,6 @@ use peerage_guest::vm::{
 };
 use peerage_vm::Result;
 use peerage_vm::failover::LeaseOwner;
-use peerage_vm::format::FIRST_FORMAT;
 use peerage_vm::migration::{Offer, advance};
 use rustix::fs::OFlags;
 use tracing::warn;
@@ -124,28 +123,14 @@ fn negotiate(worker: &Worker, link: &Link, vm: &Vm, departure: &Departure) -> Re
         checks: target_checks,
         copied: disks_to_copy,
         shared: shared_storages,
-        newest_format,
-        takes_snapshots,
         lease_owner,
+        ..
     } = answer
     else {
         return Err(answer.into_error());
     };
     drop(probes);
 
-    // 0.3 ignores the offer's format, and would drop the fields that it does not know.
-    if newest_format.is_none() && offer.format > FIRST_FORMAT {
-        results.push(CheckKind::Versions.failed(
-            "the target runs an older version, which cannot store all settings of this VM: \
-             upgrade it",
-        ));
-    }
-    if !takes_snapshots && !offer.snapshots.is_empty() {
-        results.push(CheckKind::Snapshots.failed(
-            "the target runs an older version, which cannot take snapshots over: upgrade it, or \
-             remove them",
-        ));
-    }
     if let Err(why) = check_disks_can_be_deleted(worker, &offer.spec, &disks_to_copy) {
         results.push(CheckKind::LinkedClones.failed_with(&why));
     }

@@ -12,8 +12,6 @@ use crate::error::AtPath as _;
 use crate::storage::{dependents, files, image_files, locations};
 use crate::worker::Worker;
 
-/// The images that VMs use, which are all that version 0.3 can read.
-pub(crate) const FOR_VMS: &[StorageUse] = &[StorageUse::DiskImages, StorageUse::Isos];
 pub(crate) const ALL_KINDS: &[StorageUse] =
     &[StorageUse::DiskImages, StorageUse::Isos, StorageUse::ContainerImages];
 

@@ -4,10 +4,8 @@ use peerage_vm::Result;
 use peerage_vm::ownership::Ownership;
 use peerage_vm::spec::VmSpec;
 
-use super::local::{self, LocalOwnership};
-use super::parts;
-use super::reading::{Location, Records, volumes_by_location};
-use crate::storage_driver::{IfExists, PartName};
+use super::local::{self};
+use super::reading::{Records, volumes_by_location};
 use crate::worker::Worker;
 
 /// Cleans up the locations in which `former` has a disk and `current` has none. Removes the records
@@ -36,27 +34,6 @@ pub(crate) fn remove_stale(
             }
         }
         worker.driver(volume).remove_spec_copy(id)?;
-    }
-    Ok(())
-}
-
-/// Removes this host's generation after a migration. A target on 0.3 would neither replace the
-/// record nor ever delete the secrets.
-pub(crate) fn release(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let id = &spec.id;
-    let _lock = local::lock(&worker.state, id)?;
-    let own_generation = LocalOwnership::read(&worker.state, id)?.generation;
-    let records = Records::read(worker.drivers.as_ref(), id, &spec.disks).complete()?;
-    if own_generation == 0 || records.highest_generation() != own_generation {
-        return Ok(());
-    }
-
-    let marker = PartName::new(own_generation, parts::RELEASED);
-    for Location { store, parts: names, .. } in &records.locations {
-        store.write(&marker, &[], IfExists::Replace)?;
-        for name in names.iter().filter(|name| **name != marker) {
-            store.remove(name)?;
-        }
     }
     Ok(())
 }

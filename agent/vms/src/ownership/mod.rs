@@ -9,7 +9,7 @@
 //! | `owner` | The record. Creating it fails if it exists, so one host wins each generation. |
 //! | `secrets-DIGEST` | The UEFI variables, the TPM's state and the cloud-init login. |
 //! | `snapshot-...` | The hardware at the time of a snapshot. |
-//! | `released` | Nothing. It keeps the generation while a node of 0.3 owns the VM. |
+//! | `released` | Nothing. A node of 0.4 leaves it after a migration, to keep the generation. |
 //!
 //! On a shared storage, the parts with secrets are encrypted, and their names end in the key's ID.
 //!
@@ -32,7 +32,7 @@ pub(crate) mod reading;
 mod stamps;
 mod writing;
 
-pub(crate) use self::cleanup::{release, remove_stale};
+pub(crate) use self::cleanup::remove_stale;
 pub(crate) use self::disk_changes::{check_recordable, record_disks};
 use self::reading::has_only_rbd_records;
 pub(crate) use self::reading::{check_may_delete, check_may_use, check_not_lost};

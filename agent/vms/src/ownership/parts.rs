@@ -16,7 +16,6 @@ use crate::storage_driver::OWNER_PART;
 use crate::worker::Worker;
 
 pub(super) const RECORD: &str = OWNER_PART;
-pub(super) const RELEASED: &str = "released";
 pub(crate) const SECRETS_PREFIX: &str = "secrets-";
 
 /// What a VM needs besides its spec and its disks.

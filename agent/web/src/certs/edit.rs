@@ -10,7 +10,7 @@ use peerage_api::certs::{
 use peerage_model::certs::CERTS as ROOT;
 
 use super::status::render_error_paragraph;
-use super::submission::{CertEditQuery, read_form, section_of};
+use super::submission::{CertEditQuery, section_of};
 use super::{ACCOUNTS, CA, CERTS, PLUGINS, item_path, modify_privilege};
 use crate::form::{Button, Draft, FormErrors, FormPage, render_changes};
 use crate::menu::Page;
@@ -41,7 +41,7 @@ pub(super) async fn handle_cert_form(
     view: View,
     Form(pairs): Form<Vec<(String, String)>>,
 ) -> Response {
-    let (mut draft, button) = read_form(ROOT, pairs, Button::Review);
+    let (mut draft, button) = Draft::submitted(section_of(ROOT), &pairs);
     let page = form_page(&view, &draft).await;
     let name = draft.id.clone();
     let current =

@@ -8,12 +8,10 @@ use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::certs::{DnsProvider, PLUGINS as ROOT};
 
-use super::provider::find_plugin;
+use super::provider::{self, find_plugin};
 use super::status::render_preflight_results;
-use super::submission::{CertEditQuery, read_form, section_of};
-use super::{
-    CERTS, CertConfirmation, PLUGINS, item_path, modify_privilege, provider, render_certs_tab,
-};
+use super::submission::{CertEditQuery, section_of};
+use super::{CERTS, CertConfirmation, PLUGINS, item_path, modify_privilege, render_certs_tab};
 use crate::form::{Button, Draft, FormErrors, FormPage, render_review, render_summary, type_label};
 use crate::input::Input;
 use crate::layout::Confirmation;
@@ -81,7 +79,7 @@ fn render_plugin_types(view: &View) -> Markup {
 }
 
 pub(super) async fn save_plugin(view: View, Form(pairs): Form<Vec<(String, String)>>) -> Response {
-    let (mut draft, button) = read_form(ROOT, pairs, Button::Save);
+    let (mut draft, button) = Draft::submitted(section_of(ROOT), &pairs);
     let page = FormPage::new(Page::Certs, FORM, PLUGINS);
     if button == Button::Edit {
         return page.render(&view, &draft, &FormErrors::default()).await;

@@ -51,8 +51,6 @@ pub(crate) struct Draft {
     pub(super) inputs: Inputs,
     /// The values when the form was opened. A secret is `null`.
     pub(super) stored: Fields,
-    /// The changes of a form of version 0.1, which take the place of those in the inputs.
-    pub(crate) given_changes: Option<Changes>,
     /// The field that gets the focus.
     pub(crate) focus: Option<String>,
 }
@@ -73,7 +71,6 @@ impl Draft {
             inputs: Inputs::default(),
             stored: Fields::new(),
             focus: None,
-            given_changes: None,
         };
         for (name, text) in suggestions {
             match draft.rules().into_iter().find(|rule| rule.name == name && !rule.secret) {
@@ -141,15 +138,6 @@ impl Draft {
         }
     }
 
-    /// Replaces the inputs of a field with those that show `value`.
-    pub(crate) fn set_value(&mut self, field: &str, value: Value) {
-        let Some(rule) = self.rule_at(field) else { return };
-        self.inputs.0.retain(|(name, _)| {
-            name.split('.').next() != Some(field) && !name.ends_with(&format!("_scope.{field}"))
-        });
-        self.inputs.encode(field, rule, &rule.kind.coerce(value));
-    }
-
     /// Returns the path of the document.
     pub(crate) fn path(&self) -> String {
         match self.section.id {
@@ -186,8 +174,8 @@ impl Draft {
 
     /// Returns the fields that the user changed, in their stored spelling.
     pub(crate) fn changes(&self, current: &Fields) -> Changes {
-        let mut changes = self.given_changes.clone().unwrap_or_default();
-        for rule in self.rules().into_iter().filter(|_| self.given_changes.is_none()) {
+        let mut changes = Changes::default();
+        for rule in self.rules() {
             let mut before = Inputs::default();
             if let Some(value) =
                 self.stored.get(rule.name).filter(|_| !self.has_stored_secret(rule))
@@ -235,11 +223,9 @@ impl Draft {
 
     /// Returns whether someone else has written any of the changed fields.
     pub(crate) fn has_overtaken(&self, changes: &Changes, current: &Fields) -> bool {
-        self.given_changes.is_none()
-            && self
-                .rules()
-                .into_iter()
-                .any(|rule| changes.contains(rule.name) && self.is_overtaken(rule, current))
+        self.rules()
+            .into_iter()
+            .any(|rule| changes.contains(rule.name) && self.is_overtaken(rule, current))
     }
 
     /// Takes the current values of the changed fields as the starting point, once the user saw them.

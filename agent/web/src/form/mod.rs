@@ -17,7 +17,7 @@ mod widgets;
 pub(super) use self::display::{
     describe_field, describe_value, field_label, render_summary, type_label,
 };
-pub(super) use self::draft::{Button, Changes, Draft};
+pub(super) use self::draft::{Button, Draft};
 pub(super) use self::errors::FormErrors;
 pub(super) use self::page::{FormPage, render_stages};
 pub(super) use self::refusals::render_refusals;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use peerage_api::ApiResult;
 use peerage_api::guests::{Action, Guest, PowerGuest, Powered, StartPowerTask};
 use peerage_api::jobs::FollowTask;
 use peerage_api::tasks::TaskStatus;
-use peerage_api::{ApiResult, ErrorCode};
 use peerage_base::task::spawn;
 use peerage_model::access::Caller;
 use peerage_server::api::Agent;
@@ -50,16 +50,7 @@ pub(super) async fn run_on_one_guest(
     let read_only = false;
     let caller = view.authorized_caller(read_only)?;
     let request = StartPowerTask::from(power_request(guest, action, operation));
-    let task = match view.agent.serve_form(&caller, request).await {
-        Ok(started) => started.task,
-        // The node is too old for tasks.
-        Err(error) if error.code == ErrorCode::NotFound => {
-            let guests = std::slice::from_ref(guest);
-            let mut outcomes = run_power_action(view, action, guests, operation, wait_max).await;
-            return outcomes.remove(&0).transpose().map(|_| None);
-        }
-        Err(error) => return Err(error),
-    };
+    let task = view.agent.serve_form(&caller, request).await?.task;
     match timeout(wait_max, wait_for_outcome(&view.agent, &caller, &task)).await {
         Ok(Some(Err(error))) => Err(error),
         Ok(Some(Ok(_))) if action != Action::Restart => Ok(None),
@@ -116,19 +107,13 @@ fn concurrency(view: &View) -> usize {
     }
 }
 
-/// Starts an action as a task, and waits for its outcome. If the node is too old for tasks, or the
+/// Starts an action as a task, and waits for its outcome. If the
 /// task cannot be followed, this falls back to a plain request that waits for the action. The
 /// operation ID keeps the action from running twice.
 async fn run_as_task(agent: &Agent, caller: &Caller, request: PowerGuest) -> ApiResult<Powered> {
-    match agent.serve_form(caller, StartPowerTask::from(request.clone())).await {
-        Ok(started) => {
-            if let Some(outcome) = wait_for_outcome(agent, caller, &started.task).await {
-                return outcome;
-            }
-        }
-        // The node is too old for tasks.
-        Err(error) if error.code == ErrorCode::NotFound => {}
-        Err(error) => return Err(error),
+    let started = agent.serve_form(caller, StartPowerTask::from(request.clone())).await?;
+    if let Some(outcome) = wait_for_outcome(agent, caller, &started.task).await {
+        return outcome;
     }
     agent.serve_form(caller, request).await
 }

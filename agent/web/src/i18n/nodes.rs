@@ -4,8 +4,8 @@ texts! {
     /// Messages for the node list, the page of one node and the node actions.
     Nodes {
         filter:
-            "state:down, tag:rack1, version:0.1, path:via, a name or an address",
-            "state:down、tag:rack1、version:0.1、path:via、名稱或位址";
+            "state:down, tag:rack1, version:0.5, path:via, a name or an address",
+            "state:down、tag:rack1、version:0.5、path:via、名稱或位址";
         filter_label: "Filter the nodes", "篩選節點";
         apply: "Filter", "篩選";
         matching(usize, usize):

@@ -11,7 +11,7 @@ texts! {
         year: "Year", "年";
         no_data: "No data", "沒有資料";
         partial: "The node does not respond, so these graphs show the hour before it was last heard.", "節點沒有回應，因此圖表顯示最後連線前的一小時。";
-        unavailable: "The node does not respond, or runs version 0.1.", "節點沒有回應，或執行 0.1 版。";
+        unavailable: "The node does not respond.", "節點沒有回應。";
         usage: "Resource usage", "資源用量";
         cpu: "CPU", "CPU";
         io_wait: "IO wait", "IO 等待";

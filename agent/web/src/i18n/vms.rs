@@ -112,8 +112,6 @@ texts! {
             reporting and a generation ID, and Windows has Hyper-V's timers. Its disks and network \
             devices keep their places.",
             "下次啟動起，虛擬機會有 I/O 執行緒、原生 I/O、閒置分頁回報與世代 ID，Windows 還會有 Hyper-V 計時器。硬碟與網路裝置的位置不變。";
-        upgrade_limit: "Nodes of version 0.3 can then neither run it nor restore its new backups.",
-            "之後 0.3 版的節點無法執行此虛擬機，也無法還原其新的備份。";
         add_card: "Add network device", "新增網路裝置";
         grow: "Grow", "擴大";
         new_size: "New size", "新的大小";

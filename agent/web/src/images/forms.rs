@@ -2,9 +2,7 @@
 
 use maud::{Markup, html};
 use peerage_api::images::catalog::CATALOG;
-use peerage_api::images::{
-    Checksum, DownloadImage, ImageLocation, UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES,
-};
+use peerage_api::images::{DownloadImage, ImageLocation, UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ROOT};
 use serde::Deserialize;
@@ -27,16 +25,13 @@ pub(super) struct DownloadForm {
 
 impl DownloadForm {
     pub(super) fn to_request(&self, storage: &str, node: Option<String>) -> DownloadImage {
-        // An older node knows only the field for a SHA-256.
-        let is_sha256 = self.sha256.parse::<Checksum>().is_ok_and(|checksum| !checksum.is_sha512());
-        let checksum = non_empty(&self.sha256);
         DownloadImage {
             node,
             storage: storage.to_owned().into(),
             url: non_empty(&self.catalog).unwrap_or_else(|| self.url.clone()),
             name: non_empty(&self.name),
-            sha256: checksum.clone().filter(|_| is_sha256),
-            checksum: checksum.filter(|_| !is_sha256),
+            sha256: None,
+            checksum: non_empty(&self.sha256),
             replace: self.replace.is_some(),
         }
     }

@@ -227,7 +227,7 @@ async fn running_tasks(view: &View) -> Option<Vec<Task>> {
     view.query_value("open")?;
     let status = Some(TaskStatus::Running);
     let limit = NonZeroU32::new(BAR_TASKS);
-    // Without a time limit, a node of version 0.2 would read its whole log.
+    // Without a time limit, each node would search its whole log.
     let request = ListTasks { status, limit, since: "24h".parse().ok(), ..ListTasks::default() };
     Some(view.call(request).await.ok()?.tasks)
 }

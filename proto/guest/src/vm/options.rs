@@ -87,17 +87,6 @@ impl VmOptions {
         let further = self.cds.iter().filter_map(|cd| cd.iso.as_ref());
         self.iso.iter().chain(&self.drivers).chain(further)
     }
-
-    /// Returns whether it has hardware options that version 0.3 does not know.
-    pub fn has_new_hardware(&self) -> bool {
-        !self.hardware.is_empty()
-            || self.hardware_revision.is_some()
-            || self.drivers.is_some()
-            || !self.cds.is_empty()
-            || !self.devices.is_empty()
-            || self.disks.iter().any(DiskOptions::has_settings)
-            || self.nets.iter().flatten().any(NicOptions::has_settings)
-    }
 }
 
 /// The operating system of a VM.
@@ -323,32 +312,6 @@ impl VmChanges {
     pub fn cd_images(&self) -> impl Iterator<Item = &ImageRef> {
         let drives = self.add_cds.iter().chain(self.set_cds.iter().map(|change| &change.to));
         self.iso.iter().chain(drives.filter_map(|cd| cd.iso.as_ref()))
-    }
-
-    /// Returns whether it has hardware options that version 0.3 does not know.
-    pub fn has_new_hardware(&self) -> bool {
-        let mut nics = self.add_nets.iter().chain(self.set_nets.iter().map(|change| &change.to));
-        !self.hardware.is_empty()
-            || self.firmware.is_some()
-            || self.upgrade_hardware
-            || !self.set_disks.is_empty()
-            || !self.add_cds.is_empty()
-            || !self.set_cds.is_empty()
-            || !self.remove_cds.is_empty()
-            || !self.add_devices.is_empty()
-            || !self.remove_devices.is_empty()
-            || self.add_disks.iter().any(DiskOptions::has_settings)
-            || nics.any(NicOptions::has_settings)
-    }
-
-    /// Returns whether it needs a node and a helper with the feature `plug`.
-    pub fn needs_live_changes(&self) -> bool {
-        self.name.is_some()
-            || self.notes.is_some()
-            || self.revert
-            || self.no_hotplug
-            || self.startup.is_some()
-            || !self.move_disks.is_empty()
     }
 
     /// Returns whether it needs a node and a helper with the feature `ha`.

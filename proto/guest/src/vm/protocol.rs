@@ -29,7 +29,7 @@ use super::ownership::{OwnerReport, OwnershipRequest, StoredVm};
 use super::passthrough::HostDevices;
 use super::size::ByteSize;
 use super::snapshot::{SnapshotChange, SnapshotList};
-use super::storage::{StorageBackend, VmStorage};
+use super::storage::VmStorage;
 use super::usage::{RelocationStep, VmUsage};
 
 /// Maximum length of a frame's data, in bytes.
@@ -71,18 +71,7 @@ pub struct VmContext {
     pub record_keys: RecordKeys,
 }
 
-impl VmContext {
-    /// Returns it as version 0.3 reads it, unless it has no ZFS or RBD storage.
-    pub fn without_volume_storages(&self) -> Option<Self> {
-        let mut reduced = self.clone();
-        for storage in &mut reduced.storages {
-            if matches!(storage.backend, StorageBackend::Zfs { .. } | StorageBackend::Rbd(_)) {
-                storage.backend = StorageBackend::Unsupported;
-            }
-        }
-        (reduced != *self).then_some(reduced)
-    }
-}
+impl VmContext {}
 
 /// An image that is not on this node yet. Its sizes are zero if they are unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,8 +121,6 @@ pub enum VmRequest {
     /// Ends the management of an adopted VM, with the same permit, and returns [`VmOutcome::Vm`].
     UndoAdoption(VmId),
     /// Returns [`VmOutcome::Images`] for the storage with this ID.
-    ListImages(String),
-    /// The same with the images of containers.
     ListAllImages(String),
     /// Makes the images on a storage private that an earlier release has stored. Returns
     /// [`VmOutcome::Images`] with those that have to stay public for now.
@@ -148,15 +135,6 @@ pub enum VmRequest {
     /// Writes the SHA-256 of an image in hex, and then its data, to the socket of a
     /// [`VmEvent::Stream`]. Returns [`VmOutcome::Image`].
     SendImage(ImageRef),
-    /// What an agent of 0.3 sends instead of a verbatim `ImportImage`.
-    AddImage {
-        /// Where it goes.
-        image: ImageRef,
-        /// Its size in bytes, if that is known.
-        size: Option<u64>,
-        /// The SHA-256 that it must have, in hex.
-        sha256: Option<String>,
-    },
     /// Deletes an image, and returns [`VmOutcome::Image`].
     RemoveImage(ImageRef),
     /// Finishes or undoes what dead workers have left, and returns [`VmOutcome::Recovered`].
@@ -234,15 +212,13 @@ impl VmRequest {
             | Self::ListDevices
             | Self::Ownership(_)
             | Self::Failover(_) => Some(Kind::Vm),
-            Self::ListImages(_)
-            | Self::ListAllImages(_)
+            Self::ListAllImages(_)
             | Self::ProtectImages(_)
             | Self::ListUsage
             | Self::ObserveHost
             | Self::CheckDisks(_)
             | Self::ImportImage(_)
             | Self::SendImage(_)
-            | Self::AddImage { .. }
             | Self::RemoveImage(_)
             | Self::Recover
             | Self::Receive(_)
@@ -264,43 +240,6 @@ impl VmRequest {
         matches!(self, Self::Backup(BackupRequest::RestoreFrom(..) | BackupRequest::Send(_)))
     }
 
-    /// Returns whether it has cloud-init options that 0.3 refuses.
-    pub fn has_new_cloud_init_options(&self) -> bool {
-        match self {
-            Self::Create(_, options) => options.cloud_init.raw_user_data,
-            Self::Clone(.., options) => options.cloud_init.raw_user_data,
-            Self::Change(_, changes) => changes.changes_cloud_init(),
-            _ => false,
-        }
-    }
-
-    /// Returns whether it has hardware options that version 0.3 does not know.
-    pub fn has_new_hardware(&self) -> bool {
-        match self {
-            Self::Create(_, options) => options.has_new_hardware(),
-            Self::Change(_, changes) => changes.has_new_hardware(),
-            Self::AdjustBalloons => true,
-            _ => false,
-        }
-    }
-
-    /// Returns whether it needs a helper with the feature `plug`.
-    pub fn needs_live_changes(&self) -> bool {
-        match self {
-            Self::Change(_, changes) => changes.needs_live_changes(),
-            Self::Backup(request) => request.single_disk().is_some(),
-            _ => false,
-        }
-    }
-
-    /// Returns whether it needs a helper with the feature `ha`.
-    pub fn needs_failover(&self) -> bool {
-        match self {
-            Self::Change(_, changes) => changes.changes_failover(),
-            _ => matches!(self, Self::Failover(_)),
-        }
-    }
-
     /// Returns whether it changes nothing.
     pub fn is_read_only(&self) -> bool {
         matches!(
@@ -310,7 +249,6 @@ impl VmRequest {
                 | Self::ObserveHost
                 | Self::CheckDisks(_)
                 | Self::Show(_)
-                | Self::ListImages(_)
                 | Self::ListAllImages(_)
                 | Self::SendImage(_)
                 | Self::ListUsage

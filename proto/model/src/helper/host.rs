@@ -20,9 +20,7 @@ use crate::updates::{JobStatus, UpdateReport};
 pub enum HostRequest {
     /// Report whether network changes are allowed.
     CheckNetwork,
-    /// Reports the health of the host's disks and ZFS pools.
-    CheckDisks,
-    /// Like [`CheckDisks`](Self::CheckDisks), with their counters.
+    /// Reports the health of the host's disks and ZFS pools, with their counters.
     #[doc(hidden)]
     CheckDisksWithCounters,
     /// Lists which capabilities the allowlist enables.
@@ -61,10 +59,7 @@ pub enum HostRequest {
     },
     /// Reports on the job with this ID.
     CheckJob(String),
-    /// Writes a backup to a storage, and deletes the oldest ones. The helper first answers
-    /// [`HostResponse::Allowed`], then reads the file from the connection.
-    StoreBackup(BackupUpload),
-    /// Like [`StoreBackup`](Self::StoreBackup), but keeps every backup younger than this many seconds.
+    /// Stores the backup that follows the request. It keeps every backup younger than this many seconds.
     #[doc(hidden)]
     StoreBackupKeeping(BackupUpload, u64),
     /// Reads the journal of the agent's own unit.

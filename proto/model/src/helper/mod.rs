@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::guests::{PowerOrder, PowerOutcome, Source};
+use crate::guests::Source;
 
 pub use certs::{CertFiles, DnsChange, check_webroot_file};
 pub use files::{FileAttributes, FilesOutcome, FilesRequest, GeneratedFile};
@@ -49,10 +49,6 @@ pub enum Request {
         #[serde(default)]
         loads: Option<PathBuf>,
     },
-    /// Replace the entire contents of a file.
-    Write(NewFile),
-    /// Report whether [`Write`](Self::Write) would change anything.
-    Compare(NewFile),
     /// Apply a settings section to the host, if root has enabled that.
     Follow {
         /// The name of the section.
@@ -102,13 +98,6 @@ pub enum Request {
         /// The engine's path in the agent's configuration. It must match the path in the allowlist.
         place: Option<PathBuf>,
     },
-    /// Start or stop a guest of an allowlisted engine.
-    Power {
-        /// The action to perform.
-        order: PowerOrder,
-        /// The engine's path in the agent's configuration. It must match the path in the allowlist.
-        place: Option<PathBuf>,
-    },
 }
 
 /// Named text content.
@@ -150,8 +139,6 @@ pub enum HelperResponse {
         /// For a file: whether its previous contents differed.
         changed: bool,
     },
-    /// The result of a power request: how far the engine got, or its error message.
-    Taken(Result<PowerOutcome, String>),
     /// Root has not enabled this feature.
     Off,
     /// The request failed, for the given reason.

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::NodeMeta;
-use super::extension::MetaExtension;
 
 /// Maximum size of a signed record, in bytes.
 pub const RECORD_BYTES_MAX: usize = 4096;
@@ -52,7 +51,6 @@ pub(super) struct SignedNodeMeta {
     pub(super) node: NodeId,
     pub(super) version: MetaVersion,
     pub(super) meta: Arc<NodeMeta>,
-    pub(super) extension: Arc<MetaExtension>,
     /// The signature followed by the encoded body.
     pub(super) bytes: ByteBuf,
 }
@@ -92,8 +90,7 @@ impl SignedNodeMeta {
         let Body { datacenter, node, moment: version, facts } = body;
         let meta =
             NodeMeta::read(facts.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        let extension = Arc::new(MetaExtension::read(&facts, &meta));
-        Ok(Self { datacenter, node, version, meta: Arc::new(meta), extension, bytes })
+        Ok(Self { datacenter, node, version, meta: Arc::new(meta), bytes })
     }
 
     /// Returns whether the record carries a valid signature of its node.

@@ -13,12 +13,10 @@ use std::time::Duration;
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
-use peerage_types::notice::NoticeTopic;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::NodeMeta;
-use super::extension::{MetaExtension, own_facts};
 use super::record::{MetaVersion, SignedNodeMeta};
 
 /// Maximum size of a message, in bytes.
@@ -127,7 +125,7 @@ impl NodeMetaTable {
     /// Creates the table for the node with this key, with `own` as its metadata. `boot` is the
     /// number of times that its agent has started.
     pub fn new(key: Keypair, datacenter: DataCenterId, boot: u64, own: &NodeMeta) -> Self {
-        let facts = own_facts(own, &[]);
+        let facts = own.facts();
         let own =
             SignedNodeMeta::sign(&key, datacenter, MetaVersion { boot, count: 1 }, facts.clone());
         let members = BTreeMap::new();
@@ -152,13 +150,7 @@ impl NodeMetaTable {
 
     /// Updates this node's metadata. No new record is signed if the facts are unchanged.
     pub fn set_own_metadata(&mut self, own: &NodeMeta) {
-        self.set_own_with_topics(own, &[]);
-    }
-
-    /// Like [`set_own_metadata`](Self::set_own_metadata), with the topic of each notice.
-    #[doc(hidden)]
-    pub fn set_own_with_topics(&mut self, own: &NodeMeta, topics: &[NoticeTopic]) {
-        let facts = own_facts(own, topics);
+        let facts = own.facts();
         if self.facts != facts {
             self.facts = facts;
             self.renew();
@@ -188,12 +180,6 @@ impl NodeMetaTable {
     /// Returns the other members' metadata, each with its last-seen time.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &Arc<NodeMeta>, Duration)> {
         self.stored.iter().map(|(node, known)| (*node, &known.record.meta, known.last_seen))
-    }
-
-    /// Returns the features and the topics in a member's record.
-    #[doc(hidden)]
-    pub fn extension(&self, node: &NodeId) -> Option<&Arc<MetaExtension>> {
-        self.stored.get(node).map(|known| &known.record.extension)
     }
 
     /// Returns when a node was last heard from.
@@ -444,6 +430,8 @@ mod tests {
     #[test]
     fn wire_format_matches_golden_file() {
         let vitals = NodeMeta {
+            features: None,
+            topics: Vec::new(),
             guests: None,
             version: Some("1.0.0".into()),
             name: Some("pve-1".into()),

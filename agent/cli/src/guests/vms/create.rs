@@ -199,7 +199,7 @@ pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Con
     let source = with_node(&args.guest, Risk::Harmless, client).await?;
     let (node, uuid) = select_vm(&source, client).await?;
     let NewVmName { node: target, name } = args.name;
-    // A node of version 0.3 refuses any target, even itself.
+    // A clone on the source's node needs no migration.
     let target = target.filter(|target| !source.starts_with(&format!("{target}/")));
 
     // Without either flag, the node decides whether the clone is linked.

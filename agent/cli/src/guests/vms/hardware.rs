@@ -84,7 +84,7 @@ fn add_container_rows(table: &mut Table, vm: &VmDetails, container: &ContainerDe
 
 fn add_vm_rows(table: &mut Table, vm: &VmDetails) {
     let mut add = |label: &str, value: &str| table.add_row([label, value]);
-    // The machine type, KVM and the TPM have rows of their own, which nodes of 0.3 can fill too.
+    // The machine type, KVM and the TPM have rows of their own.
     let own_rows = [HardwareItem::Machine, HardwareItem::Kvm, HardwareItem::Tpm];
     for field in VM_FIELDS.iter().filter(|field| !own_rows.contains(&field.item)) {
         if let Some(value) = field.control.notable((field.get)(vm)) {

@@ -17,14 +17,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerage_base::task::spawn;
 use peerage_model::node_meta::{
-    InvalidMessage, MetaExchangeOutcome, MetaExtension, NodeMeta, NodeMetaTable, RETENTION,
+    InvalidMessage, MetaExchangeOutcome, NodeMeta, NodeMetaTable, RETENTION,
 };
 use peerage_model::resources::deadband::has_usage_changed;
 use peerage_swim::overlay::ActiveView;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
-use peerage_types::notice::{ActiveNotices, NoticeTopic};
+use peerage_types::notice::ActiveNotices;
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use rand::seq::IndexedRandom;
 use tokio::sync::{mpsc, watch};
@@ -104,9 +104,6 @@ pub struct ReceivedMessage {
 pub struct NodeMetaEntry {
     /// The metadata.
     pub vitals: Arc<NodeMeta>,
-    /// The node's features, and the topics of its notices.
-    #[doc(hidden)]
-    pub extension: Arc<MetaExtension>,
     /// The record's age when it was published here, and the time of publishing.
     age_at_publish: Duration,
     published_at: Instant,
@@ -122,17 +119,10 @@ impl NodeMetaEntry {
 /// The known metadata of all other members.
 pub type AllNodeMeta = Arc<BTreeMap<NodeId, NodeMetaEntry>>;
 
-/// This node's metadata. The topics share its channel, so that they always match its notices.
-#[derive(Debug)]
-struct OwnMeta {
-    meta: NodeMeta,
-    notice_topics: Vec<NoticeTopic>,
-}
-
 /// A handle to the metadata task. The task ends when all handles are dropped.
 #[derive(Debug, Clone)]
 pub struct NodeMetaHandle {
-    own: watch::Sender<OwnMeta>,
+    own: watch::Sender<NodeMeta>,
     all: watch::Receiver<AllNodeMeta>,
     subset_size: watch::Receiver<usize>,
     /// Keeps the task running: the channel closes when the last handle is dropped. Sending on it
@@ -155,7 +145,7 @@ impl NodeMetaHandle {
         let me = key.node_id();
         let table = NodeMetaTable::new(key, datacenter, boot, &own);
         let output = (own.clone(), Instant::now());
-        let (own, own_rx) = watch::channel(OwnMeta { meta: own, notice_topics: Vec::new() });
+        let (own, own_rx) = watch::channel(own);
         let (all_tx, all) = watch::channel(AllNodeMeta::default());
         let (circle_tx, circle) = watch::channel(0);
         let (alive, handles) = mpsc::channel(1);
@@ -188,26 +178,30 @@ impl NodeMetaHandle {
     /// Updates this node's metadata. Nothing is sent if it is unchanged.
     pub fn update(&self, change: impl FnOnce(&mut NodeMeta)) {
         self.own.send_if_modified(|own| {
-            let before = own.meta.clone();
-            change(&mut own.meta);
-            own.meta != before
+            let before = own.clone();
+            change(own);
+            *own != before
         });
     }
 
     /// Updates the notices in this node's metadata.
     pub(super) fn share_notices(&self, active: &ActiveNotices) {
         let notices = active.to_shared();
+        let mut topics = Vec::new();
+        if active.active().any(|(topic, _)| topic.as_str() != topic.kind()) {
+            topics.extend(active.active().map(|(topic, _)| topic.as_str().to_owned()));
+        }
         self.own.send_if_modified(|own| {
-            let has_changed = own.meta.notices != notices;
-            own.meta.notices = notices;
-            own.notice_topics = active.active().map(|(topic, _)| topic).collect();
+            let has_changed = own.notices != notices || own.topics != topics;
+            own.notices = notices;
+            own.topics = topics;
             has_changed
         });
     }
 
     /// Returns this node's metadata.
     pub fn own(&self) -> NodeMeta {
-        self.own.borrow().meta.clone()
+        self.own.borrow().clone()
     }
 
     /// Returns a watch channel of the other members' metadata.
@@ -245,7 +239,7 @@ struct NodeMetaTask<M> {
     started: Instant,
     transport: M,
     members: watch::Receiver<BTreeSet<NodeId>>,
-    own: watch::Receiver<OwnMeta>,
+    own: watch::Receiver<NodeMeta>,
     /// Token buckets for the accepted senders: this node's peer subset, and nodes whose subset may
     /// include this node.
     rate_limits: BTreeMap<NodeId, TokenBucket>,
@@ -374,8 +368,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     /// Signs this node's current metadata.
     fn sign_own(&mut self) {
         let own = self.own.borrow();
-        self.last_signed = (own.meta.clone(), Instant::now());
-        self.table.set_own_with_topics(&own.meta, &own.notice_topics);
+        self.last_signed = (own.clone(), Instant::now());
+        self.table.set_own_metadata(&own);
     }
 
     /// Signs an urgent update, subject to the rate limit for large clusters.
@@ -383,7 +377,7 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let members =
             if self.active_view.borrow().is_partial { self.table.entries() - 1 } else { 0 };
         if self.last_signed.1.elapsed() >= URGENT_PER_MEMBER * members as u32
-            && self.own.borrow().meta.is_urgent_after(&self.last_signed.0)
+            && self.own.borrow().is_urgent_after(&self.last_signed.0)
         {
             self.sign_own();
             (self.fast_rounds_left, self.renewal_share) = (FAST_ROUNDS, rand::random());
@@ -395,7 +389,7 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let renewal =
             if self.active_view.borrow().is_partial { RENEWAL } else { FULL_MESH_RENEWAL };
         let mut interval = renewal.mul_f64(self.renewal_share);
-        if has_usage_changed(&self.last_signed.0, &self.own.borrow().meta) {
+        if has_usage_changed(&self.last_signed.0, &self.own.borrow()) {
             interval = interval.min(SAMPLE_PER_MEMBER * self.table.entries() as u32);
         }
         if self.last_signed.1.elapsed() >= interval {
@@ -466,7 +460,6 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let vital = |(node, vitals, heard): (NodeId, &Arc<NodeMeta>, Duration)| {
             let entry = NodeMetaEntry {
                 vitals: vitals.clone(),
-                extension: self.table.extension(&node)?.clone(),
                 age_at_publish: now.saturating_sub(heard),
                 published_at: then,
             };

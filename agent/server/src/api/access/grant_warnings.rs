@@ -21,9 +21,6 @@ struct VisibleObjects {
     guests: Vec<Guest>,
     /// The IDs of the nodes, each with an engine that has listed its guests.
     listed_engines: BTreeSet<(String, Engine)>,
-    /// The warnings for a grant and for a deny rule on a pool, if some members have no pools.
-    pool_grant_warning: Option<String>,
-    pool_deny_warning: Option<String>,
 }
 
 impl Serve<ListGrants> for Agent {
@@ -72,8 +69,6 @@ impl Agent {
             documents: BTreeSet::new(),
             guests: Vec::new(),
             listed_engines: BTreeSet::new(),
-            pool_grant_warning: self.pool_grant_warning(),
-            pool_deny_warning: self.pool_deny_warning(),
         };
         let names_documents =
             paths.iter().any(|path| path.starts_with("/settings/") || path.starts_with("/certs/"));
@@ -106,23 +101,18 @@ impl VisibleObjects {
         CheckedGrant { warning, grant }
     }
 
-    /// Returns a warning if a rule on a pool is not applied everywhere, or its pool was removed.
+    /// Returns a warning if the pool of a rule was removed.
     fn pool_warning(&self, grant: &Grant) -> Option<String> {
         let access = &self.visibility.policy.access;
         let place = &access.grant_named(&grant.id)?.place;
-        if !place.is_of_pools() {
+        if access.pools().get(&place.pool()?).is_some() {
             return None;
         }
-        let is_removed = place.pool().is_some_and(|id| access.pools().get(&id).is_none());
         let path = &grant.path;
-        match (grant.forbid, is_removed) {
-            (false, true) => Some(format!("{path} was removed, so the permission has no effect")),
-            (false, false) => self.pool_grant_warning.clone(),
-            (true, true) => {
-                Some(format!("{path} was removed, but the deny rule still applies to its guests"))
-            }
-            (true, false) => self.pool_deny_warning.clone(),
-        }
+        Some(match grant.forbid {
+            true => format!("{path} was removed, but the deny rule still applies to its guests"),
+            false => format!("{path} was removed, so the permission has no effect"),
+        })
     }
 
     /// Returns a warning if a grant has no effect because a node is gone. Its path does not show

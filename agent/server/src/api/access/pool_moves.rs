@@ -89,15 +89,7 @@ impl Agent {
         let ((pool, changed), policy) = outcome.result;
 
         let access = &policy.access;
-        let mut warnings = outcome.vm_warnings;
-        if let Some(pool) = pool {
-            if access.has_deny_rule_through(pool) {
-                warnings.extend(self.pool_deny_warning());
-            }
-            if access.grants().any(|rule| !rule.forbid && rule.place.pool() == Some(pool)) {
-                warnings.extend(self.pool_grant_warning());
-            }
-        }
+        let warnings = outcome.vm_warnings;
         Ok(PoolMove { pool: pool.map(|id| access.pools().name_of(&id)), changed, warnings })
     }
 }

@@ -10,7 +10,6 @@ use peerage_model::access::{
 };
 use peerage_model::vm_backups::BackupJob;
 use peerage_node::replica::Edits;
-use peerage_types::features::Feature;
 use peerage_types::id::PoolId;
 
 use super::write::{
@@ -19,9 +18,6 @@ use super::write::{
 use crate::api::{Agent, Serve, VisibilityFilter, authorize};
 
 const MODIFY: Privilege = Privilege::PoolModify;
-
-/// Maximum number of nodes that a warning names.
-const NODES_LISTED_MAX: usize = 5;
 
 impl Serve<AddPool> for Agent {
     async fn serve(&self, caller: &Caller, request: AddPool) -> ApiResult<api::Pool> {
@@ -80,39 +76,6 @@ impl Serve<RemovePool> for Agent {
         };
         let committed = commit_access_edits(self, caller, request, decide).await;
         Ok(committed?.0)
-    }
-}
-
-impl Agent {
-    /// Names the members that run a version without pools, if there are any.
-    pub(in crate::api) fn nodes_without_pools(&self) -> Option<String> {
-        let membership = self.node.membership()?;
-        let roster = membership.roster();
-        let older =
-            roster.current().filter(|member| membership.lacks_feature(&member.id, Feature::Pools));
-        let mut names: Vec<&str> = older.map(|member| member.name.as_str()).collect();
-        names.sort_unstable();
-        if names.len() > NODES_LISTED_MAX {
-            names.truncate(NODES_LISTED_MAX);
-            names.push("...");
-        }
-        (!names.is_empty()).then(|| names.join(", "))
-    }
-
-    /// Returns the warning that older members ignore the grants on pools.
-    pub(super) fn pool_grant_warning(&self) -> Option<String> {
-        let nodes = self.nodes_without_pools()?;
-        Some(format!(
-            "grants on pools have no effect on these nodes until you upgrade them: {nodes}"
-        ))
-    }
-
-    /// Returns the warning that older members ignore the deny rules on pools.
-    pub(super) fn pool_deny_warning(&self) -> Option<String> {
-        let nodes = self.nodes_without_pools()?;
-        Some(format!(
-            "deny rules on pools protect nothing on these nodes until you upgrade them: {nodes}"
-        ))
     }
 }
 

@@ -10,7 +10,6 @@ use peerage_model::guests::{Maintenance, Phase};
 use peerage_node::replica::Views;
 use peerage_services::guests::Drain;
 use peerage_types::id::NodeId;
-use peerage_types::released;
 
 use super::power::validate_timeout;
 use crate::api::agent::run_to_completion;
@@ -135,11 +134,6 @@ impl Serve<ResumeNode> for Agent {
     }
 }
 
-/// Returns whether a node has rejected a request because its version lacks the field `migrate`.
-pub(in crate::api) fn is_unknown_migrate_flag(error: &ApiError) -> bool {
-    error.code == ErrorCode::BadRequest && released::is_unknown_migrate_field(&error.message)
-}
-
 /// Returns a job's task with `plan`, or without one waits for its report.
 async fn describe_job(
     job: JobWaiter<DrainReport>,
@@ -229,21 +223,7 @@ impl Agent {
             ),
             _ => error,
         });
-        let report =
-            there?.request(request).await.map_err(|error| {
-                match is_unknown_migrate_flag(&error) {
-                    true => {
-                        let name = self.node_name(&node);
-                        ApiError::new(
-                            ErrorCode::Refused,
-                            format!(
-                                "{name} runs an older version, which cannot migrate VMs: upgrade it"
-                            ),
-                        )
-                    }
-                    false => error,
-                }
-            })?;
+        let report = there?.request(request).await?;
         self.guests.refresh(node);
         Ok(report)
     }

@@ -54,7 +54,6 @@ impl Serve<StartPowerTask> for Agent {
         let call = call.map_err(|error| self.suggest_recovery(error, id, request.engine))?;
         let started =
             self.forward_power::<StartPowerTask>(caller, (id, call), request, &action).await;
-        // An older node lacks the route, and the client's fallback then publishes the event.
         if !started.as_ref().is_err_and(|error| error.code == ErrorCode::NotFound) {
             self.publish_sent_event(id, &action);
         }

@@ -17,7 +17,6 @@ use peerage_console::{MessageSocket, Traffic};
 use peerage_jobs::JobContext;
 use peerage_model::access::{Caller, Process};
 use peerage_services::images::ImageSource;
-use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout};
 
@@ -110,12 +109,8 @@ impl Agent {
 
         let mut silent = Vec::new();
         let mut unavailable = Vec::new();
-        let mut outdated = None;
         while let Some((member, lookup)) = lookups.next().await {
             match lookup {
-                Lookup::Found(_) if self.lacks_feature(member, Feature::ImageImport) => {
-                    outdated = Some(&member.name);
-                }
                 Lookup::Found(source) => return Ok(*source),
                 Lookup::Missing => {}
                 Lookup::Unavailable => unavailable.push(member.name.as_str()),
@@ -123,12 +118,6 @@ impl Agent {
             }
         }
 
-        if let Some(name) = outdated {
-            let message =
-                format!("{name} has {image}, but runs an older version, which cannot send it");
-            let error = ApiError::new(ErrorCode::Refused, message);
-            return Err(error.hint(format!("upgrade peerage on {name}")).into());
-        }
         Err(not_found_error(image, &silent, &unavailable))
     }
 

@@ -6,21 +6,19 @@ mod placement;
 mod send;
 mod upload;
 
-use peerage_api::images::catalog::{self, CATALOG, CONTAINER_CATALOG};
+use peerage_api::images::catalog::{CATALOG, CONTAINER_CATALOG};
 use peerage_api::images::{
-    CatalogImage, Checksum, DownloadImage, ImageList, ImageName, ImageTask, ListCatalog,
-    ListImages, RemoveImage, StorageId,
+    CatalogImage, DownloadImage, ImageList, ImageTask, ListCatalog, ListImages, RemoveImage,
+    StorageId,
 };
-use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Caller;
-use peerage_types::features::Feature;
 
 pub(super) use self::copy::{RemoteImage, own_identity};
 pub(super) use self::upload::{UploadRequest, UploadSource};
 use peerage_api::ApiResult;
 
 use super::failure::require_membership;
-use super::{Agent, List, OtherNode, Serve, Target};
+use super::{Agent, List, Serve, Target};
 
 impl Serve<ListCatalog> for Agent {
     async fn serve(&self, _: &Caller, _: ListCatalog) -> ApiResult<List<CatalogImage>> {
@@ -57,16 +55,6 @@ impl Serve<DownloadImage> for Agent {
                 self.images.start_download(request, &self.caller_label(caller), &membership).await
             }
             Target::There(other) => {
-                let path = request.url.split(['?', '#']).next().unwrap_or_default();
-                let file_name = path.rsplit('/').next().unwrap_or_default();
-                let name = request.name.as_deref().unwrap_or(file_name);
-                let is_new = request.checksum.is_some() || catalog::find(&request.url).is_some();
-                if is_new || request.replace || !is_plain_file(name, request.sha256.as_deref()) {
-                    self.require_image_import(&other)?;
-                }
-                if catalog::find(&request.url).is_some_and(|entry| entry.is_container()) {
-                    self.check_containers_feature(&other.id)?;
-                }
                 let request = DownloadImage { node: Some(other.id.to_string()), ..request };
                 self.ask(caller, other, &request).await
             }
@@ -87,27 +75,4 @@ impl Serve<RemoveImage> for Agent {
             }
         }
     }
-}
-
-impl Agent {
-    /// Checks that another node can unpack, convert and copy images, and knows the catalog.
-    pub(super) fn require_image_import(&self, node: &OtherNode) -> ApiResult<()> {
-        if require_membership(&self.node)?.lacks_feature(&node.id, Feature::ImageImport) {
-            let name = &node.name;
-            let message = format!(
-                "{name} runs an older version, which lacks the image catalog, and support for packed \
-                 files, other disk formats, SHA-512, checksum files and --replace"
-            );
-            return Err(ApiError::new(ErrorCode::Refused, message)
-                .hint(format!("upgrade peerage on {name}")));
-        }
-        Ok(())
-    }
-}
-
-/// Returns whether a node without [`Feature::ImageImport`] accepts this name and checksum.
-fn is_plain_file(name: &str, sha256: Option<&str>) -> bool {
-    let is_sha512 =
-        |text: &str| text.parse::<Checksum>().is_ok_and(|checksum| checksum.is_sha512());
-    name.parse::<ImageName>().is_ok_and(|name| !name.is_rootfs()) && !sha256.is_some_and(is_sha512)
 }

@@ -17,7 +17,6 @@ use peerage_services::images::ImageSource;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::is_plain_file;
 use crate::api::agent::FORWARDED_UPLOADS_MAX;
 use crate::api::failure::require_membership;
 use crate::api::{Agent, DuplexClient, DuplexReply, OtherNode, Serve, Target, authorize};
@@ -36,13 +35,7 @@ impl Serve<UploadImage> for Agent {
         let target = self.locate_storage(caller, &request.storage, request.node.as_deref()).await?;
         let other = match target {
             Target::Here => None,
-            Target::There(other) => {
-                let is_new = request.checksum.is_some() || request.replace.is_some();
-                if is_new || !is_plain_file(&request.name, request.sha256.as_deref()) {
-                    self.require_image_import(&other)?;
-                }
-                Some(other)
-            }
+            Target::There(other) => Some(other),
         };
         Ok(request.into_session(self, caller, other))
     }

@@ -8,15 +8,13 @@ use peerage_api::guests::{DrainNode, DrainReport, ListGuests, StepOutcome};
 use peerage_api::members::Member;
 use peerage_api::rollout::{RolloutStatus, StartRollout, StepPhase};
 use peerage_api::updates::NodeUpdates;
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_model::access::Caller;
 use peerage_model::updates::{REBOOT, SHUTDOWN, list_removals};
 use peerage_types::text::list_names;
 use tokio::time::timeout;
 
 use crate::api::Agent;
-use crate::api::fan_out::{FanOut, MemberError};
-use crate::api::guests::maintenance::is_unknown_migrate_flag;
+use crate::api::fan_out::FanOut;
 
 /// The notes, by node ID.
 #[derive(Default)]
@@ -27,34 +25,18 @@ const DRY_RUNS: FanOut = FanOut::new(4, Duration::from_secs(20));
 
 impl Agent {
     /// Names the guests that a drain would stop although it migrates.
-    ///
-    /// # Errors
-    /// A node would ignore `migrate`, and stop all of its guests.
     pub(super) async fn add_unmovable_guests(
         &self,
         notes: &mut PlanNotes,
         caller: &Caller,
         members: &[Member],
-    ) -> ApiResult<()> {
+    ) {
         let request = |member: &Member| DrainNode {
             node: member.id.clone(),
             migrate: true,
             dry_run: true,
             ..DrainNode::default()
         };
-        // An older node rejects the field at once, whatever else is in the request.
-        let probe = |member: &Member| DrainNode { mark_only: true, ..request(member) };
-        let mut probes =
-            self.fan_out(caller, members.to_vec(), FanOut::new(32, DRY_RUNS.total_timeout), probe);
-        while let Some((Member { name, .. }, answer)) = probes.next().await {
-            if matches!(answer, Err(MemberError::Failed(error)) if is_unknown_migrate_flag(&error))
-            {
-                return Err(ApiError::new(
-                    ErrorCode::Refused,
-                    format!("{name} runs an older version, which cannot migrate VMs: upgrade it"),
-                ));
-            }
-        }
         let own = async {
             let own = members.iter().find(|member| member.is_self)?;
             let plan =
@@ -83,7 +65,6 @@ impl Agent {
                 None => Some("it is unknown which guests can be migrated: see `peerage node drain --migrate --dry-run`".to_owned()),
             });
         }
-        Ok(())
     }
 
     /// Names the backups that a shutdown suspends. After any other command, the node returns by
@@ -147,7 +128,9 @@ impl PlanNotes {
                     list_removals(all)
                 ),
                 None if !blocks_removals && !request.allow_removals => {
-"the upgrade may remove packages without asking, because this node has an older version or a custom command".to_owned() }
+"the upgrade may remove packages without asking, because this node has a custom command"
+.to_owned()
+}
 None => continue,
             };
             self.0.entry(id).or_default().push(note);

@@ -73,7 +73,7 @@ impl Serve<StartRollout> for Agent {
         let mut notes = self.notes_on_guests(caller, &request).await;
         self.add_waiting_backups(&mut notes, caller, &request, &reachable).await;
         if request.migrate {
-            self.add_unmovable_guests(&mut notes, caller, &reachable).await?;
+            self.add_unmovable_guests(&mut notes, caller, &reachable).await;
         }
         if request.command == UPGRADE {
             if request.dry_run {

@@ -34,18 +34,10 @@ pub(super) fn with_pool_names(filter: &str, pools: &Pools) -> String {
     shown
 }
 
-/// Returns what is wrong with the pools of a job. `older_nodes` names the members without pools.
-pub(super) fn pool_problem(
-    job: &BackupJob,
-    pools: &Pools,
-    older_nodes: Option<&str>,
-) -> Option<String> {
+/// Returns what is wrong with the pools of a job.
+pub(super) fn pool_problem(job: &BackupJob, pools: &Pools) -> Option<String> {
     let filter = JobFilter::of(job).ok().filter(JobFilter::uses_pools)?;
     let mut ids = filter.named_pools().filter_map(|id| id.parse::<PoolId>().ok());
-    if let Some(removed) = ids.find(|id| pools.get(id).is_none()) {
-        let name = pools.name_of(&removed);
-        return Some(format!("its pool {name} was removed, so no further VM can join that"));
-    }
-    let nodes = older_nodes?;
-    Some(format!("it selects by pool, so these nodes skip it until you upgrade them: {nodes}"))
+    let name = pools.name_of(&ids.find(|id| pools.get(id).is_none())?);
+    Some(format!("its pool {name} was removed, so no further VM can join that"))
 }

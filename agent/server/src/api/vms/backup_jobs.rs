@@ -27,13 +27,10 @@ impl Serve<ListBackupJobs> for Agent {
     async fn serve(&self, caller: &Caller, _: ListBackupJobs) -> ApiResult<Vec<BackupJobDetails>> {
         let visibility = self.visibility_filter(caller);
         let now_ms = self.now_ms();
-        let older_nodes = self.nodes_without_pools();
         let read = move |replica: &Replica| {
             BackupJob::all(replica)
                 .into_iter()
-                .map(|(id, job)| {
-                    visibility.job_details(id, job, replica, older_nodes.as_deref(), now_ms)
-                })
+                .map(|(id, job)| visibility.job_details(id, job, replica, now_ms))
                 .collect()
         };
         require_membership(&self.node)?.replica.read(read).await.map_err(write_error_to_api)
@@ -77,7 +74,6 @@ impl Agent {
         change: JobChange,
     ) -> ApiResult<BackupJobDetails> {
         let now_ms = self.now_ms();
-        let older_nodes = self.nodes_without_pools();
         // The transaction returns only edits, so the job's details leave it through a channel.
         let (sender, mut receiver) = tokio::sync::oneshot::channel();
         let decide = move |replica: &Replica,
@@ -89,7 +85,7 @@ impl Agent {
             let job =
                 check_and_apply_change(&id, change, replica, &views.roster, visibility, now_ms)?;
             let edit = if is_removal { BackupJob::removal_edit(&id) } else { job.edit(&id) };
-            let details = visibility.job_details(id, job, replica, older_nodes.as_deref(), now_ms);
+            let details = visibility.job_details(id, job, replica, now_ms);
             // This fails only if the request was cancelled, and then nobody needs the details.
             let _ = sender.send(details);
             Ok(vec![edit])
@@ -132,7 +128,6 @@ impl VisibilityFilter {
         id: String,
         job: BackupJob,
         replica: &Replica,
-        older_nodes: Option<&str>,
         now_ms: u64,
     ) -> BackupJobDetails {
         let storage = self.redact_storage_id(job.storage.clone());
@@ -142,7 +137,7 @@ impl VisibilityFilter {
             problem = Some(HIDDEN.to_owned());
         }
         let pools = self.policy.access.pools();
-        let problem = problem.or_else(|| pool_problem(&job, pools, older_nodes));
+        let problem = problem.or_else(|| pool_problem(&job, pools));
         let next_ms = if job.enabled { job.schedule.next_ms(now_ms) } else { None };
 
         BackupJobDetails {

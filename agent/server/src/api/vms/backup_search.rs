@@ -14,7 +14,6 @@ use peerage_api::vm_backups::{ListVmBackups, VmBackup, VmBackupList};
 use peerage_guest::vm::{StorageUse, VmStorage};
 use peerage_model::access::Caller;
 use peerage_services::vms::VmSettings;
-use peerage_types::features::Feature;
 
 use super::planner::storage_path;
 use crate::api::fan_out::{FanOut, MemberError};
@@ -88,9 +87,7 @@ impl Agent {
         let mut members = list_members(&self.node);
         members.retain(|member| {
             let Ok(id) = member.id.parse() else { return false };
-            roster.is_current(&id)
-                && settings.is_storage_enabled(storage, &roster, &id)
-                && !membership.lacks_feature(&id, Feature::Vms)
+            roster.is_current(&id) && settings.is_storage_enabled(storage, &roster, &id)
         });
         members
     }

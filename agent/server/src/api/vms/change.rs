@@ -11,7 +11,6 @@ use peerage_api::{ApiResult, Operation as _};
 use peerage_guest::vm::VmRequest;
 use peerage_guest::vm::snapshot::SnapshotChange;
 use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_types::features::Feature;
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
@@ -20,21 +19,6 @@ use crate::api::{Agent, Serve, Target, VisibilityFilter};
 impl Serve<ChangeVm> for Agent {
     async fn serve(&self, caller: &Caller, request: ChangeVm) -> ApiResult<VmTask> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
-            if request.changes.changes_cloud_init() {
-                self.check_cloud_init_feature(&other.id)?;
-            }
-            if request.changes.has_new_hardware() {
-                self.check_hardware_feature(&other.id)?;
-            }
-            if request.changes.needs_live_changes() {
-                self.check_live_changes_feature(&other.id)?;
-            }
-            if request.changes.changes_failover() {
-                self.check_options_feature(&other.id, Feature::Failover)?;
-            }
-            if request.changes.has_container_options() {
-                self.check_containers_feature(&other.id)?;
-            }
             let request = ChangeVm { node: other.id.to_string(), ..request };
             return self.ask(caller, other, &request).await;
         }

@@ -35,13 +35,7 @@ impl Serve<CloneVm> for Agent {
         }
 
         if let Target::There(other) = self.resolve_target(&request.node)? {
-            if target.is_some() {
-                self.check_live_changes_feature(&other.id)?;
-            }
-            if request.options.cloud_init.raw_user_data {
-                self.check_cloud_init_feature(&other.id)?;
-            }
-            let pool = self.pool_to_forward(pool, &other.id)?;
+            let pool = pool.map(|id| id.to_string());
             let request = CloneVm { node: other.id.to_string(), pool, ..request };
             return self.ask(caller, other, &request).await;
         }

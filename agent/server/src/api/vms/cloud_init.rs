@@ -1,12 +1,10 @@
 //! What the agent adds to a request's cloud-init options: the default DNS servers, and a check of
 //! the node's version.
 
+use peerage_api::ApiResult;
 use peerage_api::vms::{CloudInitOptions, CloudInitSetting, VmDetails};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::VmRequest;
 use peerage_services::vms::DefaultDns;
-use peerage_types::features::Feature;
-use peerage_types::id::NodeId;
 
 use super::planner::Planner;
 use crate::api::Agent;
@@ -36,21 +34,6 @@ impl Agent {
             return Ok((request, plan));
         }
         Ok((request, plan))
-    }
-
-    /// Refuses to forward cloud-init options to a node that would not know them.
-    pub(super) fn check_cloud_init_feature(&self, node: &NodeId) -> ApiResult<()> {
-        if let Some(membership) = self.node.membership()
-            && membership.lacks_feature(node, Feature::CloudInitChanges)
-        {
-            let name = membership.roster().name_of(node);
-            let message = format!(
-                "{name} runs an older version, which can neither change cloud-init settings nor \
-                 take raw user-data: upgrade it"
-            );
-            return Err(ApiError::new(ErrorCode::Refused, message));
-        }
-        Ok(())
     }
 }
 

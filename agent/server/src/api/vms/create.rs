@@ -4,14 +4,10 @@
 //! A [`Planner`] checks the devices, gets the *plan* (the VM as it would be) from a dry run, and
 //! starts the job. Its *notes* are remarks for the user.
 
+use peerage_api::ApiResult;
 use peerage_api::vms::{CreateVm, DiskOptions, ImageRef, VmOptions, VmTask};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::{OsType, VmRequest, catalog};
 use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::guests::Kind;
-use peerage_types::features::Feature;
-use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use super::new_vm_pool::{NewVm, any_guest};
@@ -46,7 +42,7 @@ impl Agent {
         &self,
         caller: &Caller,
         node: &str,
-        mut request: CreateVm,
+        request: CreateVm,
     ) -> ApiResult<VmTask> {
         let starts = request.options.start || request.options.onboot;
         let kind = request.options.kind();
@@ -58,23 +54,7 @@ impl Agent {
             self.visibility_filter(caller).authorize_new_passthrough(node, kind)?;
         }
         if let Target::There(other) = self.resolve_target(node)? {
-            if kind == Kind::Container {
-                self.check_containers_feature(&other.id)?;
-            }
-            if request.options.cloud_init.raw_user_data {
-                self.check_cloud_init_feature(&other.id)?;
-            }
-            // A node without revisions creates the first one anyway.
-            if self.check_hardware_feature(&other.id).is_err() {
-                request.options.hardware_revision.take_if(|revision| *revision == FIRST_REVISION);
-            }
-            if request.options.has_new_hardware() {
-                self.check_hardware_feature(&other.id)?;
-            }
-            if request.options.image.as_ref().is_some_and(|image| image.catalog_entry().is_some()) {
-                self.require_image_import(&other)?;
-            }
-            let pool = self.pool_to_forward(pool, &other.id)?;
+            let pool = pool.map(|id| id.to_string());
             let request = CreateVm { node: Some(other.id.to_string()), pool, ..request };
             return self.ask(caller, other, &request).await;
         }
@@ -107,20 +87,6 @@ impl Agent {
         )?;
         let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;
         Ok(planner.submit(request, plan, dry_run).await)
-    }
-
-    /// Refuses to forward hardware options to a node that would not know them.
-    pub(super) fn check_hardware_feature(&self, node: &NodeId) -> ApiResult<()> {
-        if let Some(membership) = self.node.membership()
-            && membership.lacks_feature(node, Feature::VmHardware)
-        {
-            let name = membership.roster().name_of(node);
-            let message = format!(
-                "{name} runs an older version, which lacks these hardware options: upgrade it"
-            );
-            return Err(ApiError::new(ErrorCode::Refused, message));
-        }
-        Ok(())
     }
 }
 

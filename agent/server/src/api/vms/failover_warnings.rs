@@ -5,7 +5,6 @@ use peerage_api::ApiResult;
 use peerage_api::vms::VmDetails;
 use peerage_model::access::{Caller, Resource};
 use peerage_model::guests::{Engine, Guest};
-use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 
 use super::AUDIT;
@@ -44,11 +43,7 @@ impl Agent {
         for id in plan.failover.iter().flat_map(|policy| &policy.preferred_nodes) {
             let Ok(node) = id.parse::<NodeId>() else { continue };
             let name = roster.name_of(&node);
-            if membership.lacks_feature(&node, Feature::Failover) {
-                warnings.push(format!(
-                    "{name} runs an older version, and cannot take the VM: upgrade it"
-                ));
-            } else if node != membership.me && !takes_part(&node) {
+            if node != membership.me && !takes_part(&node) {
                 warnings.push(format!(
                     "{name} takes no part in failover on {storage}, and cannot take the VM"
                 ));

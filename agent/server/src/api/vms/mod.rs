@@ -43,13 +43,11 @@ mod statistics;
 mod storage_move;
 mod usage;
 
+use peerage_api::ApiResult;
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::VmRequest;
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Kind;
-use peerage_types::features::Feature;
-use peerage_types::id::NodeId;
 
 use self::planner::Planner;
 use super::{Agent, Serve, Target};
@@ -60,9 +58,6 @@ const AUDIT: Privilege = Privilege::GuestAudit;
 impl Serve<GetVmHost> for Agent {
     async fn serve(&self, caller: &Caller, request: GetVmHost) -> ApiResult<VmHost> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
-            if request.container {
-                self.check_containers_feature(&other.id)?;
-            }
             let request = GetVmHost { node: other.id.to_string(), ..request };
             return self.ask(caller, other, &request).await;
         }
@@ -88,37 +83,6 @@ impl Serve<GetVm> for Agent {
 }
 
 impl Agent {
-    /// Refuses to pass a request to a node that would not know its options.
-    fn check_live_changes_feature(&self, node: &NodeId) -> ApiResult<()> {
-        self.check_options_feature(node, Feature::LiveChanges)
-    }
-
-    /// Refuses to pass a request about a container to a node that would take it for a VM's.
-    pub(super) fn check_containers_feature(&self, node: &NodeId) -> ApiResult<()> {
-        if let Some(membership) = self.node.membership()
-            && membership.lacks_feature(node, Feature::Containers)
-        {
-            let name = membership.roster().name_of(node);
-            let message = format!("{name} runs an older version, which has no containers");
-            return Err(ApiError::new(ErrorCode::Refused, message)
-                .hint(format!("upgrade peerage on {name}")));
-        }
-        Ok(())
-    }
-
-    fn check_options_feature(&self, node: &NodeId, feature: Feature) -> ApiResult<()> {
-        if let Some(membership) = self.node.membership()
-            && membership.lacks_feature(node, feature)
-        {
-            let name = membership.roster().name_of(node);
-            let message = format!(
-                "{name} runs an older version, which lacks one of these options: upgrade it"
-            );
-            return Err(ApiError::new(ErrorCode::Refused, message));
-        }
-        Ok(())
-    }
-
     /// Checks that the caller may see what this node offers to VMs. Whoever may change or create a
     /// VM here needs to know the choices. Anyone else needs `guest.audit` on the node.
     fn authorize_vm_host(&self, caller: &Caller) -> ApiResult<()> {

@@ -5,8 +5,7 @@
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_model::access::{Caller, Pool, Privilege, Resource};
 use peerage_model::guests::{Engine, Kind};
-use peerage_types::features::Feature;
-use peerage_types::id::{NodeId, PoolId};
+use peerage_types::id::PoolId;
 
 use super::AUDIT;
 use crate::api::{Agent, VisibilityFilter};
@@ -123,25 +122,5 @@ impl Agent {
         names.sort_unstable();
         names.dedup();
         names
-    }
-
-    /// Returns the field `pool` of a request that is forwarded to `node`, if that knows pools.
-    pub(super) fn pool_to_forward(
-        &self,
-        pool: Option<PoolId>,
-        node: &NodeId,
-    ) -> ApiResult<Option<String>> {
-        if pool.is_none() || !self.lacks_pools(node) {
-            return Ok(pool.map(|id| id.to_string()));
-        }
-        let name = self.sign_in.rights().policy().roster.name_of(node);
-        let message = format!("{name} runs an older version, which has no pools: upgrade it");
-        Err(ApiError::new(ErrorCode::Refused, message))
-    }
-
-    /// Returns whether a member is known to run a version without pools.
-    pub(super) fn lacks_pools(&self, node: &NodeId) -> bool {
-        let membership = self.node.membership();
-        membership.is_some_and(|membership| membership.lacks_feature(node, Feature::Pools))
     }
 }

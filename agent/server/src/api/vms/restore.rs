@@ -8,7 +8,6 @@ use peerage_api::vms::{DiskDetails, VmDetails, VmTask, vm_resource};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{BackupRequest, VmRequest};
 use peerage_model::access::{Caller, Privilege};
-use peerage_types::features::Feature;
 use peerage_types::id::{NodeId, PoolId};
 
 use super::AUDIT;
@@ -20,20 +19,8 @@ impl Serve<RestoreVm> for Agent {
     async fn serve(&self, caller: &Caller, request: RestoreVm) -> ApiResult<VmTask> {
         let sender = self.resolve_sender(&request)?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
-            if request.options.disk.is_some() {
-                self.check_live_changes_feature(&other.id)?;
-            }
-            if request.uuid.is_container() {
-                self.check_containers_feature(&other.id)?;
-            }
             let stored_on = sender.map(|id| id.to_string());
-            let mut request = RestoreVm { node: other.id.to_string(), stored_on, ..request };
-            if self.lacks_pools(&other.id) {
-                let visibility = self.visibility_filter(caller);
-                let name = request.pool.take().filter(|name| !name.is_empty());
-                let pool = name.map(|name| visibility.find_pool(&name, Privilege::GuestCreate));
-                self.pool_to_forward(pool.transpose()?.map(|pool| pool.id), &other.id)?;
-            }
+            let request = RestoreVm { node: other.id.to_string(), stored_on, ..request };
             return self.ask(caller, other, &request).await;
         }
 
@@ -108,22 +95,6 @@ impl Agent {
             return Ok(None);
         }
 
-        for id in [sender, receiver] {
-            if request.uuid.is_container() {
-                self.check_containers_feature(&id)?;
-            }
-            if let Some(membership) = self.node.membership()
-                && membership.lacks_feature(&id, Feature::RemoteRestore)
-            {
-                let name = membership.roster().name_of(&id);
-                let holder = membership.roster().name_of(&sender);
-                let message = format!(
-                    "{name} runs an older version, which cannot transfer backups between nodes: \
-                     upgrade it, or restore the backup on {holder}"
-                );
-                return Err(ApiError::new(ErrorCode::Refused, message));
-            }
-        }
         Ok(Some(sender))
     }
 }

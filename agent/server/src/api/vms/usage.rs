@@ -6,14 +6,13 @@ use futures_util::stream::{self, StreamExt as _};
 use peerage_api::impact::ListVmUsage;
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
-use peerage_api::vms::{GetVm, vm_resource};
-use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
+use peerage_api::vms::vm_resource;
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{VmId, VmOutcome, VmRequest, VmUsage, VolumeUsage};
 use peerage_model::access::Caller;
 use peerage_model::guests::{Engine, Health, Inventory};
 use peerage_model::network::Host;
 use peerage_services::vms::unexpected_outcome;
-use peerage_types::features::Feature;
 use tokio::time::{Instant, timeout_at};
 
 use super::AUDIT;
@@ -46,7 +45,7 @@ impl Serve<ListVmUsage> for Agent {
 impl Agent {
     /// Asks each node that may have VMs what they use.
     pub(super) async fn cluster_usage(&self, caller: &Caller) -> ApiResult<Vec<NodeUsage>> {
-        let membership = require_membership(&self.node)?;
+        require_membership(&self.node)?;
         let nodes = self.matching_nodes(&Selector::default());
         let ids = Vec::from_iter(nodes.iter().map(|node| node.id));
         let inventories = self.guests.fetch_guests(&ids).await;
@@ -56,19 +55,16 @@ impl Agent {
         for node in nodes {
             let inventory = inventories.get(&node.id).map(|guests| &*guests.inventory);
             let has_no_vms = inventory.is_some_and(lacks_vms);
-            if has_no_vms || membership.lacks_feature(&node.id, Feature::Vms) {
+            if has_no_vms {
                 continue;
             }
             let listed = inventory.map(listed_vms).unwrap_or_default();
-            let is_older = membership.lacks_feature(&node.id, Feature::VmUsage);
             let is_down = node.state == MemberState::Down;
             let host = Host { id: node.id.to_string(), name: node.name, ..Host::default() };
             queries.push(async move {
                 let query = async {
                     if is_down {
                         Err(unreachable_error(&host.name))
-                    } else if is_older && !listed.is_empty() {
-                        self.usage_from_hardware(caller, &host.id, &listed).await
                     } else {
                         self.node_usage(caller, &host.id).await
                     }
@@ -92,24 +88,6 @@ impl Agent {
             VmOutcome::Usage(vms) => Ok(self.redact_usage(caller, vms)),
             _ => Err(unexpected_outcome()),
         }
-    }
-
-    /// Reads the VMs of a node that lacks [`ListVmUsage`], one by one.
-    async fn usage_from_hardware(
-        &self,
-        caller: &Caller,
-        node: &str,
-        listed: &[(VmId, String)],
-    ) -> ApiResult<Vec<VmUsage>> {
-        let mut vms = Vec::new();
-        for (id, _) in listed {
-            match self.serve(caller, GetVm { node: node.to_owned(), uuid: id.clone() }).await {
-                Ok(details) => vms.push(VmUsage::from(details)),
-                Err(error) if error.cause == Some(ErrorCause::UnmanagedVm) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(vms)
     }
 
     /// Merges the VMs that the caller may not see into one entry, which says only which of the

@@ -10,7 +10,6 @@ use peerage_guest::vm::health::{Outage, Outages, VmProblemKind, is_duplicate, is
 use peerage_model::guests::{Engine, Guest, Health, Inventory, Source, vm_index};
 use peerage_node::membership::Membership;
 use peerage_node::replica::Views;
-use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use tracing::warn;
 
@@ -110,16 +109,6 @@ fn is_listed(inventory: &Inventory, engine: Engine) -> bool {
 
 async fn read_candidates(membership: &Membership, ids: Vec<VmId>) -> BTreeSet<Candidate> {
     let mut candidates = BTreeSet::new();
-
-    // A node of 0.3 is not in the index, but is known if the VM has migrated from or to it.
-    let access = membership.replica.views().borrow().access.clone();
-    for vm in &ids {
-        for node in access.pve_hosts().hosts_of(&membership.me, Engine::Libvirt, vm.as_str()) {
-            if node != membership.me && membership.lacks_feature(&node, Feature::VmHealth) {
-                candidates.insert(Candidate { vm: vm.clone(), other: vm.clone(), node });
-            }
-        }
-    }
 
     let read = membership.replica.read(move |replica: &Replica| {
         for vm in ids {

@@ -15,9 +15,8 @@ use peerage_guest::vm::{ByteSize, CheckResult, MigrationCheck, VmId};
 use peerage_guest::{EngineMigration, GuestError};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_model::access::Privilege;
-use peerage_model::guests::{Engine, Guest, GuestKey, is_container_uuid};
+use peerage_model::guests::{Engine, Guest, GuestKey};
 use peerage_model::tasks::TaskRecord;
-use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use peerage_types::released::warning_line;
 use tokio::time::{Instant, timeout};
@@ -182,11 +181,6 @@ impl Vms {
 
         let result = if order.target == membership.me {
             Err(same_node_check(order, &target_name))
-        } else if is_container_uuid(&guest.id)
-            && membership.lacks_feature(&order.target, Feature::Containers)
-        {
-            let message = format!("{target_name} runs an older version, which has no containers");
-            Err(CheckKind::State.failed(message))
         } else if guest.is_manageable()
             && let Ok(vm) = guest.id.parse::<VmId>()
         {

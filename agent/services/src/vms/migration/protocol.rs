@@ -4,7 +4,7 @@
 //! The dialler opens a control stream of JSON frames, which starts with a [`Request`]. In a
 //! migration, the source opens a further stream for each data connection, which starts with a frame
 //! that has its [`DataChannel`](peerage_guest::vm::DataChannel). Both ends then
-//! negotiate whether its data goes over TCP, unless one of them has version 0.3.
+//! negotiate whether its data goes over TCP.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +15,6 @@ use peerage_guest::vm::{BackupRef, MigrationCheck, MigrationId, MigrationPhase, 
 use peerage_mesh::{BulkConnection, BulkRoute, read_frame, write_frame};
 use peerage_model::guests::{GuestKey, Moment};
 use peerage_node::membership::Membership;
-use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use quinn::{RecvStream, SendStream};
 use serde::de::DeserializeOwned;
@@ -109,13 +108,7 @@ impl Control {
         }
 
         let bulk = membership.mesh.dial_bulk(peer, route).await.map_err(|why| {
-            if membership.lacks_feature(&peer, Feature::Migration) || why.is_unknown_protocol() {
-                CheckKind::Versions.failed(format!(
-                    "{name} runs an older version, which cannot migrate VMs: upgrade it"
-                ))
-            } else {
-                CheckKind::Connection.unknown(format!("{name} cannot be reached: {why}"))
-            }
+            CheckKind::Connection.unknown(format!("{name} cannot be reached: {why}"))
         })?;
 
         let broken =

@@ -81,23 +81,6 @@ pub(crate) fn receive(
     stored
 }
 
-/// Returns the order for the request of an older agent.
-pub(crate) fn verbatim_order(
-    image: &ImageRef,
-    size: Option<u64>,
-    sha256: Option<&str>,
-) -> Result<ImageImport> {
-    let checksum = sha256.map(str::parse).transpose();
-    Ok(ImageImport {
-        storage: image.storage().to_owned(),
-        name: image.name().to_string(),
-        size,
-        checksum: checksum.map_err(|why| VmErrorKind::Invalid.error(why))?,
-        replaces: false,
-        is_verbatim: true,
-    })
-}
-
 impl Destination {
     fn new(worker: &Worker, storage: &str, name: &ImageName) -> Result<Self> {
         let image = format!("{storage}/{name}").parse::<ImageRef>();

@@ -63,7 +63,6 @@ pub(super) fn render_fields(
         EditKind::RemoveCd(_) => html! { p { (labels.remove_cd_means) } },
         EditKind::UpgradeHardware => html! {
             p { (labels.upgrade_means) }
-            p { (labels.upgrade_limit) }
         },
         EditKind::Boot => render_boot_fields(widgets, vm),
         EditKind::Onboot => {

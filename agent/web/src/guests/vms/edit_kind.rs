@@ -273,7 +273,6 @@ impl<'e> EditKind<'e> {
                 changes.move_disks.push(DiskMove { disk: disk.name.clone(), storage });
             }
             Self::Cdrom => {
-                // A node of version 0.3 takes the image only in these two fields.
                 let mut to = entries.parse_cd(view, vm.iso.as_deref())?;
                 changes.iso = to.iso.take();
                 changes.eject = std::mem::take(&mut to.eject);

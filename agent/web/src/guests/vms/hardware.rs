@@ -68,12 +68,9 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
     page.render_page_with_header(labels.hardware, &buttons, &content)
 }
 
-/// Returns the options, with those that only an existing VM on an upgraded node has.
+/// Returns the options, with those that only an existing VM has.
 fn all_option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
     let mut rows = option_rows(view, vm);
-    if !has_all_settings(vm) {
-        return rows;
-    }
     let row = |name: &str, label: &str, value: Markup| Row {
         item: HardwareItem::Named(name.to_owned()),
         label: label.to_owned(),
@@ -100,7 +97,7 @@ fn render_notes(page: &VmView, may_modify: bool) -> Markup {
         section.panel #notes {
             header {
                 h2 { (title) }
-                @if may_modify && has_all_settings(&page.vm) {
+                @if may_modify {
                     a.btn href={ (page.hardware_url()) "/notes" }
                         aria-label={ (messages.lists.edit) " " (title) }
                     {
@@ -162,12 +159,10 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
                     a.btn href={ (url) "/add-disk" } { (Icon::PLUS) (labels.add_disk) }
                 }
                 a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
-                @if has_all_settings(vm) {
-                    a.btn href={ (url) "/add-cd" } { (Icon::PLUS) (labels.add_cd) }
-                    @if may_pass_devices(page) {
-                        a.btn href={ (url) "/add-device" } {
-                            (Icon::PLUS) (view.messages().passthrough.add_device)
-                        }
+                a.btn href={ (url) "/add-cd" } { (Icon::PLUS) (labels.add_cd) }
+                @if may_pass_devices(page) {
+                    a.btn href={ (url) "/add-device" } {
+                        (Icon::PLUS) (view.messages().passthrough.add_device)
                     }
                 }
             }
@@ -259,26 +254,22 @@ fn row_buttons(page: &VmView, item: &HardwareItem) -> Vec<RowButton> {
             is_old.then(|| RowButton { form_path: "upgrade".to_owned(), action }),
         );
     }
-    if has_edit_form(&page.vm, item) {
+    if has_edit_form(item) {
         let action = page.view.messages().lists.edit;
         return vec![RowButton { form_path: name.to_owned(), action }];
     }
     device_buttons(page, name)
 }
 
-/// Returns whether the VM's node takes the hardware settings that version 0.3 lacks.
-fn has_all_settings(vm: &VmDetails) -> bool {
-    vm.hardware_revision.is_some() || vm.id.is_container()
-}
-
-fn has_edit_form(vm: &VmDetails, item: &HardwareItem) -> bool {
+fn has_edit_form(item: &HardwareItem) -> bool {
     match item {
         HardwareItem::Cdrom
         | HardwareItem::Boot
         | HardwareItem::Onboot
         | HardwareItem::Protection
-        | HardwareItem::Secrets => true,
-        HardwareItem::Firmware | HardwareItem::Machine => has_all_settings(vm),
+        | HardwareItem::Secrets
+        | HardwareItem::Firmware
+        | HardwareItem::Machine => true,
         HardwareItem::Named(name) => {
             ["name", "startup", "failover", "nesting"].contains(&name.as_str())
         }
@@ -306,11 +297,10 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
             let move_disk = button("move-disk", view.messages().vm_changes.move_disk);
             return vec![move_disk, button("grow-disk", labels.grow)];
         }
-        let mut buttons =
-            Vec::from_iter(has_all_settings(vm).then(|| button("set-disk", lists.edit)));
-        if has_all_settings(vm) {
-            buttons.push(button("move-disk", view.messages().vm_changes.move_disk));
-        }
+        let mut buttons = vec![
+            button("set-disk", lists.edit),
+            button("move-disk", view.messages().vm_changes.move_disk),
+        ];
         if vm.template {
             return buttons;
         }
@@ -346,13 +336,10 @@ fn render_pending(page: &VmView, may_modify: bool) -> Markup {
                 i.g.warn aria-hidden="true" {}
                 h2 { (labels.pending) }
                 div.acts {
-                    // An older node would only reboot the guest.
-                    @if has_all_settings(vm) {
-                        (view.render_restart_button(&page.guest))
-                        @if may_modify && !vm.id.is_container() {
-                            a.btn href={ (page.hardware_url()) "/revert" } {
-                                (view.messages().vm_changes.revert)
-                            }
+                    (view.render_restart_button(&page.guest))
+                    @if may_modify && !vm.id.is_container() {
+                        a.btn href={ (page.hardware_url()) "/revert" } {
+                            (view.messages().vm_changes.revert)
                         }
                     }
                 }

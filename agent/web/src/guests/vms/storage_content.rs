@@ -68,7 +68,7 @@ impl View {
 }
 
 /// Renders a row for each disk that a node's VMs have on the storage. Returns `None` if the node does
-/// not say, as one of version 0.3 does not.
+/// not answer.
 async fn render_rows(view: &View, storage: &str, node: &Branch) -> Option<Markup> {
     let request = view.try_visible_items(ListVmUsage { node: node.id.clone() });
     let mut vms = timeout(ANSWER_TIMEOUT, request).await.ok()?.ok()?;

@@ -18,7 +18,7 @@ use crate::view::View;
 /// What is known of a VM. Both parts are missing for other guests.
 #[derive(Default)]
 pub(crate) struct VmSummary {
-    /// Missing if its node has version 0.3, or does not answer.
+    /// Missing if its node does not answer.
     pub(crate) statistics: Option<VmStatistics>,
     /// Missing unless peerage manages it.
     details: Option<VmDetails>,
