@@ -13,9 +13,7 @@ use std::time::Duration;
 
 use peerage_base::descriptor::receive_fd;
 use peerage_model::guests::{Report, Source};
-use peerage_model::helper::BackupUpload;
-use peerage_model::helper::{FilesOutcome, FilesRequest, HostRequest, HostResponse};
-use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request};
+use peerage_model::helper::{BackupUpload, FilesOutcome, FilesRequest, HostRequest, HostResponse, HelperResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request, CommandError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -101,8 +99,22 @@ impl HelperClient {
         Ok(match self.call(request).await? {
             None => Err(self.explain_absence(NOT_RUNNING_MESSAGE)),
             Some(HelperResponse::Failed(why)) => Err(why),
+            Some(HelperResponse::CommandFailed(error)) => Err(error.to_string()),
             Some(answer) => Ok(answer == HelperResponse::Done { changed: true }),
         })
+    }
+
+    /// Sends a [`Request::Run`].
+    ///
+    /// # Errors
+    /// Why it failed, apart from the command's output.
+    pub async fn run(&self, request: &Request) -> Result<(), CommandError> {
+        match self.call(request).await? {
+            None => Err(self.explain_absence(NOT_RUNNING_MESSAGE).into()),
+            Some(HelperResponse::CommandFailed(error)) => Err(error),
+            Some(HelperResponse::Failed(why)) => Err(CommandError::unseparated(why)),
+            Some(HelperResponse::Done { .. } | HelperResponse::Off) => Ok(()),
+        }
     }
 
     /// Installs or compares generated files. The outcome has one result for each file.
@@ -265,6 +277,7 @@ impl HelperClient {
             }
             Some(HelperResponse::Off) => Ok(Some(off)),
             Some(HelperResponse::Failed(why)) => Err(why),
+            Some(HelperResponse::CommandFailed(error)) => Err(error.to_string()),
             Some(HelperResponse::Done { .. }) => Ok(None),
         }
     }

@@ -128,7 +128,7 @@ impl DnsHook {
             ""
         };
         let command = Command { run: argv, timeout: self.timeout };
-        run_command(&name, &command, with).await.map_err(|why| why + hidden)?;
+        run_command(&name, &command, with).await.map_err(|why| format!("{why}{hidden}"))?;
         let done = if change.is_added { "added" } else { "removed" };
         info!("{name} {done} a value of {}", change.fqdn);
         Ok(true)

@@ -8,6 +8,7 @@ use peerage_types::redact::SecretMask;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tracing::{info, warn};
+use peerage_model::helper::CommandError;
 
 /// Default command timeout, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;
@@ -66,12 +67,12 @@ pub(super) struct RunOptions<'a> {
 /// Runs a command to completion. Logs its output and returns the last line.
 ///
 /// # Errors
-/// If it cannot be started, times out or fails. The message includes its last line of output.
+/// If it cannot be started, times out or fails. The error has its last line of output.
 pub(super) async fn run_command(
     name: &str,
     command: &Command,
     options: RunOptions<'_>,
-) -> Result<String, String> {
+) -> Result<String, CommandError> {
     let checked_file = options.file.map(Path::to_string_lossy).unwrap_or_default();
     let argv: Vec<_> =
         command.run.iter().map(|word| word.replace(FILE_PLACEHOLDER, &checked_file)).collect();
@@ -100,7 +101,7 @@ pub(super) async fn run_command(
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(failed(&format_args!("failed ({status})"))),
         Err(RunError::Spawn(error)) => {
-            return Err(failed(&format_args!("cannot be started ({}): {error}", argv[0])));
+            return Err(failed(&format_args!("cannot be started ({}): {error}", argv[0])).into());
         }
         Err(RunError::TimedOut(timeout)) => {
             Err(failed(&format_args!("took longer than {} s, and was ended", timeout.as_secs())))
@@ -109,7 +110,7 @@ pub(super) async fn run_command(
     };
     let last = last.borrow().clone();
     let outcome =
-        outcome.map_err(|why| if last.is_empty() { why } else { format!("{why}: {last}") });
+        outcome.map_err(|message| CommandError { message, output: last.clone() });
     match &outcome {
         _ if options.is_quiet => {}
         Ok(()) => info!("the command {name} is done"),

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use peerage_base::task::spawn_blocking;
-use peerage_model::helper::{FilesOutcome, GeneratedFile};
+use peerage_model::helper::{FilesOutcome, GeneratedFile, CommandError};
 use tracing::{info, warn};
 
 use super::allowlist::Allowlist;
@@ -40,12 +40,13 @@ pub(super) async fn install_files(
         results.push(prepared.map(|file| file.map(|file| changed.push(file)).is_some()));
     }
     if is_dry_run || changed.is_empty() {
-        return FilesOutcome { files: results, rejection: None };
+        return FilesOutcome { files: results, rejection: None, output: None };
     }
     let outcome = replace_and_check(&changed, has_secrets).await;
     let finish =
         if outcome.is_ok() { FileDraft::remove_backup } else { FileDraft::restore_previous };
-    let mut rejection = outcome.err().map(|why| match &changed[..] {
+    let output = outcome.as_ref().err().map(|error| error.output.clone()).unwrap_or_default();
+    let mut rejection = outcome.err().map(|CommandError { message: why, .. }| match &changed[..] {
         [only] => format!("{} was not changed: {why}", only.draft.path().display()),
         all => format!("none of the {} files of this program was changed: {why}", all.len()),
     });
@@ -59,7 +60,7 @@ pub(super) async fn install_files(
         }
     }
     rejection.iter().for_each(|why| warn!("not done: {why}"));
-    FilesOutcome { files: results, rejection }
+    FilesOutcome { files: results, rejection, output: Some(output) }
 }
 
 /// Validates the request for one file. Returns `None` if the file is up to date.
@@ -100,7 +101,7 @@ async fn prepare(
 
 /// Replaces the files, and keeps the previous ones as backups. A check that takes a file runs before
 /// any is replaced. Each other check runs once, after all are.
-async fn replace_and_check(files: &[ChangedFile<'_>], has_secrets: bool) -> Result<(), String> {
+async fn replace_and_check(files: &[ChangedFile<'_>], has_secrets: bool) -> Result<(), CommandError> {
     let options = RunOptions { has_secrets, reports_all_output: true, ..RunOptions::default() };
     for file in files {
         run_draft_step(&file.draft, FileDraft::write_temp_file).await?;

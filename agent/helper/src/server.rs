@@ -203,6 +203,11 @@ impl HelperServer {
                     Err(why) => Ok(HelperResponse::Failed(why)),
                 }
             }
+            Ok(request @ Request::Run { .. }) => {
+                let outcome = self.execute_request(request, &mut stream).await;
+                let outcome = outcome.inspect_err(|why| warn!("not done: {why}"));
+                Ok(outcome.unwrap_or_else(|why| HelperResponse::CommandFailed(why.into())))
+            }
             Ok(request) => self.execute_request(request, &mut stream).await,
             Err(why) => Err(why),
         };
@@ -264,7 +269,9 @@ impl HelperServer {
                     return Err(format!("{command}: the requesting agent has disconnected"));
                 }
                 let with = RunOptions { input: &input, has_secrets, ..RunOptions::default() };
-                run_command(&command, listed, with).await?;
+                if let Err(error) = run_command(&command, listed, with).await {
+                    return Ok(HelperResponse::CommandFailed(error));
+                }
                 true
             }
             Request::Follow { section, texts, is_known } => {
@@ -277,7 +284,7 @@ impl HelperServer {
                 let changed = applied.map_err(|error| error.to_string())?;
                 let changed = changed.map_err(|error| format!("{section}: {error}"))?;
                 if let Some(command) = command.filter(|_| changed || !is_known) {
-                    run_command(&format!("of {section}"), &command, RunOptions::default()).await?;
+                    run_command(&format!("of {section}"), &command, RunOptions::default()).await.map_err(|error| error.to_string())?;
                 }
                 if changed {
                     info!("applied {section} to this host");

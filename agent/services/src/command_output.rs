@@ -5,25 +5,27 @@
 use peerage_crdt::Replica;
 use peerage_node::membership::Membership;
 use peerage_types::redact::SecretMask;
-use peerage_types::released;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
+use peerage_model::helper::CommandError;
 
 /// Masks the secrets of all documents in the output that an error of the helper quotes. The rest
 /// has names that a user has chosen, and masking those would confirm a guessed secret.
 pub(crate) async fn mask_secrets<T>(
     membership: &Membership,
-    result: Result<T, String>,
+    result: Result<T, CommandError>,
 ) -> Result<T, String> {
-    let Err(why) = &result else { return result };
-    let Some(at) = released::command_output_start(why) else {
-        return result;
+    let mut error = match result {
+        Ok(value) => return Ok(value),
+        Err(error) => error,
     };
-    let (message, output) = why.split_at(at);
-    Err(match membership.replica.read(decrypt_all).await {
-        Ok(secrets) => message.to_owned() + &SecretMask::new(secrets.iter()).apply(output),
-        Err(_) => message.to_owned(),
-    })
+    if !error.output.is_empty() {
+        error.output = match membership.replica.read(decrypt_all).await {
+            Ok(secrets) => SecretMask::new(secrets.iter()).apply(&error.output).to_string(),
+            Err(_) => String::new(),
+        };
+    }
+    Err(error.to_string())
 }
 
 fn decrypt_all(replica: &Replica) -> Vec<String> {

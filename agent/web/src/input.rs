@@ -2,7 +2,6 @@
 
 use maud::{Markup, html};
 use peerage_api::ApiError;
-use peerage_types::released;
 
 use super::page::with_inline_code;
 use super::view::View;
@@ -48,7 +47,8 @@ impl<'e> FieldError<'e> {
         let Some(Self { error, .. }) = error.filter(|failure| failure.field == Some(field)) else {
             return Markup::default();
         };
-        let hint = error.hint.as_deref().filter(|hint| !released::is_command_line_hint(hint));
+        // Beside a field, there is no room for commands and flags.
+        let hint = error.hint.as_deref().filter(|hint| !hint.contains(r"`peerage ") && !hint.contains("--"));
         html! {
             p.err id={ "about-" (id) } role="alert" {
                 i.g.fail aria-hidden="true" {}

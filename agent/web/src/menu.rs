@@ -19,7 +19,6 @@ use peerage_api::updates::ListUpdates;
 use peerage_model::access::{Privilege, Resource};
 use peerage_model::settings::Section;
 use peerage_types::notice::NoticeTopic;
-use peerage_types::released::paths_in;
 
 use super::i18n::Language;
 use super::icons::Icon;
@@ -438,4 +437,9 @@ impl View {
             }
         }
     }
+}
+
+/// Returns the words of a notice that may be the path of a setting, which the pages turn into links.
+pub(super) fn paths_in(message: &str) -> impl Iterator<Item = &str> {
+    message.split([' ', ',', ':', '`']).filter(|word| word.contains('/'))
 }

@@ -9,10 +9,9 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiResult;
 use peerage_api::links::{ListReach, Reach, Reached};
-use peerage_api::members::{Member, MemberState};
+use peerage_api::members::{Member, MemberState, relay_in};
 use peerage_api::text::url_encoded;
 use peerage_server::api::List;
-use peerage_types::released;
 use serde::Deserialize;
 
 use super::menu::Page;
@@ -55,7 +54,7 @@ enum ReachabilityCell {
 
 impl ReachabilityCell {
     fn from_report(to: &Reached) -> Self {
-        match (&to.state, released::relay_in(&to.path)) {
+        match (&to.state, relay_in(&to.path)) {
             (MemberState::Down, _) => Self::Unreachable,
             (_, Some(other)) => Self::Via(other.to_owned()),
             _ if to.path == "direct" => Self::Direct(to.rtt_ms),

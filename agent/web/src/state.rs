@@ -2,11 +2,10 @@
 
 use maud::{Markup, html};
 use peerage_api::guests::{Guest, Kind, State};
-use peerage_api::members::{Member, MemberState};
+use peerage_api::members::{Member, MemberState, relay_in};
 use peerage_api::migration::MIGRATING_STATUS;
 use peerage_api::text::url_encoded;
 use peerage_api::vms::TEMPLATE_STATUS;
-use peerage_types::released;
 
 use super::icons::Icon;
 use super::view::View;
@@ -57,7 +56,7 @@ impl View {
     /// Describes how a member is reached.
     pub(super) fn describe_network_path(&self, member: &Member) -> String {
         let labels = &self.messages().state;
-        match released::relay_in(&member.path) {
+        match relay_in(&member.path) {
             Some(other) => (labels.via)(other),
             None if member.is_self => labels.itself.to_owned(),
             None if member.path == "direct" => labels.direct.to_owned(),

@@ -100,7 +100,7 @@ pub use peerage_crdt::to_nfc;
 pub use peerage_types::sealing::is_sealed;
 pub use peerage_types::size::ByteSize;
 pub use peerage_types::time::HumanDuration;
-pub use peerage_types::{redact, released, text, values};
+pub use peerage_types::{redact, text, values};
 pub use recording::{Recording, TaskSpec};
 pub use since::Since;
 pub use span::Span;

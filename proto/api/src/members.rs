@@ -390,6 +390,16 @@ impl Restricted for Lag {
     }
 }
 
+/// Formats the network path of a member that is reached through `relay`.
+pub fn relayed_path(relay: impl fmt::Display) -> String {
+    format!("via {relay}")
+}
+
+/// Returns the relay in a member's network path, if it has one.
+pub fn relay_in(path: &str) -> Option<&str> {
+    path.strip_prefix(&relayed_path(""))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -12,7 +12,6 @@ pub mod links;
 pub mod log_throttle;
 pub mod notice;
 pub mod redact;
-pub mod released;
 pub mod sealing;
 pub mod size;
 pub mod skew;

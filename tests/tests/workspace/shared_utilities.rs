@@ -82,13 +82,11 @@ fn decisions_read_neither_messages_nor_versions() {
         "why.ends_with(",
         ".check==",
         "version.starts_with(",
-        "is_version_0_1(",
     ];
     let allowed = [
         // These read the messages of other programs.
         "agent/engines/src/libvirt.rs",
         "agent/helper/src/mount_errors.rs",
-        "agent/services/src/apply/storage.rs",
         "agent/services/src/dns_providers/porkbun.rs",
         "agent/vms/src/container/engine.rs",
         "agent/vms/src/failover/guard.rs",
@@ -97,13 +95,15 @@ fn decisions_read_neither_messages_nor_versions() {
         // These compare two messages, so as not to repeat one.
         "agent/cli/src/rollout.rs",
         "agent/server/src/api/access/realms/checks.rs",
+        // It leaves out a hint that quotes a command.
+        "agent/web/src/input.rs",
         // The assertions of a test suite.
         "agent/store/src/suite.rs",
     ];
     assert_only_in(
         &allowed,
         &calls,
-        "a typed error, a topic, a feature or peerage_types::released",
+        "a typed error, a topic or a feature",
     );
 }
 

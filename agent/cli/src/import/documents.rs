@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::apply::{Applied, ApplyDocuments};
 use peerage_api::redact::split_proxy_password;
-use peerage_api::released::{PROBLEM_SEPARATOR, document_prefix};
 use peerage_api::schema::{FieldInfo, SectionInfo};
 use peerage_api::settings::{Document, Fields, ListDocuments};
 use peerage_api::{ApiError, ErrorCode};
@@ -375,7 +374,7 @@ impl<'a> DocumentWriter<'a> {
             Document { path: path.to_owned(), fields: fields.clone(), ..Document::default() };
         documents.push(document);
         let request = ApplyDocuments { documents, dry_run, ..ApplyDocuments::default() };
-        self.client.call(&request).await.map_err(|error| redact_error(error, path))
+        self.client.call(&request).await.map_err(|error| redact_error(error, path, fields))
     }
 }
 
@@ -413,15 +412,15 @@ fn schema_of(draft: &Draft) -> Option<Vec<FieldInfo>> {
 }
 
 /// Removes the path, which the report shows anyway, and values that may contain a credential.
-fn redact_error(mut error: ApiError, path: &str) -> ApiError {
-    if error.code == ErrorCode::BadRequest {
-        let message = error.message.strip_prefix(&document_prefix(path)).unwrap_or(&error.message);
-        let is_about =
-            |field: &&str| message.split(PROBLEM_SEPARATOR).any(|part| part.starts_with(*field));
-        error.message = match UNQUOTED_FIELDS.into_iter().find(is_about) {
-            Some(field) => format!("peerage does not accept the value of {field}"),
-            None => message.to_owned(),
-        };
+fn redact_error(mut error: ApiError, path: &str, fields: &Fields) -> ApiError {
+    if error.code != ErrorCode::BadRequest {
+        return error;
+    }
+    if let Some(first) = UNQUOTED_FIELDS.into_iter().find(|field| fields.contains_key(*field)) {
+        let field = error.field.as_deref().unwrap_or(first);
+        error.message = format!("peerage does not accept the value of {field}");
+    } else if let Some(message) = error.message.strip_prefix(&format!("{path}: ")) {
+        error.message = message.to_owned();
     }
     error
 }

@@ -5,11 +5,7 @@ mod options;
 mod output;
 
 use clap::Subcommand;
-use peerage_api::realms::{
-    AddRealm, GroupRule, ListRealms, RealmType, RemoveRealm, SetRealm, SyncRealm, TestRealm,
-    UnlinkUser,
-};
-use peerage_api::released::split_subject;
+use peerage_api::realms::{AddRealm, GroupRule, ListRealms, RealmType, RemoveRealm, SetRealm, SyncRealm, TestRealm, UnlinkUser};
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
@@ -198,7 +194,7 @@ fn is_option(word: &str) -> bool {
 
 /// Spells the option with which an error begins as its flag.
 fn with_flag_name(mut error: ApiError) -> ApiError {
-    if let Some((option, rest)) = split_subject(&error.message)
+    if let Some((option, rest)) = error.message.split_once(' ')
         && is_option(option)
     {
         error.message = format!("--{} {rest}", option.replace('_', "-"));

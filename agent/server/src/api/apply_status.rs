@@ -7,7 +7,6 @@ use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::approval;
 use peerage_model::settings::{Section, TYPE};
-use peerage_types::released::split_subject;
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::redaction::HIDDEN;
@@ -68,7 +67,7 @@ impl Serve<ListApplyStatus> for Agent {
 }
 
 /// Redacts the names of documents that the caller cannot read from one apply-status entry. Such a
-/// name can appear as the consumer of the setting, or at the start of the error message.
+/// name can appear as the consumer of the setting, or in the error message.
 pub(super) fn redact_hidden_documents(
     usage: &mut Use,
     replica: &Replica,
@@ -84,10 +83,12 @@ pub(super) fn redact_hidden_documents(
             .why
             .take()
             .map(|_| "a hook or template that you may not read has not applied it".to_owned());
-    } else if let Some((subject, rest)) = usage.why.as_deref().and_then(split_subject)
-        && is_hidden(subject.trim_end_matches(':'))
-    {
-        usage.why = Some(format!("{HIDDEN} {rest}"));
+    } else if let Some(why) = &mut usage.why {
+        let mut words = Vec::new();
+        for word in why.split(' ') {
+            words.push(if is_hidden(word.trim_end_matches([':', ',', ';'])) { HIDDEN } else { word });
+        }
+        *why = words.join(" ");
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use peerage_api::ApiResult;
-use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberState};
+use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberState, relayed_path};
 use peerage_api::node::MemberCounts;
 use peerage_cluster::roster::{self, MembershipState, Roster};
 use peerage_host::clock::rfc3339;
@@ -17,9 +17,7 @@ use peerage_node::feed::reason;
 use peerage_node::membership::clock_skew::member_warning;
 use peerage_node::membership::liveness::MemberStatuses;
 use peerage_node::membership::node_meta::AllNodeMeta;
-use peerage_node::membership::{
-    MembershipRejections, describe_black_hole, name_clash, pending_removal_notice,
-};
+use peerage_node::membership::{MembershipRejections, describe_black_hole, name_clash, pending_removal_notice};
 use peerage_node::node::Node;
 use peerage_swim::isolation::Connectivity;
 use peerage_swim::liveness::{self, State};
@@ -27,7 +25,6 @@ use peerage_types::address::Address;
 use peerage_types::features::Features;
 use peerage_types::id::NodeId;
 use peerage_types::notice::{ActiveNotices, NoticeTopic, SharedNotice};
-use peerage_types::released;
 
 use super::redaction::NoticeFilter;
 use super::{Agent, List, Serve, authorize_operation, partition_guard};
@@ -285,7 +282,7 @@ impl<'a> MembersSnapshot<'a> {
                 .or_else(|| peer.as_ref().and_then(|peer| peer.hello.version.clone())),
             rtt_ms: rtt.filter(|_| alive).map(|rtt| (rtt.as_secs_f64() * 1e6).round() / 1e3),
             path: match (alive, through) {
-                (true, Some(other)) => released::relayed_path(self.roster.name_of(&other)),
+                (true, Some(other)) => relayed_path(self.roster.name_of(&other)),
                 (true, None) if peer.is_some() => "direct".into(),
                 _ => "-".into(),
             },

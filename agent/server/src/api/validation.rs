@@ -12,7 +12,6 @@ use peerage_model::settings::{self, FieldProblem, Section, Violation, ViolationK
 use peerage_model::validation::{find_problems, usability_problems};
 use peerage_node::replica::Edits;
 use peerage_types::id::NodeId;
-use peerage_types::released::{PROBLEM_SEPARATOR, document_prefix};
 use serde_json::Value;
 
 use super::network_validation::check_network;
@@ -402,7 +401,7 @@ pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
         .take(LISTED_MAX)
         .map(ToString::to_string)
         .collect::<Vec<_>>()
-        .join(PROBLEM_SEPARATOR);
+        .join("; ");
     let more = match violations.len().saturating_sub(LISTED_MAX) {
         0 => String::new(),
         more => format!("; and {more} more"),
@@ -411,8 +410,7 @@ pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
         Some(section) => format!("`peerage settings schema {}` shows the fields", section.name),
         None => format!("see the settings guide for schemas in the field {}", settings::SCHEMA),
     };
-    let prefix = document_prefix(path.as_str());
-    let error = ApiError::new(ErrorCode::BadRequest, format!("{prefix}{listed}{more}")).hint(hint);
+    let error = ApiError::new(ErrorCode::BadRequest, format!("{path}: {listed}{more}")).hint(hint);
     ApiError { field: first.and_then(|problem| problem.field), ..error }
 }
 

@@ -1,12 +1,13 @@
 //! A consumer applies part of the settings to the host. Changes are debounced, and failures are
 //! retried with backoff.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerage_crdt::{Path, Stamp};
-use peerage_model::helper::{HostConfigKind, Usage};
+use peerage_model::helper::{HostConfigKind, Usage, CommandError};
 use peerage_model::settings::deserialize_document;
 use peerage_model::tasks::TaskRecord;
 use peerage_model::{metrics, network};
@@ -103,12 +104,12 @@ impl ConsumerKind {
         consumer_path: &Path,
         permit: RenderPermit,
         context: &ApplyContext,
-    ) -> Result<ConsumerStatus, String> {
-        match self {
+    ) -> Result<ConsumerStatus, CommandError> {
+        let result = match self {
             Self::Hook(hook) => {
                 hook.run_for_changed_paths(consumer_path, context).await.map(ConsumerStatus::Done)
             }
-            Self::Template(template) => template
+            Self::Template(template) => return template
                 .render_and_install(consumer_path, permit, context)
                 .await
                 .map(ConsumerStatus::Done),
@@ -123,7 +124,8 @@ impl ConsumerKind {
                 .send_metrics(consumer_path)
                 .await
                 .map(|()| ConsumerStatus::Done(None)),
-        }
+        };
+ Ok(result?)
     }
 }
 
@@ -367,10 +369,7 @@ impl Consumer {
             let result = kind.apply_once(&self.path, permit, context).await;
             // It is created now, so that a wakeup during the masking is not lost.
             let group_retry = group.retry.notified();
-            let result = match template {
-                Some(_) => mask_secrets(&context.membership, result).await,
-                None => result,
-            };
+            let result = mask_secrets(&context.membership, result).await;
             // Retries and periodic checks are only recorded if their result differs.
             let error = result.as_ref().err().cloned();
             let is_news = (is_due && error.is_none()) || error != last_error;

@@ -19,7 +19,6 @@ use peerage_model::{metrics, notify};
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
 use peerage_types::notice::NoticeTopic;
-use peerage_types::released::list_paths;
 use serde_json::Value;
 use tokio::sync::{self, Notify};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -346,7 +345,7 @@ fn modification_times(helper: &HelperClient) -> Vec<Option<SystemTime>> {
 /// Returns the notice message and hint if any consumer has failed.
 fn failure_notice(failing: &BTreeSet<String>) -> Option<(String, String)> {
     let first = failing.first()?;
-    let named = list_paths(failing.iter().take(NAMED_FAILURES_MAX).map(String::as_str));
+    let named = Vec::from_iter(failing.iter().take(NAMED_FAILURES_MAX).cloned()).join(", ");
     let more = match failing.len().saturating_sub(NAMED_FAILURES_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),

@@ -7,13 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use peerage_base::task::spawn;
 use peerage_crdt::Path;
 use peerage_helper::HelperClient;
-use peerage_model::helper::{FilesRequest, GeneratedFile, REQUEST_BYTES_MAX, Request};
+use peerage_model::helper::{FilesRequest, GeneratedFile, REQUEST_BYTES_MAX, Request, CommandError};
 use tokio::sync::{Notify, OwnedRwLockReadGuard, RwLock, oneshot};
 
 use super::checkpoint::CheckpointStore;
@@ -52,7 +53,7 @@ impl SecretCommands {
     }
 }
 
-type ResultSender = oneshot::Sender<Result<(), String>>;
+type ResultSender = oneshot::Sender<Result<(), CommandError>>;
 
 /// The templates of one program.
 #[derive(Debug, Default)]
@@ -100,7 +101,7 @@ impl RenderPermit {
         file: StagedFile,
         helper: &HelperClient,
         checkpoints: &CheckpointStore,
-    ) -> Result<(), String> {
+    ) -> Result<(), CommandError> {
         let Self { group, guard } = self;
         let (sender, result) = oneshot::channel();
         group.staged.lock().unwrap_or_else(PoisonError::into_inner).push((file, sender));
@@ -118,7 +119,7 @@ impl RenderPermit {
             senders.into_iter().zip(results).for_each(|(sender, result)| drop(sender.send(result)));
             drop(exclusive);
         });
-        result.await.map_err(|_| "the agent is stopping")?
+        result.await.map_err(|_| "the agent is stopping".to_owned())?
     }
 }
 
@@ -126,13 +127,13 @@ async fn install_and_reload(
     files: &[StagedFile],
     helper: &HelperClient,
     checkpoints: &CheckpointStore,
-) -> Vec<Result<(), String>> {
+) -> Vec<Result<(), CommandError>> {
     // For each file: whether the program must load it, or why it was not installed.
-    let mut results: Vec<Result<bool, String>> = Vec::new();
+    let mut results: Vec<Result<bool, CommandError>> = Vec::new();
     for batch in split_by_size(files) {
         results.extend(install_batch(batch, helper, checkpoints).await);
     }
-    let is_due = |(file, result): &(&StagedFile, &Result<bool, String>)| {
+    let is_due = |(file, result): &(&StagedFile, &Result<bool, CommandError>)| {
         file.reload.is_some() && **result == Ok(true)
     };
     let mut reloaded = Ok(());
@@ -143,7 +144,7 @@ async fn install_and_reload(
             has_secrets: files.iter().any(|staged| staged.file.hides_output),
             loads: Some(file.file.file.path.clone()),
         };
-        reloaded = helper.request(&run).await.map(drop);
+        reloaded = helper.run(&run).await;
     }
     let mut outcomes = Vec::new();
     for (file, result) in files.iter().zip(&results) {
@@ -162,7 +163,7 @@ async fn install_batch(
     files: &[StagedFile],
     helper: &HelperClient,
     checkpoints: &CheckpointStore,
-) -> Vec<Result<bool, String>> {
+) -> Vec<Result<bool, CommandError>> {
     // Remove the checkpoints first, so that the next run repeats everything if the agent stops
     // before the reload finishes.
     let mut previous = Vec::new();
@@ -173,12 +174,13 @@ async fn install_batch(
     let request =
         FilesRequest::InstallFiles(files.iter().map(|staged| staged.file.clone()).collect());
     let written = match helper.request_files(&request).await {
-        Err(unknown) => return vec![Err(unknown); files.len()],
-        Ok(Err(refused)) => vec![Err(refused); files.len()],
+        Err(unknown) => return vec![Err(unknown.into()); files.len()],
+        Ok(Err(refused)) => vec![Err(refused.into()); files.len()],
         Ok(Ok(outcome)) => {
-            let or_rejected = |result| match (result, &outcome.rejection) {
+            let rejection = outcome.error();
+            let or_rejected = |result: Result<bool, String>| match (result, &rejection) {
                 (Ok(true), Some(why)) => Err(why.clone()),
-                (result, _) => result,
+                (result, _) => Ok(result?),
             };
             outcome.files.into_iter().map(or_rejected).collect()
         }

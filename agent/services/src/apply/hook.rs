@@ -112,7 +112,7 @@ impl Hook {
             task.report(&format!("command: {command}; changed documents: {}", part.len()));
             let result = context
                 .helper
-                .request(&Request::Run { command, input, has_secrets, loads: None })
+                .run(&Request::Run { command, input, has_secrets, loads: None })
                 .await;
             let result = mask_secrets(&context.membership, result).await;
             let error = result.as_ref().err().cloned();

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerage_cluster::roster::{self, Roster};
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::approval;
-use peerage_model::helper::{FileAttributes, FilesRequest, GeneratedFile, NewFile};
+use peerage_model::helper::{FileAttributes, FilesRequest, GeneratedFile, NewFile, CommandError};
 use peerage_model::settings::effective_fields;
 use peerage_types::address::Address;
 use serde::Deserialize;
@@ -20,9 +21,7 @@ use super::checkpoint::hash_strings;
 use super::context::ApplyContext;
 use super::file_group::{RenderPermit, StagedFile};
 use super::queue::{BATCH_MAX, query_replica};
-use super::render::{
-    RenderJob, RenderOutcome, TemplateDependency, TemplateMember, render_in_subprocess,
-};
+use super::render::{RenderJob, RenderOutcome, TemplateDependency, TemplateMember, render_in_subprocess};
 use super::snapshot::{DocumentSnapshot, Fields, to_json};
 
 /// Maximum number of individual dependencies of a template. A template that needs more can read all
@@ -99,7 +98,7 @@ impl Template {
         template_path: &Path,
         permit: RenderPermit,
         context: &ApplyContext,
-    ) -> Result<Option<Stamp>, String> {
+    ) -> Result<Option<Stamp>, CommandError> {
         // After a failure, start without the old dependencies, since they could be too large and no
         // longer needed.
         let needs = if self.has_failed.swap(true, Relaxed) {

@@ -101,7 +101,7 @@ impl CertContext {
         if let Some(command) = reload.filter(|_| is_new) {
             let input = format!("{}\n", case.slot.name);
             let run = Request::Run { command, input, has_secrets: false, loads: None };
-            mask_secrets(&self.membership, self.helper.request(&run).await).await?;
+            mask_secrets(&self.membership, self.helper.run(&run).await).await?;
         }
         let Some(port) = check else { return Ok(()) };
         let at: Address = port.parse().map_err(|error| format!("{port}: {error}"))?;

@@ -9,7 +9,6 @@ use peerage_model::guests::{Maintenance, Phase};
 use peerage_model::rollout::Plan;
 use peerage_model::updates::SHUTDOWN;
 use peerage_node::membership::Membership;
-use peerage_types::released::{ROLLOUT_REASON, is_rollout_reason};
 use tokio::time::{Instant, sleep};
 
 use super::recorder::StepRecorder;
@@ -75,7 +74,7 @@ impl RolloutMaintenance<'_> {
         let marks = self.membership.marks();
         let me = &self.membership.me;
         let mark = marks.maintenance(me).filter(|mark| mark.reason == Maintenance::SHUT_DOWN)?;
-        Some(Maintenance { reason: ROLLOUT_REASON.to_owned(), ..mark.clone() }.edit(me))
+        Some(Maintenance { reason: Maintenance::IN_ROLLOUT.to_owned(), ..mark.clone() }.edit(me))
     }
 
     /// Ends the maintenance if a rollout began it. Only a rollout that may stop guests starts them.
@@ -103,7 +102,7 @@ impl RolloutMaintenance<'_> {
     }
 
     fn reason(&self) -> &'static str {
-        if self.plan.command == SHUTDOWN { Maintenance::SHUT_DOWN } else { ROLLOUT_REASON }
+        if self.plan.command == SHUTDOWN { Maintenance::SHUT_DOWN } else { Maintenance::IN_ROLLOUT }
     }
 
     fn request(&self) -> Drain {
@@ -120,5 +119,5 @@ impl RolloutMaintenance<'_> {
 }
 
 fn is_of_rollout(maintenance: &Maintenance) -> bool {
-    is_rollout_reason(&maintenance.reason)
+    Maintenance::is_rollout_reason(&maintenance.reason)
 }

@@ -13,10 +13,9 @@ use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_model::access::{AuditStamp, Privilege, Subject, inherited_grants};
 use peerage_model::guests::Inventory;
 use peerage_model::guests::import_reservations::ImportReservation;
-use peerage_model::tasks::TaskRecord;
+use peerage_model::tasks::{TaskRecord, warning_line};
 use peerage_node::replica::Views;
 use peerage_types::id::{GrantId, NodeId, PoolId};
-use peerage_types::released::warning_line;
 
 use super::Vms;
 use super::identity::{commit_edits, guest_key};

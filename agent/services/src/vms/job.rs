@@ -5,16 +5,12 @@
 
 use futures_util::future::BoxFuture;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_guest::vm::{
-    BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext,
-    VmDetails, VmId, VmRequest, VmResult,
-};
+use peerage_guest::vm::{BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext, VmDetails, VmId, VmRequest, VmResult};
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
 use peerage_model::guests::{Action, Guest, State};
-use peerage_model::tasks::TaskRecord;
+use peerage_model::tasks::{TaskRecord, warning_line};
 use peerage_types::id::PoolId;
-use peerage_types::released::warning_line;
 
 use super::Vms;
 use super::identity::guest_key;

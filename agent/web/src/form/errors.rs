@@ -4,7 +4,6 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::settings::{self, FieldProblem, Kind, Violation, ViolationKind, Widget};
 use peerage_model::validation::find_problems;
-use peerage_types::released::document_prefix;
 use serde_json::Value;
 
 use super::draft::{Changes, Draft};
@@ -123,7 +122,7 @@ impl FormErrors {
             }
         };
         // The form already shows the path.
-        let prefix = document_prefix(&draft.path());
+        let prefix = format!("{}: ", draft.path());
         let message = rejection.message.strip_prefix(&prefix).unwrap_or(&rejection.message);
         self.fields.push(FieldError {
             name: name.to_owned(),

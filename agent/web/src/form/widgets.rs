@@ -2,7 +2,6 @@
 
 use maud::{Markup, html};
 use peerage_model::settings::{Kind, Rule, Widget};
-use peerage_types::released::split_subject;
 
 use super::choices::Choices;
 use super::display::{describe_value, field_label};
@@ -75,7 +74,7 @@ impl Widgets<'_> {
                         }
                         @match &error.text {
                             ErrorText::Localized(text) => (with_inline_code(text)),
-                            ErrorText::Message(message) if split_subject(message).is_some_and(|(subject, _)| subject == field) => {
+                            ErrorText::Message(message) if message.split(' ').next() == Some(field) => {
                                 (self.view.render_message(&self.view.translate(message).replacen(field, self.label(field), 1)))
                             }
                             ErrorText::Message(message) => (self.view.render_message(message)),

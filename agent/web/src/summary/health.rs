@@ -9,12 +9,11 @@ use peerage_api::node::Notice;
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Privilege, Resource};
 use peerage_types::notice::NoticeTopic;
-use peerage_types::released::paths_in;
 
+use crate::menu::{paths_in, JOIN_INFORMATION, Page};
 use super::guest_counts::ClusterGuests;
 use crate::administrator;
 use crate::certs::CertAlerts;
-use crate::menu::{JOIN_INFORMATION, Page};
 use crate::state::render_state_icon;
 use crate::view::View;
 

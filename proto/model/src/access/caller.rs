@@ -5,7 +5,6 @@ use std::fmt;
 use peerage_crdt::Actor;
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::id::{NodeId, SessionId, TokenId, UserId};
-use peerage_types::released;
 use serde::{Deserialize, Serialize};
 
 /// The authenticated identity behind an API request.
@@ -185,7 +184,7 @@ impl fmt::Display for Caller {
             Self::Process(process) => process.fmt(f),
             Self::User(user) => user.fmt(f),
             Self::Forwarded(Forwarded { by, asker }) => {
-                f.write_str(&released::forwarded_label(asker, by.short()))
+                f.write_str(&forwarded_label(asker, by.short()))
             }
         }
     }
@@ -224,6 +223,16 @@ impl fmt::Display for AuthMethod {
             Self::Token(id) => write!(f, "token {}", id.short()),
         }
     }
+}
+
+/// Formats the label of a user whose request `node` has forwarded. Tasks store it as text.
+pub fn forwarded_label(user: impl fmt::Display, node: impl fmt::Display) -> String {
+    format!("{user} via {node}")
+}
+
+/// Splits a [`forwarded_label`] into the user and the node.
+pub fn split_forwarded_label(label: &str) -> Option<(&str, &str)> {
+    label.rsplit_once(&forwarded_label("", ""))
 }
 
 #[cfg(test)]

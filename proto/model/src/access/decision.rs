@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use peerage_crdt::to_nfc;
 use peerage_types::id::{NodeId, TokenId, UserId};
-use peerage_types::released;
 
 use super::account::Account;
-use super::caller::{AuthMethod, Caller, Forwarded, OriginalCaller, Process, Rank, User};
+use super::caller::{AuthMethod, Caller, Forwarded, OriginalCaller, Process, Rank, User, forwarded_label};
 use super::grant::{Grant, Grantee};
 use super::policy::Policy;
 use super::pool_membership::Reading;
@@ -521,7 +520,7 @@ impl Refusal<'_> {
     fn name_of_caller(&self) -> String {
         match self.caller {
             Caller::Forwarded(Forwarded { asker, by }) => {
-                released::forwarded_label(asker, self.policy.roster.name_of(by))
+                forwarded_label(asker, self.policy.roster.name_of(by))
             }
             known => known.to_string(),
         }

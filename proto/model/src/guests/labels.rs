@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
 use peerage_types::id::NodeId;
-use peerage_types::released;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -231,9 +230,16 @@ impl Labels {
 }
 
 impl Maintenance {
-    /// The reason of a node that was shut down through peerage.
-    #[doc(hidden)]
-    pub const SHUT_DOWN: &str = released::SHUTDOWN_REASON;
+    /// The stored reason of a node that was shut down through peerage.
+    pub const SHUT_DOWN: &str = "shut down through peerage";
+
+    /// The stored reason of a node during any other rollout.
+    pub const IN_ROLLOUT: &str = "rollout in progress";
+
+    /// Returns whether a rollout, and not a user, has given this reason.
+    pub fn is_rollout_reason(reason: &str) -> bool {
+        [Self::IN_ROLLOUT, Self::SHUT_DOWN].contains(&reason)
+    }
 
     /// Returns whether a node that has been offline for this long should have been back.
     #[doc(hidden)]

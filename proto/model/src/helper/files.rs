@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::NewFile;
+use super::{NewFile, CommandError};
 
 /// A request to the helper about generated files. It shares the socket with
 /// [`Request`](super::Request), and is answered with a [`FilesOutcome`] or a
@@ -47,4 +47,18 @@ pub struct FilesOutcome {
     pub files: Vec<Result<bool, String>>,
     /// Why none of the files that differed was installed.
     pub rejection: Option<String>,
+    /// The output of the check that has rejected them. A helper of 0.4 has it in `rejection`.
+    #[serde(default)]
+    pub output: Option<String>,
+}
+
+impl FilesOutcome {
+    /// Returns why none of the files that differed was installed.
+    pub fn error(&self) -> Option<CommandError> {
+        let message = self.rejection.clone()?;
+        Some(match self.output.clone() {
+            Some(output) => CommandError { message, output },
+            None => CommandError::unseparated(message),
+        })
+    }
 }

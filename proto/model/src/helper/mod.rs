@@ -2,6 +2,7 @@
 //! connection.
 
 mod certs;
+mod command_error;
 mod files;
 mod host;
 mod section;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::guests::Source;
 
 pub use certs::{CertFiles, DnsChange, check_webroot_file};
+pub use command_error::CommandError;
 pub use files::{FileAttributes, FilesOutcome, FilesRequest, GeneratedFile};
 pub use host::{BackupUpload, HostRequest, HostResponse};
 pub use section::HostConfigKind;
@@ -139,6 +141,8 @@ pub enum HelperResponse {
         /// For a file: whether its previous contents differed.
         changed: bool,
     },
+    /// A [`Request::Run`] has failed.
+    CommandFailed(CommandError),
     /// Root has not enabled this feature.
     Off,
     /// The request failed, for the given reason.

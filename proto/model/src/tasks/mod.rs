@@ -7,12 +7,10 @@ pub use copy::{COPY_BYTES_MAX, CopyRequest, SignedCopy, keepers_of};
 pub use entry::{Checkpoint, JobState, Progress, TaskEntry};
 use peerage_types::id::NodeId;
 use peerage_types::redact::redact;
-use peerage_types::released::split_forwarded_label;
-pub use peerage_types::released::warning_line;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{Privilege, Requirement, Resource};
+use crate::access::{Privilege, Requirement, Resource, split_forwarded_label};
 
 /// Maximum size of a task's output. Its end is kept, since errors come last.
 pub const OUTPUT_BYTES_MAX: usize = 8 * 1024;
@@ -187,6 +185,18 @@ impl TaskFilter {
             && self.before.as_ref().is_none_or(|before| task.id < *before)
             && task.time_ms() >= self.since_ms
     }
+}
+
+/// Formats a warning as a line of a task's output, which is stored as text.
+pub fn warning_line(warning: &str) -> String {
+    format!("warning: {warning}")
+}
+
+/// Returns the warnings in a task's output, without their prefix.
+pub fn warnings_in(output: &str) -> Vec<String> {
+    let prefix = warning_line("");
+    let warnings = output.lines().filter_map(|line| line.strip_prefix(&prefix));
+    warnings.map(|warning| warning.trim().to_owned()).collect()
 }
 
 #[cfg(test)]

@@ -3,12 +3,11 @@
 use peerage_api::guests::{TagGuest, TagNode, Tagged};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
 use peerage_crdt::Replica;
-use peerage_model::access::{Caller, Privilege, Resource, decide};
+use peerage_model::access::{Caller, Privilege, Resource, decide, forwarded_label};
 use peerage_model::guests::pve_origins::VMID_TAG_PREFIX;
 use peerage_model::guests::{GuestKey, TagRules};
 use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
-use peerage_types::released;
 
 use crate::api::{Agent, commit};
 
@@ -70,7 +69,7 @@ impl Agent {
     pub(in crate::api) fn caller_label(&self, caller: &Caller) -> String {
         match caller {
             Caller::Forwarded(forwarded) => {
-                released::forwarded_label(&forwarded.asker, self.node_name(&forwarded.by))
+                forwarded_label(&forwarded.asker, self.node_name(&forwarded.by))
             }
             _ => caller.actor().who,
         }

@@ -7,17 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_api::ApiError;
-use peerage_guest::vm::failover::{
-    DueWork, FailoverOrder, FailoverRequest, LeaseReport, StorageReport, WantedState,
-};
+use peerage_guest::vm::failover::{DueWork, FailoverOrder, FailoverRequest, LeaseReport, StorageReport, WantedState};
 use peerage_guest::vm::{ByteSize, VmContext, VmDetails, VmErrorKind, VmEvent, VmId, VmRequest};
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
 use peerage_model::guests::Engine;
-use peerage_model::tasks::TaskRecord;
+use peerage_model::tasks::{TaskRecord, warnings_in};
 use peerage_types::backoff::Backoff;
 use peerage_types::id::NodeId;
-use peerage_types::released::warnings_in;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep};
 

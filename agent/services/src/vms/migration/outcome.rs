@@ -10,7 +10,7 @@ use peerage_api::migration::{CheckKind, MigrationChecks};
 use peerage_guest::vm::{MigrationCheck, MigrationPhase, VmId, VmRequest};
 use peerage_jobs::JobContext;
 use peerage_model::guests::Guest;
-use peerage_types::released::warning_line;
+use peerage_model::tasks::warning_line;
 use tokio::time::{Instant, sleep};
 
 use crate::vms::Vms;

@@ -16,9 +16,8 @@ use peerage_guest::{EngineMigration, GuestError};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_model::access::Privilege;
 use peerage_model::guests::{Engine, Guest, GuestKey};
-use peerage_model::tasks::TaskRecord;
+use peerage_model::tasks::{TaskRecord, warning_line};
 use peerage_types::id::NodeId;
-use peerage_types::released::warning_line;
 use tokio::time::{Instant, timeout};
 
 use super::tracker::check_not_drained;
