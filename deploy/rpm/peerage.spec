@@ -32,6 +32,8 @@ or a quorum: any host can be lost, and an isolated host still reads and writes.
 %install
 cp -a "%{peerage_tree}/usr" "%{buildroot}"
 
+%pre -f %{_sourcedir}/../debian/preinst
+
 %post -f %{_sourcedir}/post
 
 %preun -f %{_sourcedir}/preun

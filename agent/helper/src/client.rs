@@ -13,7 +13,10 @@ use std::time::Duration;
 
 use peerage_base::descriptor::receive_fd;
 use peerage_model::guests::{Report, Source};
-use peerage_model::helper::{BackupUpload, FilesOutcome, FilesRequest, HostRequest, HostResponse, HelperResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request, CommandError};
+use peerage_model::helper::{
+    BackupUpload, CommandError, FilesOutcome, FilesRequest, HelperResponse, HostRequest,
+    HostResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use peerage_base::process::{RunError, Runner};
+use peerage_model::helper::CommandError;
 use peerage_types::redact::SecretMask;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tracing::{info, warn};
-use peerage_model::helper::CommandError;
 
 /// Default command timeout, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;
@@ -109,8 +109,7 @@ pub(super) async fn run_command(
         Err(error) => Err(failed(&format_args!("cannot be waited for: {error}"))),
     };
     let last = last.borrow().clone();
-    let outcome =
-        outcome.map_err(|message| CommandError { message, output: last.clone() });
+    let outcome = outcome.map_err(|message| CommandError { message, output: last.clone() });
     match &outcome {
         _ if options.is_quiet => {}
         Ok(()) => info!("the command {name} is done"),

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use peerage_base::task::spawn_blocking;
-use peerage_model::helper::{FilesOutcome, GeneratedFile, CommandError};
+use peerage_model::helper::{CommandError, FilesOutcome, GeneratedFile};
 use tracing::{info, warn};
 
 use super::allowlist::Allowlist;
@@ -101,7 +101,10 @@ async fn prepare(
 
 /// Replaces the files, and keeps the previous ones as backups. A check that takes a file runs before
 /// any is replaced. Each other check runs once, after all are.
-async fn replace_and_check(files: &[ChangedFile<'_>], has_secrets: bool) -> Result<(), CommandError> {
+async fn replace_and_check(
+    files: &[ChangedFile<'_>],
+    has_secrets: bool,
+) -> Result<(), CommandError> {
     let options = RunOptions { has_secrets, reports_all_output: true, ..RunOptions::default() };
     for file in files {
         run_draft_step(&file.draft, FileDraft::write_temp_file).await?;

@@ -469,5 +469,7 @@ pub(super) async fn run_systemctl(args: &[&str]) -> Result<String, String> {
 async fn system(program: &str, args: &[&str]) -> Result<String, String> {
     let args = [program].into_iter().chain(args.iter().copied()).map(str::to_owned);
     let command = Command { run: args.collect(), timeout: Some(2 * MOUNT_SECONDS) };
-    run_command(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() }).await.map_err(|error| error.to_string())
+    run_command(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() })
+        .await
+        .map_err(|error| error.to_string())
 }

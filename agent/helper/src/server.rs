@@ -284,7 +284,9 @@ impl HelperServer {
                 let changed = applied.map_err(|error| error.to_string())?;
                 let changed = changed.map_err(|error| format!("{section}: {error}"))?;
                 if let Some(command) = command.filter(|_| changed || !is_known) {
-                    run_command(&format!("of {section}"), &command, RunOptions::default()).await.map_err(|error| error.to_string())?;
+                    run_command(&format!("of {section}"), &command, RunOptions::default())
+                        .await
+                        .map_err(|error| error.to_string())?;
                 }
                 if changed {
                     info!("applied {section} to this host");

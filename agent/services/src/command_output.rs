@@ -3,11 +3,11 @@
 //! A command can quote any file that a template has written, whoever asked for the run.
 
 use peerage_crdt::Replica;
+use peerage_model::helper::CommandError;
 use peerage_node::membership::Membership;
 use peerage_types::redact::SecretMask;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
-use peerage_model::helper::CommandError;
 
 /// Masks the secrets of all documents in the output that an error of the helper quotes. The rest
 /// has names that a user has chosen, and masking those would confirm a guessed secret.

@@ -48,7 +48,10 @@ impl<'e> FieldError<'e> {
             return Markup::default();
         };
         // Beside a field, there is no room for commands and flags.
-        let hint = error.hint.as_deref().filter(|hint| !hint.contains(r"`peerage ") && !hint.contains("--"));
+        let hint = error
+            .hint
+            .as_deref()
+            .filter(|hint| !hint.contains(r"`peerage ") && !hint.contains("--"));
         html! {
             p.err id={ "about-" (id) } role="alert" {
                 i.g.fail aria-hidden="true" {}

@@ -70,3 +70,12 @@ impl Features {
         base.split_whitespace().chain(own).map(str::to_owned).collect()
     }
 }
+
+/// What to do about a node whose version [is unsupported](is_unsupported_version).
+pub const UPGRADE_PATH: &str =
+    "upgrade every node to 0.4 first, or all nodes at once; see `peerage guide upgrading`";
+
+/// Returns whether an agent's version is older than 0.4.
+pub fn is_unsupported_version(version: &str) -> bool {
+    ["0.1.", "0.2.", "0.3."].iter().any(|prefix| version.starts_with(prefix))
+}

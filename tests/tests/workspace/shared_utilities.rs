@@ -100,11 +100,7 @@ fn decisions_read_neither_messages_nor_versions() {
         // The assertions of a test suite.
         "agent/store/src/suite.rs",
     ];
-    assert_only_in(
-        &allowed,
-        &calls,
-        "a typed error, a topic or a feature",
-    );
+    assert_only_in(&allowed, &calls, "a typed error, a topic or a feature");
 }
 
 /// Asserts that exactly the `allowed` files contain one of the `calls`.

@@ -5,7 +5,10 @@ mod options;
 mod output;
 
 use clap::Subcommand;
-use peerage_api::realms::{AddRealm, GroupRule, ListRealms, RealmType, RemoveRealm, SetRealm, SyncRealm, TestRealm, UnlinkUser};
+use peerage_api::realms::{
+    AddRealm, GroupRule, ListRealms, RealmType, RemoveRealm, SetRealm, SyncRealm, TestRealm,
+    UnlinkUser,
+};
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 

@@ -14,6 +14,7 @@ use peerage_cluster::wire::{
     WIRE_VERSION_OLDEST,
 };
 use peerage_types::codec::DecodeError;
+use peerage_types::features::{UPGRADE_PATH, is_unsupported_version};
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use peerage_types::links::canonical;
@@ -335,6 +336,11 @@ async fn check_version_and_authorize(
              {WIRE_VERSION_OLDEST} or later: upgrade the older node",
             theirs.wire_version
         );
+        return refusal_verdict(RefusalCode::Version, message);
+    }
+    if let Some(version) = theirs.version.as_deref().filter(|text| is_unsupported_version(text)) {
+        let message =
+            format!("{} runs version {version}, which is too old: {UPGRADE_PATH}", theirs.name);
         return refusal_verdict(RefusalCode::Version, message);
     }
     gate.authorize_peer(peer, theirs, canonical(connection.remote_address())).await

@@ -86,7 +86,11 @@ pub(super) fn redact_hidden_documents(
     } else if let Some(why) = &mut usage.why {
         let mut words = Vec::new();
         for word in why.split(' ') {
-            words.push(if is_hidden(word.trim_end_matches([':', ',', ';'])) { HIDDEN } else { word });
+            words.push(if is_hidden(word.trim_end_matches([':', ',', ';'])) {
+                HIDDEN
+            } else {
+                word
+            });
         }
         *why = words.join(" ");
     }

@@ -17,7 +17,9 @@ use peerage_node::feed::reason;
 use peerage_node::membership::clock_skew::member_warning;
 use peerage_node::membership::liveness::MemberStatuses;
 use peerage_node::membership::node_meta::AllNodeMeta;
-use peerage_node::membership::{MembershipRejections, describe_black_hole, name_clash, pending_removal_notice};
+use peerage_node::membership::{
+    MembershipRejections, describe_black_hole, name_clash, pending_removal_notice,
+};
 use peerage_node::node::Node;
 use peerage_swim::isolation::Connectivity;
 use peerage_swim::liveness::{self, State};

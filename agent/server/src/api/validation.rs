@@ -396,12 +396,8 @@ pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
     violations: &[V],
 ) -> ApiError {
     let first: Option<FieldProblem> = violations.first().cloned().map(Into::into);
-    let listed = violations
-        .iter()
-        .take(LISTED_MAX)
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join("; ");
+    let listed =
+        violations.iter().take(LISTED_MAX).map(ToString::to_string).collect::<Vec<_>>().join("; ");
     let more = match violations.len().saturating_sub(LISTED_MAX) {
         0 => String::new(),
         more => format!("; and {more} more"),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerage_crdt::{Path, Stamp};
-use peerage_model::helper::{HostConfigKind, Usage, CommandError};
+use peerage_model::helper::{CommandError, HostConfigKind, Usage};
 use peerage_model::settings::deserialize_document;
 use peerage_model::tasks::TaskRecord;
 use peerage_model::{metrics, network};
@@ -109,10 +109,12 @@ impl ConsumerKind {
             Self::Hook(hook) => {
                 hook.run_for_changed_paths(consumer_path, context).await.map(ConsumerStatus::Done)
             }
-            Self::Template(template) => return template
-                .render_and_install(consumer_path, permit, context)
-                .await
-                .map(ConsumerStatus::Done),
+            Self::Template(template) => {
+                return template
+                    .render_and_install(consumer_path, permit, context)
+                    .await
+                    .map(ConsumerStatus::Done);
+            }
             Self::Section(followed) => {
                 section::apply_section(*followed, consumer_path, context).await
             }
@@ -125,7 +127,7 @@ impl ConsumerKind {
                 .await
                 .map(|()| ConsumerStatus::Done(None)),
         };
- Ok(result?)
+        Ok(result?)
     }
 }
 

@@ -14,7 +14,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use peerage_base::task::spawn;
 use peerage_crdt::Path;
 use peerage_helper::HelperClient;
-use peerage_model::helper::{FilesRequest, GeneratedFile, REQUEST_BYTES_MAX, Request, CommandError};
+use peerage_model::helper::{
+    CommandError, FilesRequest, GeneratedFile, REQUEST_BYTES_MAX, Request,
+};
 use tokio::sync::{Notify, OwnedRwLockReadGuard, RwLock, oneshot};
 
 use super::checkpoint::CheckpointStore;

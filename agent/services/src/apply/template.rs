@@ -10,7 +10,7 @@ use std::time::Duration;
 use peerage_cluster::roster::{self, Roster};
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::approval;
-use peerage_model::helper::{FileAttributes, FilesRequest, GeneratedFile, NewFile, CommandError};
+use peerage_model::helper::{CommandError, FileAttributes, FilesRequest, GeneratedFile, NewFile};
 use peerage_model::settings::effective_fields;
 use peerage_types::address::Address;
 use serde::Deserialize;
@@ -21,7 +21,9 @@ use super::checkpoint::hash_strings;
 use super::context::ApplyContext;
 use super::file_group::{RenderPermit, StagedFile};
 use super::queue::{BATCH_MAX, query_replica};
-use super::render::{RenderJob, RenderOutcome, TemplateDependency, TemplateMember, render_in_subprocess};
+use super::render::{
+    RenderJob, RenderOutcome, TemplateDependency, TemplateMember, render_in_subprocess,
+};
 use super::snapshot::{DocumentSnapshot, Fields, to_json};
 
 /// Maximum number of individual dependencies of a template. A template that needs more can read all

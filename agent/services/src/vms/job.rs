@@ -5,7 +5,10 @@
 
 use futures_util::future::BoxFuture;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_guest::vm::{BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext, VmDetails, VmId, VmRequest, VmResult};
+use peerage_guest::vm::{
+    BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext,
+    VmDetails, VmId, VmRequest, VmResult,
+};
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
 use peerage_model::guests::{Action, Guest, State};

@@ -10,10 +10,10 @@ use peerage_api::text::url_encoded;
 use peerage_model::access::{Privilege, Resource};
 use peerage_types::notice::NoticeTopic;
 
-use crate::menu::{paths_in, JOIN_INFORMATION, Page};
 use super::guest_counts::ClusterGuests;
 use crate::administrator;
 use crate::certs::CertAlerts;
+use crate::menu::{JOIN_INFORMATION, Page, paths_in};
 use crate::state::render_state_icon;
 use crate::view::View;
 

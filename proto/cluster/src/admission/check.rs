@@ -48,6 +48,7 @@ impl Refusal {
             | Self::NotProven
             | Self::WrongDataCenter { .. }
             | Self::Version { .. }
+            | Self::UnsupportedVersion(_)
             | Self::Removed { .. }
             | Self::Copy { .. }
             | Self::Other(_) => Check::Proof,

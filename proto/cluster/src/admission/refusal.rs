@@ -175,6 +175,9 @@ pub enum Refusal {
         /// The version that the member speaks.
         found: u16,
     },
+    /// The joiner has this version, which is older than 0.4.
+    #[error("this node runs version {0}, which is too old for the cluster")]
+    UnsupportedVersion(String),
     /// The member could not dial the joiner back.
     #[error("{member} cannot reach this node at {}: {cause}", .addresses.join(", "))]
     Unreachable {
@@ -280,7 +283,7 @@ impl Refusal {
             Self::SeedClockOff { .. } => "seed_clock_off",
             Self::Copy { .. } => "copy",
             Self::Removed { .. } => "removed",
-            Self::Version { .. } => "version",
+            Self::Version { .. } | Self::UnsupportedVersion(_) => "version",
             Self::Unreachable { .. } => "unreachable",
             Self::Busy(_) => "busy",
             Self::Other(_) => "other",
@@ -290,7 +293,7 @@ impl Refusal {
     /// Returns a hint on what the operator can do.
     pub fn hint(&self) -> String {
         match self {
-            Self::Malformed(_) | Self::Version { .. } => {
+            Self::Malformed(_) | Self::Version { .. } | Self::UnsupportedVersion(_) => {
                 "upgrade the older of the two nodes, then join again with the same Join \
                  Information".into()
             }

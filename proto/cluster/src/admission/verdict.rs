@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use peerage_types::address::{self, Address};
 use peerage_types::codec;
+use peerage_types::features::is_unsupported_version;
 use peerage_types::id::{DataCenterId, InviteId, NodeId};
 use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN};
 use peerage_types::skew::{ClockOff, Estimate};
@@ -166,6 +167,9 @@ pub fn validate_join(
             member: validator.name.to_owned(),
             found: validator.wire_version,
         });
+    }
+    if is_unsupported_version(&request.version) {
+        return Err(Refusal::UnsupportedVersion(request.version.clone()));
     }
     if let Some(MembershipState::Removed(ending)) = roster.member(&joiner).map(|m| &m.standing) {
         return Err(Refusal::Removed { by: roster.name_of(&ending.by), who: ending.who.clone() });
@@ -393,7 +397,7 @@ mod tests {
                 proof: proof.to_vec(),
                 name: name.into(),
                 addresses: vec!["192.0.2.2:4747".parse().unwrap()],
-                version: "0.1.0".into(),
+                version: "0.4.0".into(),
                 wire_version: 3,
                 wire_version_oldest: 2,
                 wall_ms: WALL_MS,
@@ -479,6 +483,9 @@ mod tests {
             (request.wire_version, request.wire_version_oldest) = (5, 4);
         });
         assert_eq!(code(new), "version");
+        let of_0_3 = fixture
+            .validate_altered_request(2, "pve-2", |request| request.version = "0.3.0".into());
+        assert_eq!(code(of_0_3), "version");
         let other_name =
             fixture.validate_altered_request(2, "pve-2", |request| request.name = "pve-7".into());
         assert_eq!(code(other_name), "not_proven");

@@ -8,7 +8,9 @@ use peerage_crdt::to_nfc;
 use peerage_types::id::{NodeId, TokenId, UserId};
 
 use super::account::Account;
-use super::caller::{AuthMethod, Caller, Forwarded, OriginalCaller, Process, Rank, User, forwarded_label};
+use super::caller::{
+    AuthMethod, Caller, Forwarded, OriginalCaller, Process, Rank, User, forwarded_label,
+};
 use super::grant::{Grant, Grantee};
 use super::policy::Policy;
 use super::pool_membership::Reading;

@@ -45,7 +45,8 @@ pub use access_map::{Access, CustomRole};
 pub use account::{Account, AccountUpdate, COMMENT_CHARS_MAX, Group, Groups, NESTING_MAX};
 pub use attempts::{Attempt, Attempts, TooManyAttempts};
 pub use caller::{
-    AuthMethod, CallHead, Caller, Forwarded, Local, OriginalCaller, Process, Rank, User, forwarded_label, split_forwarded_label,
+    AuthMethod, CallHead, Caller, Forwarded, Local, OriginalCaller, Process, Rank, User,
+    forwarded_label, split_forwarded_label,
 };
 pub use decision::{AllowReason, Decision, Refusal, decide, is_allowed_everywhere};
 pub use grant::{Grant, Grantee, REASON_CHARS_MAX};

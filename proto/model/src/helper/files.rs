@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{NewFile, CommandError};
+use super::{CommandError, NewFile};
 
 /// A request to the helper about generated files. It shares the socket with
 /// [`Request`](super::Request), and is answered with a [`FilesOutcome`] or a

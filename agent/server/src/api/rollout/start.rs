@@ -15,6 +15,7 @@ use peerage_model::rollout::{Control, Plan, Rollout, RolloutRecords, RolloutStat
 use peerage_model::updates::{REBOOT, SHUTDOWN, UPGRADE};
 use peerage_node::membership::Membership;
 use peerage_node::replica::{TransactionError, Views};
+use peerage_types::features::{UPGRADE_PATH, is_unsupported_version};
 use peerage_types::id::NodeId;
 use peerage_types::text::list_names;
 use tokio::time::Instant;
@@ -45,7 +46,11 @@ impl Serve<StartRollout> for Agent {
         }
         let roster = membership.roster();
         let alive = membership.members.alive();
-        let members = select_members(list_members(&self.node), &request.on)?;
+        let members = list_members(&self.node);
+        if request.command == UPGRADE && !request.force {
+            check_versions(&members)?;
+        }
+        let members = select_members(members, &request.on)?;
         let nodes = Vec::from_iter(members.iter().filter_map(|member| member.id.parse().ok()));
         self.visibility_filter(caller).authorize_on_nodes(Privilege::NodeRollout, &nodes).map_err(
             |error| error.hint("select only the nodes on which you may run rollouts, with --on"),
@@ -202,6 +207,21 @@ fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> 
     }
     members.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(members)
+}
+
+/// Fails if a member is too old to work beside an upgraded node.
+fn check_versions(members: &[Member]) -> ApiResult<()> {
+    let mut old = Vec::new();
+    for member in members.iter().filter(|member| !member.state.is_gone()) {
+        if member.version.as_deref().is_some_and(is_unsupported_version) {
+            old.push(member.name.clone());
+        }
+    }
+    if old.is_empty() {
+        return Ok(());
+    }
+    let message = format!("these members are older than 0.4: {}", list_names(old));
+    Err(ApiError::new(ErrorCode::NeedsForce, message).hint(UPGRADE_PATH))
 }
 
 /// Fails if any member is unavailable, unless forced. One that is also `online` is shutting down.

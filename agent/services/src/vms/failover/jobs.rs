@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_api::ApiError;
-use peerage_guest::vm::failover::{DueWork, FailoverOrder, FailoverRequest, LeaseReport, StorageReport, WantedState};
+use peerage_guest::vm::failover::{
+    DueWork, FailoverOrder, FailoverRequest, LeaseReport, StorageReport, WantedState,
+};
 use peerage_guest::vm::{ByteSize, VmContext, VmDetails, VmErrorKind, VmEvent, VmId, VmRequest};
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
