@@ -136,6 +136,10 @@ fn run_command(line: CommandLine) -> Exit {
             let file = config.unwrap_or_else(|| peerage_helper::FILE.into());
             // The helper logs to stderr, which goes to the journal when systemd starts it.
             let _ = log::begin("info");
+            let agent_config = file.with_file_name("peerage.toml");
+            if let Err(error) = config::former_key::convert_file(&agent_config) {
+                tracing::warn!(%error, "cannot rename the key `hands` in the configuration");
+            }
             console.end_of(
                 peerage_helper::serve(peerage_helper::Options { file, socket: listen })
                     .map_err(to_api_error),
@@ -158,10 +162,7 @@ fn run_command(line: CommandLine) -> Exit {
             if let Some(warning) = loaded.as_ref().ok().and_then(Config::warning) {
                 console.warn(warning);
             }
-            peerage_cli::config::show(
-                loaded.map(|config| config_settings(&config, line.json)),
-                &mut console,
-            )
+            peerage_cli::config::show(loaded.map(|config| config_settings(&config)), &mut console)
         }
         Command::Reset(args) if args.data_dir.is_some() => {
             let folder = args.data_dir.clone().unwrap_or_default();
@@ -224,7 +225,7 @@ fn run_command(line: CommandLine) -> Exit {
                 let host = peerage_cli::doctor::LocalHost {
                     settings: config
                         .as_ref()
-                        .map(|config| config_settings(config, true))
+                        .map(|config| config_settings(config))
                         .map_err(Clone::clone),
                     check: &|agent_runs| {
                         config
@@ -347,9 +348,8 @@ fn flags_from_args(args: AgentArgs) -> Flags {
     Flags { config, data_dir, socket, listen, advertise, name, join, join_file, replace, web }
 }
 
-/// Lists the configuration entries for `config show`. With `with_aliases`, entries are also
-/// repeated under their alias keys, for scripts that read the JSON output.
-fn config_settings(config: &Config, with_aliases: bool) -> Vec<Setting> {
+/// Lists the configuration entries for `config show`.
+fn config_settings(config: &Config) -> Vec<Setting> {
     let setting = |config_entry: &config::ConfigEntry| Setting {
         key: config_entry.key,
         value: match (config_entry.key, config_entry.value.as_slice()) {
@@ -363,13 +363,7 @@ fn config_settings(config: &Config, with_aliases: bool) -> Vec<Setting> {
         },
         source: config_entry.source.clone(),
     };
-    let is_alias = |key| config::KEY_ALIASES.iter().any(|(alias, _)| *alias == key);
-    config
-        .entries()
-        .iter()
-        .filter(|entry| with_aliases || !is_alias(entry.key))
-        .map(setting)
-        .collect()
+    config.entries().iter().map(setting).collect()
 }
 
 /// Converts a configuration error to an API error. An invalid configuration yields exit code 2, on

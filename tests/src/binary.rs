@@ -25,7 +25,7 @@ pub const RELEASE_0_3: &str = "d1644903";
 /// The commit of release 0.4.
 pub const RELEASE_0_4: &str = "538cecb8";
 
-/// The last commit in `.ci/releases`. Only the long tier has the binaries of the others.
+/// The last commit in `.ci/releases`.
 pub const LATEST_RELEASE: &str = RELEASE_0_4;
 
 /// Returns the path of an up-to-date `peerage` binary.

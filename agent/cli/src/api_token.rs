@@ -28,7 +28,7 @@ pub enum TokenCommand {
         name: String,
     },
     /// Revoke a token permanently
-    #[command(name = "remove", alias = "revoke")]
+    #[command(name = "remove")]
     #[command(override_usage = "peerage token remove [OPTIONS] [USER] <NAME>")]
     Revoke {
         /// The token's name or id, optionally after the name of its user
@@ -52,7 +52,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
     /// The token's lifetime or its expiry date, 0 for unlimited [default: 90d]
-    #[arg(long = "expires", aliases = ["ttl", "until"], value_name = "SPAN")]
+    #[arg(long = "expires", alias = "ttl", value_name = "SPAN")]
     ttl: Option<LifetimeArg>,
 }
 

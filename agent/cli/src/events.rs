@@ -11,7 +11,7 @@ use super::{CliResult, Client, Console};
 #[derive(Debug, Args)]
 pub struct EventsArgs {
     /// Keep printing new events
-    #[arg(long, short, alias = "watch")]
+    #[arg(long, short)]
     follow: bool,
     #[command(flatten)]
     gaps: GapArgs,

@@ -64,13 +64,13 @@ pub struct AddArgs {
     #[arg(long)]
     no_propagate: bool,
     /// Expire after this time, such as 2h, or on a date [default: never]
-    #[arg(long = "expires", aliases = ["ttl", "until"], value_name = "SPAN")]
+    #[arg(long = "expires", alias = "ttl", value_name = "SPAN")]
     until: Option<LifetimeArg>,
     /// A comment, such as the reason for the permission
-    #[arg(long = "comment", alias = "reason", value_name = "TEXT")]
+    #[arg(long = "comment", value_name = "TEXT")]
     reason: Option<String>,
     /// Deny the role's privileges on the path, overriding all other grants
-    #[arg(long = "deny", alias = "forbid")]
+    #[arg(long = "deny")]
     forbid: bool,
 }
 

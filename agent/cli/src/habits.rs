@@ -24,10 +24,14 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
 const READING_VERBS: [&str; 3] = ["list", "ls", "show"];
 
 /// Words that are not commands, and what to run instead.
-const POINTERS: [(&[&str], &str); 20] = [
+const POINTERS: [(&[&str], &str); 24] = [
     (&["add", "addnode"], "run `peerage invite` on a member, then `peerage join` on the new host"),
     (&["nodes"], "run `peerage node list`, which shows the members"),
-    (&["delnode"], "run `peerage node remove NODE`"),
+    (&["guests"], "run `peerage guest list`"),
+    (&["tasks"], "run `peerage task list`"),
+    (&["inspect"], "run `peerage invite inspect`"),
+    (&["rename", "reachability", "inventory"], "run `peerage node --help`"),
+    (&["delnode", "remove"], "run `peerage node remove NODE`"),
     (&["expected", "qdevice"], "peerage has no quorum, so there are no votes to configure"),
     (&["updatecerts"], "run `peerage cert renew NAME`"),
     (

@@ -83,31 +83,17 @@ mod tests {
     }
 
     #[test]
-    fn old_spellings_and_synonyms_mean_the_same() {
+    fn synonyms_mean_the_same() {
         for (name, alias) in [
-            ("helper --listen x", "hands --listen x"),
-            ("reconnect TOKEN", "meet TOKEN"),
-            ("settings resolve a/b c --take mine", "settings settle a/b c --take mine"),
             ("settings get a/b", "settings show a/b"),
             ("user list", "user ls"),
             ("user remove list -y", "user rm list --yes"),
             ("acme plugin remove a", "acme plugin rm a"),
             ("network remove a", "network delete a"),
             ("token add a --user b --expires 1d", "token create a --user b --ttl 1d"),
-            ("token remove a", "token revoke a"),
             ("invite remove a", "invite revoke a"),
             ("invite --expires 1d", "invite --ttl 1d"),
-            ("user add a --expires 1d", "user add a --until 1d"),
-            (
-                "grant add --to a --role b --path / --expires 1d --deny --comment c",
-                "grant add --to a --role b --path / --until 1d --forbid --reason c",
-            ),
             ("acme account set a --contact b", "acme account update a --contact b"),
-            ("members --follow", "members --watch"),
-            ("top -f", "top -w"),
-            ("events --follow", "events --watch"),
-            ("cert renew a --detach", "cert renew a --no-wait"),
-            ("node drain a --detach", "node drain a --no-wait"),
             ("guest stop a/b", "guest shutdown a/b"),
         ] {
             assert_eq!(read(name).unwrap(), read(alias).unwrap());
@@ -115,8 +101,8 @@ mod tests {
     }
 
     #[test]
-    fn verbs_stay_arguments_of_the_released_commands() {
-        for noun in ["backup", "guests", "updates", "links", "rollout"] {
+    fn verbs_stay_arguments_of_commands_without_verbs() {
+        for noun in ["backup", "updates", "links", "rollout"] {
             for word in ["list", "ls", "show", "help", "update"] {
                 let line = read(&format!("{noun} {word}")).unwrap();
                 assert!(line.contains(&format!("{word:?}")), "{line}");

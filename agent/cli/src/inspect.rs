@@ -10,7 +10,7 @@ use super::{CliResult, Client, Console};
 
 /// Show the contents of Join Information without using it.
 #[derive(Debug, Args)]
-pub struct InspectArgs {
+pub(crate) struct InspectArgs {
     /// The Join Information; - reads it from stdin; if omitted, you are prompted for it
     token: Option<String>,
 }

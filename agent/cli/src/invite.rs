@@ -24,7 +24,7 @@ pub struct InviteArgs {
 #[derive(Debug, Args)]
 pub struct NewInvitationArgs {
     /// How long the invitation is valid, such as 90s, 15m, 24h or 7d, or until a date [default: 24h]
-    #[arg(long = "expires", aliases = ["ttl", "until"], value_name = "SPAN")]
+    #[arg(long = "expires", alias = "ttl", value_name = "SPAN")]
     ttl: Option<LifetimeArg>,
     /// How many nodes can join with the invitation; anyone who sees it can join until it is used up
     #[arg(long, value_name = "N|any", default_value_t)]

@@ -155,26 +155,19 @@ pub enum Command {
     Create(create::CreateArgs),
     /// Print Join Information for another node
     Invite(invite::InviteArgs),
-    /// Show the contents of Join Information without using it
-    #[command(hide = true)]
-    Inspect(inspect::InspectArgs),
     /// Join a cluster with its Join Information
     Join(join::JoinArgs),
     /// Reconnect to members whose addresses have changed
     ///
     /// This needs Join Information from one of them.
-    #[command(name = "reconnect", alias = "meet")]
     Reconnect(reconnect::ReconnectArgs),
     /// Show the status of this node
     Status,
     /// List the members of the cluster
     #[command(hide = true)]
-    Members(members::MembersArgs),
+    Members(members::ListArgs),
     /// Show the Data Center with its nodes and their guests
     Tree(guests::tree::TreeArgs),
-    /// List the VMs and containers of all nodes
-    #[command(hide = true)]
-    Guests(guests::list::GuestsArgs),
     /// Create VMs, and list, start and stop the guests of all nodes
     #[command(subcommand)]
     Guest(guests::guest::GuestCommand),
@@ -183,9 +176,6 @@ pub enum Command {
     /// List, add, remove, drain and reboot nodes
     #[command(subcommand)]
     Node(guests::node::NodeCommand),
-    /// Print the hosts with their addresses, for other tools such as Ansible
-    #[command(hide = true)]
-    Inventory(inventory::InventoryArgs),
     /// Show or set the addresses of this node and the others
     ///
     /// A node has up to 16 links, and the other nodes use the best one that works. By default the
@@ -193,14 +183,8 @@ pub enum Command {
     /// others (`[[link]]`, `advertise`), and `peerage links set` overrides both until
     /// `peerage links auto`.
     Links(links::LinksArgs),
-    /// Show which nodes reach each other, as reported by each node
-    #[command(hide = true)]
-    Reachability(reachability::ReachabilityArgs),
     /// Show the CPU, memory, disk and network usage of each node
     Top(top::TopArgs),
-    /// List who did what on all nodes, and with which result
-    #[command(hide = true)]
-    Tasks(tasks::TasksArgs),
     /// Show who did what on all nodes, and follow or cancel running tasks
     #[command(subcommand)]
     Task(tasks::TaskCommand),
@@ -219,12 +203,6 @@ pub enum Command {
     /// Manage storages, and show their state and usage
     #[command(subcommand)]
     Storage(objects::ObjectCommand),
-    /// Rename a member
-    #[command(hide = true)]
-    Rename(members::RenameArgs),
-    /// Remove a member from the cluster permanently
-    #[command(hide = true)]
-    Remove(members::RemoveArgs),
     /// Leave the cluster
     Leave(leave::LeaveArgs),
     /// Give this host a new identity, after its disk was cloned or it was removed
@@ -274,7 +252,7 @@ pub enum Command {
     /// Read the guide
     Guide(GuideArgs),
     /// Run the privileged helper, which performs root-only operations for the agent
-    #[command(name = "helper", alias = "hands", subcommands = allowlist::AllowlistCommand::definitions())]
+    #[command(subcommands = allowlist::AllowlistCommand::definitions())]
     Helper(HelperArgs),
     /// A subcommand of `peerage helper`. Only [`CommandLine::read`] produces it.
     #[command(skip)]
@@ -419,25 +397,18 @@ pub async fn run_command(command: Command, client: Client, console: &mut Console
         Command::Setup(args) => setup::run_setup(args, &client, console).await,
         Command::Create(args) => create::create_cluster(args, &client, console).await,
         Command::Invite(args) => invite::run_invite_command(args, &client, console).await,
-        Command::Inspect(args) => inspect::inspect_join_information(args, &client, console).await,
         Command::Join(args) => join::join_cluster(args, &client, console).await,
         Command::Reconnect(args) => reconnect::reconnect_to_members(args, &client, console).await,
         Command::Status => status::print_status(&client, console).await,
-        Command::Members(args) => members::run_members_command(args, &client, console).await,
+        Command::Members(args) => members::list_members(args, &client, console).await,
         Command::Tree(args) => guests::tree::print_tree(args, &client, console).await,
-        Command::Guests(args) => guests::list::list_guests(args, &client, console).await,
         Command::Guest(command) => {
             guests::guest::run_guest_command(command, &client, console).await
         }
         Command::WhoHas(args) => guests::list::run_who_has(args, &client, console).await,
         Command::Node(command) => guests::node::run_node_command(command, &client, console).await,
-        Command::Inventory(args) => inventory::print_inventory(args, &client, console).await,
         Command::Links(args) => links::run_links_command(args, &client, console).await,
-        Command::Reachability(args) => {
-            reachability::print_reachability(args, &client, console).await
-        }
         Command::Top(args) => top::print_usage(args, &client, console).await,
-        Command::Tasks(args) => tasks::list_tasks(args, &client, console).await,
         Command::Task(command) => tasks::run_task_command(command, &client, console).await,
         Command::Logs(args) => logs::print_agent_log(args, &client, console).await,
         Command::Doctor(args) => return doctor::run(args, None, &client, console).await,
@@ -447,8 +418,6 @@ pub async fn run_command(command: Command, client: Client, console: &mut Console
             backup_schedule::run_schedule_command(command, &client, console).await
         }
         Command::Storage(command) => storage::run_storage_command(command, &client, console).await,
-        Command::Rename(args) => members::rename_member_or_cluster(args, &client, console).await,
-        Command::Remove(args) => members::remove_member(args, &client, console).await,
         Command::Reset(args) => reset::reset_identity(args, &client, console).await,
         Command::Backup(args) => backup::run_backup(args, &client, console).await,
         Command::Restore(args) => restore::restore_cluster(args, &client, console).await,

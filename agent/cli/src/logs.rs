@@ -29,7 +29,7 @@ pub struct AgentLogArgs {
 #[derive(Debug, Args)]
 pub struct LogArgs {
     /// Keep printing new lines
-    #[arg(long, short, alias = "watch")]
+    #[arg(long, short)]
     follow: bool,
     /// Print only the last N lines, at most 5000 [default: 100, or all with --since]
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u32).range(0..=LINES_MAX as i64))]

@@ -24,7 +24,7 @@ use super::text::{NOT_MEASURED, UNKNOWN, abbreviate_id, format_count, or_unknown
 use super::vm_warnings::{VmWarnings, print_vm_warnings};
 use super::{CliResult, Client, Console};
 
-/// Intervals at which `--watch` polls when no event arrives. On a terminal, polling keeps ages and
+/// Intervals at which `--follow` polls when no event arrives. On a terminal, polling keeps ages and
 /// latencies current. In a pipe, it detects changes that cause no event, such as a member's clock
 /// offset.
 const REFRESH_TERMINAL: Duration = Duration::from_secs(2);
@@ -39,22 +39,12 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 /// Minimum length of an id prefix that identifies a member.
 const ID_MIN: usize = 4;
 
-/// List the members of the cluster.
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub struct MembersArgs {
-    #[command(subcommand)]
-    command: Option<MembersCommand>,
-    #[command(flatten)]
-    list: ListArgs,
-}
-
 #[derive(Debug, Args)]
 pub struct ListArgs {
     /// A filter: terms such as tag:rack1 state:down name:pve-*
     target: Vec<String>,
     /// Print the list again whenever it changes
-    #[arg(long = "follow", short = 'f', alias = "watch", short_alias = 'w')]
+    #[arg(long = "follow", short = 'f')]
     watch: bool,
 }
 
@@ -75,17 +65,6 @@ pub enum MembersCommand {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-}
-
-pub(super) async fn run_members_command(
-    args: MembersArgs,
-    client: &Client,
-    console: &mut Console,
-) -> CliResult {
-    match args.command {
-        Some(command) => decide_on_member(command, client, console).await,
-        None => list_members(args.list, client, console).await,
-    }
 }
 
 pub(super) async fn decide_on_member(
@@ -323,7 +302,7 @@ impl RefreshTrigger {
     }
 }
 
-/// Returns the member fields that `--watch` compares to decide whether to print the list again.
+/// Returns the member fields that `--follow` compares to decide whether to print the list again.
 fn watched_fields(members: &[Member]) -> Vec<[String; 8]> {
     let row = |member: &Member| {
         let Member { id, name, state, path, link, version, tags, .. } = member.clone();

@@ -46,7 +46,7 @@ pub struct RolloutArgs {
     #[arg(long)]
     force: bool,
     /// Return without waiting for the end
-    #[arg(long, alias = "no-wait")]
+    #[arg(long)]
     detach: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
@@ -60,7 +60,7 @@ enum RolloutAction {
     /// Show the latest rollout
     Status {
         /// Wait until it ends or stops, and fail if it has failed
-        #[arg(long, short, alias = "watch")]
+        #[arg(long, short)]
         follow: bool,
     },
     /// Pause the rollout after the node that is at work
@@ -75,7 +75,7 @@ enum RolloutAction {
         #[arg(long)]
         force: bool,
         /// Return without waiting for the end
-        #[arg(long, alias = "no-wait")]
+        #[arg(long)]
         detach: bool,
     },
     /// Cancel the rollout. A node that is at work finishes, but begins no reboot
@@ -101,7 +101,7 @@ pub struct NodePowerArgs {
     #[arg(long)]
     force: bool,
     /// Return without waiting for the end
-    #[arg(long, alias = "no-wait")]
+    #[arg(long)]
     detach: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]

@@ -28,7 +28,7 @@ const FOLLOWED_MAX: usize = 5_000;
 #[derive(Debug, Args)]
 pub struct TasksArgs {
     /// Keep printing tasks as they begin and end
-    #[arg(long, short, alias = "watch", conflicts_with = "until")]
+    #[arg(long, short, conflicts_with = "until")]
     follow: bool,
     /// Only the tasks of this node
     #[arg(long, value_name = "NODE", add = node_completer())]

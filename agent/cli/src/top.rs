@@ -18,7 +18,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 pub struct TopArgs {
     /// Print the values again every two seconds
-    #[arg(long = "follow", short = 'f', alias = "watch", short_alias = 'w')]
+    #[arg(long = "follow", short = 'f')]
     watch: bool,
 }
 

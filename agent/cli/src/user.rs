@@ -104,7 +104,7 @@ pub struct AddArgs {
     #[arg(long, alias = "email", value_name = "ADDRESS")]
     mail: Option<String>,
     /// Expire after this time, such as 30d, or on a date [default: never]
-    #[arg(long, aliases = ["ttl", "until"], value_name = "SPAN")]
+    #[arg(long, alias = "ttl", value_name = "SPAN")]
     expires: Option<LifetimeArg>,
 }
 
@@ -123,7 +123,7 @@ pub struct SetArgs {
     #[arg(long, alias = "email", value_name = "ADDRESS")]
     mail: Option<String>,
     /// Expire after this time from now, or on a date; 0 for never
-    #[arg(long, aliases = ["ttl", "until"], value_name = "SPAN")]
+    #[arg(long, alias = "ttl", value_name = "SPAN")]
     expires: Option<LifetimeArg>,
     /// Add the user to this group; may be repeated
     #[arg(long, visible_alias = "group", value_name = "GROUP", add = group_completer())]

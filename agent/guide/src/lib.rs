@@ -77,19 +77,9 @@ topics![
 pub const TOPICS_ZH_HANT: &[Topic] =
     &[Topic { name: "first-steps", text: include_str!("../zh-Hant/first-steps.md") }];
 
-/// Aliases of guide topics, as (name in version 0.1, current name).
-const ALIASES: [(&str, &str); 5] = [
-    ("figures", "benchmarks"),
-    ("owned-host", "compromised-host"),
-    ("programs", "api"),
-    ("rights", "permissions"),
-    ("when-something-fails", "troubleshooting"),
-];
-
 impl Topic {
     /// Looks up a topic by name.
     pub fn named(name: &str) -> Option<Self> {
-        let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, now)| now);
         TOPICS.iter().copied().find(|topic| topic.name == name)
     }
 

@@ -12,9 +12,9 @@ use peerage_model::guests::{Engine, Kind, Source};
 use peerage_model::helper::{HostConfigKind, Storage};
 use serde::Deserialize;
 
-use super::allowlist_file::{legacy_path, merge_toml, read_root_owned_file};
 use super::dns::DnsHook;
 use super::exec::Command;
+use super::former_allowlist::read_converted;
 use super::guests::{AllowedEngines, EngineAccess, EngineList};
 use super::host_config::SectionTarget;
 use super::listen::Http01Port;
@@ -107,47 +107,16 @@ pub(super) struct AllowedDir {
 }
 
 impl Allowlist {
-    /// Reads and validates the allowlist: the file at `path`, and the legacy file beside it. If
-    /// neither exists, nothing is allowed.
+    /// Reads and validates the allowlist at `path`. A missing file allows nothing.
     ///
     /// # Errors
     /// A message that describes what is wrong with a file.
     pub(super) fn read(path: &Path) -> Result<Self, String> {
-        let text = read_root_owned_file(path)?;
-        let Some(legacy_path) = legacy_path(path) else { return Self::parse(&text, path) };
-        let legacy_text = read_root_owned_file(&legacy_path)?;
-        Self::parse_with_legacy(&text, path, Some((&legacy_text, &legacy_path)))
-    }
-
-    /// Parses and merges the contents of the file at `path` and of the legacy file.
-    pub(super) fn parse_with_legacy(
-        text: &str,
-        path: &Path,
-        legacy: Option<(&str, &Path)>,
-    ) -> Result<Self, String> {
-        let current = Self::parse(text, path)?;
-        let Some((legacy_text, legacy_path)) = legacy else { return Ok(current) };
-        let legacy = Self::parse(legacy_text, legacy_path)?;
-        if legacy.is_empty() {
-            return Ok(current);
-        }
-        // If only the legacy file has entries, use it as is, so that error messages name the file
-        // that the administrator maintains.
-        if current.is_empty() {
-            return Ok(legacy);
-        }
-        let merged = merge_toml(legacy_text, text).map_err(|error| {
-            format!("cannot combine {} and {}: {error}", legacy_path.display(), path.display())
-        })?;
-        Self::parse(&merged, path)
-    }
-
-    fn is_empty(&self) -> bool {
-        *self == Self { source: self.source.clone(), ..Self::default() }
+        Self::parse(&read_converted(path)?, path)
     }
 
     /// Parses and validates the contents of the file at `path`.
-    fn parse(text: &str, path: &Path) -> Result<Self, String> {
+    pub(super) fn parse(text: &str, path: &Path) -> Result<Self, String> {
         let invalid = |why: &dyn std::fmt::Display| format!("{} {why}", path.display());
         let parsed: Self = toml::from_str(text).map_err(|error| {
             invalid(&format_args!("cannot be parsed: {}", error.to_string().trim()))

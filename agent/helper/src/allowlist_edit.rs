@@ -16,8 +16,8 @@ use toml::{Table, Value};
 use wildmatch::WildMatch;
 
 use super::allowlist::Allowlist;
-use super::allowlist_file::{legacy_path, merge_toml, read_root_owned_file};
 use super::capability::{Capability, CapabilityStatus};
+use super::former_allowlist::read_converted;
 use super::host_config::install_if_changed;
 use super::nofollow::resolve_configured_path;
 use super::toml_text;
@@ -57,7 +57,7 @@ struct EditedFile {
 
 impl EditedFile {
     fn read(path: PathBuf) -> Result<Self, AllowlistError> {
-        let text = read_root_owned_file(&path).map_err(AllowlistError::Invalid)?;
+        let text = read_converted(&path).map_err(AllowlistError::Invalid)?;
         Ok(Self { path, original: text.clone(), text })
     }
 
@@ -153,11 +153,10 @@ fn denied_marker(capability: Capability) -> String {
     format!("# denied {capability}: ")
 }
 
-/// The allowlist and the legacy file beside it, with edits that are not yet saved.
+/// The allowlist, with edits that are not yet saved.
 #[derive(Debug, Clone)]
 pub struct AllowlistEditor {
     current: EditedFile,
-    legacy: Option<EditedFile>,
     /// The root of the file system in which installed programs are detected.
     pub(super) host_root: PathBuf,
 }
@@ -170,8 +169,7 @@ impl AllowlistEditor {
     pub fn open(path: &Path) -> Result<Self, AllowlistError> {
         let path = std::path::absolute(path)
             .map_err(|error| AllowlistError::Invalid(format!("{}: {error}", path.display())))?;
-        let legacy = legacy_path(&path).map(EditedFile::read).transpose()?;
-        let editor = Self { current: EditedFile::read(path)?, legacy, host_root: "/".into() };
+        let editor = Self { current: EditedFile::read(path)?, host_root: "/".into() };
         editor.validate()?;
         Ok(editor)
     }
@@ -183,7 +181,7 @@ impl AllowlistEditor {
 
     /// Returns what is allowed of a capability, including unsaved edits.
     pub fn status(&self, capability: Capability) -> CapabilityStatus {
-        capability.status_in(&self.merged())
+        capability.status_in(&self.table())
     }
 
     /// Returns what root must still do on this host for a capability's defaults to have an effect.
@@ -196,25 +194,21 @@ impl AllowlistEditor {
         self.changed_files().map(|file| file.path.as_path()).collect()
     }
 
-    /// Allows a capability, with the default for each key that neither file sets.
+    /// Allows a capability, with the default for each key that it does not set.
     ///
     /// # Errors
     /// If its table cannot be edited.
     pub fn allow(&mut self, capability: Capability) -> Result<(), AllowlistError> {
-        if capability.table_in(&self.merged()).is_none() {
+        if capability.table_in(&self.table()).is_none() {
             self.restore(capability);
         }
         let mut entries = capability.default_entries(&self.host_root);
-        if let Some(table) = capability.table_in(&self.merged()) {
+        if let Some(table) = capability.table_in(&self.table()) {
             // The keys of the other tables depend on each other, so no default fits beside them.
             let is_extensible = matches!(capability, Capability::Storage | Capability::Guests);
             entries.retain(|(key, _)| is_extensible && !table.contains_key(*key));
             if entries.is_empty() {
                 return Ok(());
-            }
-            // Each file must be valid by itself. An empty list adds nothing to the legacy file's.
-            if capability == Capability::Storage && !self.current.has_table(capability) {
-                entries.insert(0, ("folders", Value::Array(Vec::new())));
             }
         }
         let text = toml_text::add_entries(&self.current.text, capability.table_key(), &entries);
@@ -229,8 +223,8 @@ impl AllowlistEditor {
     #[doc(hidden)]
     pub fn allow_bridge(&mut self, bridge: &str) -> Result<bool, AllowlistError> {
         const KEY: &str = "bridges";
-        let merged = self.merged();
-        let Some(table) = Capability::Vms.table_in(&merged) else {
+        let parsed = self.table();
+        let Some(table) = Capability::Vms.table_in(&parsed) else {
             return Err(AllowlistError::Invalid(format!("{} has no [vms]", self.path().display())));
         };
         let mut bridges = table.get(KEY).and_then(Value::as_array).cloned().unwrap_or_default();
@@ -241,11 +235,9 @@ impl AllowlistEditor {
 
         bridges.push(bridge.into());
         let bridges = Value::Array(bridges);
-        // Two files that both have the table must agree on the value.
-        for file in self.files_mut().filter(|file| file.has_table(Capability::Vms)) {
-            let text = toml_text::set_entry(&file.text, Capability::Vms.table_key(), KEY, &bridges);
-            file.replace_text(text, Capability::Vms, true)?;
-        }
+        let text =
+            toml_text::set_entry(&self.current.text, Capability::Vms.table_key(), KEY, &bridges);
+        self.current.replace_text(text, Capability::Vms, true)?;
         Ok(true)
     }
 
@@ -272,21 +264,19 @@ impl AllowlistEditor {
             return Ok(());
         }
         let key = ["device", name.as_str()];
-        if let Some(legacy) = &mut self.legacy {
-            legacy.set_table(&key, &[])?;
-        }
         let entries = mapping.map(DeviceMapping::entries).unwrap_or_default();
         let entries: Vec<_> = entries.into_iter().map(|(key, text)| (key, text.into())).collect();
         self.current.set_table(&key, &entries)
     }
 
-    /// Denies a capability in both files.
+    /// Denies a capability.
     ///
     /// # Errors
     /// If its table cannot be edited.
     pub fn deny(&mut self, capability: Capability) -> Result<(), AllowlistError> {
         let marker = denied_marker(capability);
-        for file in self.files_mut().filter(|file| file.has_table(capability)) {
+        let file = &mut self.current;
+        if file.has_table(capability) {
             let text = toml_text::comment_out(&file.text, capability.table_key(), &marker);
             file.replace_text(text, capability, false)?;
         }
@@ -316,22 +306,17 @@ impl AllowlistEditor {
     /// Restores what `deny` has commented out, unless later edits have made that invalid.
     fn restore(&mut self, capability: Capability) {
         let mut restored = self.clone();
-        for file in restored.files_mut() {
-            let text = toml_text::uncomment(&file.text, &denied_marker(capability));
-            // This fails, and changes nothing, for a file that has nothing to restore.
-            let _ = file.replace_text(text, capability, true);
-        }
-        if restored.validate().is_ok() {
+        let text = toml_text::uncomment(&self.current.text, &denied_marker(capability));
+        // This fails if there is nothing to restore.
+        if restored.current.replace_text(text, capability, true).is_ok()
+            && restored.validate().is_ok()
+        {
             *self = restored;
         }
     }
 
-    fn files_mut(&mut self) -> impl Iterator<Item = &mut EditedFile> {
-        self.legacy.iter_mut().chain([&mut self.current])
-    }
-
     fn changed_files(&self) -> impl Iterator<Item = &EditedFile> {
-        self.legacy.iter().chain([&self.current]).filter(|file| file.text != file.original)
+        [&self.current].into_iter().filter(|file| file.text != file.original)
     }
 
     fn validate(&self) -> Result<(), AllowlistError> {
@@ -339,15 +324,10 @@ impl AllowlistEditor {
     }
 
     fn parse(&self) -> Result<Allowlist, AllowlistError> {
-        let legacy = self.legacy.as_ref().map(|file| (file.text.as_str(), file.path.as_path()));
-        Allowlist::parse_with_legacy(&self.current.text, &self.current.path, legacy)
-            .map_err(AllowlistError::Invalid)
+        Allowlist::parse(&self.current.text, &self.current.path).map_err(AllowlistError::Invalid)
     }
 
-    /// Returns both files as one table.
-    fn merged(&self) -> Table {
-        let legacy = self.legacy.as_ref().map_or("", |file| &file.text);
-        let merged = merge_toml(legacy, &self.current.text).ok();
-        merged.and_then(|text| text.parse().ok()).unwrap_or_default()
+    fn table(&self) -> Table {
+        self.current.text.parse().unwrap_or_default()
     }
 }

@@ -24,7 +24,6 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::allowlist::{FILE, TIMEOUT_SECONDS_MAX};
-use super::allowlist_file::legacy_path;
 
 /// Timeout for a response. Commands have their own, shorter timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);
@@ -325,10 +324,10 @@ impl HelperClient {
         }
     }
 
-    /// Returns the default paths of the allowlist, its legacy file and the helper's socket. One of
+    /// Returns the default paths of the allowlist and the helper's socket. One of
     /// these files changes whenever root allows something new.
     pub fn paths_to_watch(&self) -> Vec<PathBuf> {
-        self.files().into_iter().chain(legacy_path(FILE.as_ref())).collect()
+        self.files().into()
     }
 
     /// Returns the default path of the allowlist and the path of the helper's socket.

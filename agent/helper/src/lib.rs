@@ -25,6 +25,7 @@ mod dns;
 mod exec;
 pub mod failover_units;
 pub mod file_systems;
+mod former_allowlist;
 mod guest_protocol;
 mod guests;
 mod host_config;

@@ -3,7 +3,6 @@
 //! priority prefix.
 
 mod aliases;
-mod compat;
 mod recent;
 
 use std::fmt::{self, Display};

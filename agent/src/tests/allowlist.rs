@@ -78,7 +78,7 @@ async fn create_and_join_check_the_allowlist_first_and_edit_it_last() {
 fn helper_without_a_subcommand_still_serves() {
     let read = |line| CommandLine::read(to_argv(line)).map(|line| line.command);
     assert!(matches!(read("helper --config a --listen b"), Ok(Some(Command::Helper(_)))));
-    assert!(matches!(read("hands list"), Ok(Some(Command::Allowlist(_)))));
+    assert!(matches!(read("helper list"), Ok(Some(Command::Allowlist(_)))));
     for wrong in ["helper allow", "helper allow all", "helper --listen b list"] {
         assert_eq!(read(wrong).err(), Some(Exit::Usage), "{wrong}");
     }

@@ -33,7 +33,7 @@ fn field_values(list: &Value, name: &str) -> Vec<String> {
 #[tokio::test]
 async fn removed_members_changes_are_listed_and_reverted() {
     let (honest, _compromised) = start_pair_with_compromised_member().await;
-    honest.run_cli_ok("remove pve-2 --force").await;
+    honest.run_cli_ok("node remove pve-2 --force").await;
 
     let entries = honest.run_cli_ok("settings history --by pve-2 --json").await.json();
     let paths: Vec<_> =

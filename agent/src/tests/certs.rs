@@ -68,7 +68,7 @@ async fn node_removal_during_ca_rotation_offers_a_new_rotation() {
     assert_eq!(offers().await, [false, true]);
 
     second.stop().await;
-    first.run_cli_ok("remove pve-2 --force").await;
+    first.run_cli_ok("node remove pve-2 --force").await;
 
     assert_eq!(offers().await, [true, false]);
     assert!(first.run_cli_ok("ca show").await.err.contains("can still sign"));
@@ -236,7 +236,7 @@ async fn node_removal_prompts_for_ca_rotation_until_finished() {
     let (first, _second) = Agent::start_pair().await;
     first.run_cli_ok("ca init").await;
     wait_for_output(&first, "cert list", "2/2").await;
-    first.run_cli_ok("remove pve-2").await;
+    first.run_cli_ok("node remove pve-2").await;
     let who = first.sign_in_as_root().await;
     wait_for_output(&first, "settings secrets", "peerage ca rotate").await;
     assert!(

@@ -211,7 +211,7 @@ async fn members_watch_prints_only_changes() {
         let is_down = || lists().last().and_then(state).as_deref() == Some("down");
         wait_until("the change is printed", is_down).await;
     };
-    let command = CommandLine::read(to_argv("members --watch")).unwrap().command.unwrap();
+    let command = CommandLine::read(to_argv("members --follow")).unwrap().command.unwrap();
     tokio::select! {
         exit = peerage_cli::run_command(command, peerage_cli::Client::new(&agent.socket).with_backups(BACKUPS), &mut console) => panic!("it ended with {exit:?}"),
         () = scenario => {}

@@ -82,7 +82,7 @@ impl Examples {
             token,
             invite: text(&invite["id"]),
             stamp,
-            task: text(&first.run_cli_ok("tasks --json").await.json()[0]["id"]),
+            task: text(&first.run_cli_ok("task list --json").await.json()[0]["id"]),
             grant,
             session,
             backup,

@@ -152,19 +152,20 @@ async fn reconnect_reports_reached_and_missed_members() {
     // includes pve-3.
     let token = create_join_token(&second, "invite").await;
     third.stop().await;
-    let output = agent.run_cli(&format!("meet {token}")).await;
+    let output = agent.run_cli(&format!("reconnect {token}")).await;
     assert_eq!(output.exit, Exit::Done, "{output:?}");
     let (met, missed) = output.err.split_once('\n').unwrap();
     assert_eq!(met, "reconnected to pve-2 of lab");
     assert!(missed.starts_with("not reached: pve-3"), "{output:?}");
-    let by_stdin =
-        agent.run_cli_with_input("meet - --json", &format!("{token}\n"), Terminal::default()).await;
+    let by_stdin = agent
+        .run_cli_with_input("reconnect - --json", &format!("{token}\n"), Terminal::default())
+        .await;
     assert_eq!(by_stdin.json()["met"][0]["name"], "pve-2", "{by_stdin:?}");
 
     let foreign = Agent::start_with_cluster().await;
     let other = create_join_token(&foreign, "invite").await;
-    assert_eq!(agent.run_cli(&format!("meet {other}")).await.exit, Exit::Refused);
-    assert_eq!(agent.run_cli("meet").await.exit, Exit::Usage, "nobody can be asked");
+    assert_eq!(agent.run_cli(&format!("reconnect {other}")).await.exit, Exit::Refused);
+    assert_eq!(agent.run_cli("reconnect").await.exit, Exit::Usage, "nobody can be asked");
 }
 
 async fn create_join_token(agent: &Agent, command_line: &str) -> String {

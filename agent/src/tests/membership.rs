@@ -9,22 +9,22 @@ use super::commands::TERMINAL;
 #[tokio::test]
 async fn nodes_are_renamed_and_removed_and_a_node_leaves() {
     let (agent, _other) = Agent::start_pair().await;
-    let output = agent.run_cli_ok("rename pve-2 db-1").await;
+    let output = agent.run_cli_ok("node rename pve-2 db-1").await;
     assert!(output.err.contains("pve-2 was renamed to db-1"), "{output:?}");
-    assert_eq!(agent.run_cli("rename pve-9 c").await.exit, Exit::NotFound);
-    assert!(agent.run_cli("members accept db-1").await.err.contains("accepted already"));
-    assert_eq!(agent.run_cli("members accept pve-9").await.exit, Exit::NotFound);
-    assert_eq!(agent.run_cli("members --watch accept pve-1").await.exit, Exit::Usage);
-    let whole = agent.run_cli_ok("rename --datacenter home").await;
+    assert_eq!(agent.run_cli("node rename pve-9 c").await.exit, Exit::NotFound);
+    assert!(agent.run_cli("node accept db-1").await.err.contains("accepted already"));
+    assert_eq!(agent.run_cli("node accept pve-9").await.exit, Exit::NotFound);
+    assert_eq!(agent.run_cli("members --follow accept pve-1").await.exit, Exit::Usage);
+    let whole = agent.run_cli_ok("node rename --datacenter home").await;
     assert!(whole.err.contains("lab was renamed to home"), "{whole:?}");
-    let long = format!("rename --datacenter {}", "x".repeat(70_000));
+    let long = format!("node rename --datacenter {}", "x".repeat(70_000));
     assert_eq!(agent.run_cli(&long).await.exit, Exit::Usage);
-    let nobody = agent.run_cli("members confirm db-1").await;
+    let nobody = agent.run_cli("node confirm db-1").await;
     assert!(
         nobody.exit == Exit::Refused && nobody.err.contains("no pending request"),
         "{nobody:?}"
     );
-    assert!(agent.run_cli("remove db-1").await.err.contains("db-1 is removed"));
+    assert!(agent.run_cli("node remove db-1").await.err.contains("db-1 is removed"));
     let invite = agent.run_cli("invite --json").await.json()["id"].as_str().unwrap().to_owned();
     let revoked = agent.run_cli(&format!("invite revoke {}", &invite[..8])).await;
     assert!(revoked.err.contains("revoked"), "{revoked:?}");
@@ -70,20 +70,20 @@ async fn removing_a_member_asks_only_on_a_terminal() {
     let start = &id[..8];
     let at = second.node.addresses()[0].to_string();
     for (command_line, input, exit) in [
-        ("remove pve-2".to_owned(), "n\n", Exit::Refused),
-        (format!("remove {start}"), "\n", Exit::Refused),
+        ("node remove pve-2".to_owned(), "n\n", Exit::Refused),
+        (format!("node remove {start}"), "\n", Exit::Refused),
         // Names and ids match case-insensitively.
-        ("remove PVE-2".to_owned(), "n\n", Exit::Refused),
-        (format!("remove {}", start.to_uppercase()), "n\n", Exit::Refused),
-        ("remove pve-9".to_owned(), "", Exit::NotFound),
-        ("remove pve-2".to_owned(), "y\n", Exit::Done),
+        ("node remove PVE-2".to_owned(), "n\n", Exit::Refused),
+        (format!("node remove {}", start.to_uppercase()), "n\n", Exit::Refused),
+        ("node remove pve-9".to_owned(), "", Exit::NotFound),
+        ("node remove pve-2".to_owned(), "y\n", Exit::Done),
     ] {
         let output = agent.run_cli_with_input(&command_line, input, TERMINAL).await;
         assert_eq!(output.exit, exit, "{command_line}: {output:?}");
         let asks = output.err.contains(&at) && output.err.contains("permanently? [y/N]");
         assert_eq!(asks, exit != Exit::NotFound, "{command_line}: {output:?}");
     }
-    for command_line in ["remove pve-3 --yes", "remove pve-3 --force"] {
+    for command_line in ["node remove pve-3 --yes", "node remove pve-3 --force"] {
         let _third = agent.add_member("pve-3").await;
         assert_eq!(
             agent.run_cli_with_input(command_line, "", TERMINAL).await.exit,
@@ -94,12 +94,12 @@ async fn removing_a_member_asks_only_on_a_terminal() {
     let _fourth = agent.add_member("pve-4").await;
     // Without a terminal there is no prompt. The removal is still refused until another node
     // confirms it, because it is this node's fourth removal and the member is alive.
-    let fourth = agent.run_cli("remove pve-4").await;
+    let fourth = agent.run_cli("node remove pve-4").await;
     assert!(fourth.exit == Exit::Refused && fourth.err.contains("node confirm"), "{fourth:?}");
 
     let fifth = agent.add_member("pve-5").await;
     fifth.stop().await;
     agent.wait_for_members(1, "down").await;
-    let down = agent.run_cli_with_input("remove pve-5", "y\n", TERMINAL).await;
+    let down = agent.run_cli_with_input("node remove pve-5", "y\n", TERMINAL).await;
     assert!(down.exit == Exit::Done && down.err.contains("\nRemove it permanently?"), "{down:?}");
 }

@@ -35,8 +35,8 @@ async fn link_with_a_former_name_leads_to_the_node() {
     let who = agent.sign_in_as_root().await;
     let id =
         agent.run_cli_ok("status --json").await.json()["node"]["id"].as_str().unwrap().to_owned();
-    agent.run_cli_ok("rename pve-1 rack-1").await;
-    agent.run_cli_ok("rename rack-1 rack-2").await;
+    agent.run_cli_ok("node rename pve-1 rack-1").await;
+    agent.run_cli_ok("node rename rack-1 rack-2").await;
     for (old, new) in [
         ("/nodes/pve-1", format!("/nodes/{id}")),
         ("/nodes/rack-1/audit?x=1", format!("/nodes/{id}/audit?x=1")),
@@ -56,7 +56,7 @@ async fn search_finds_users_groups_certificates_and_pages() {
         "user add shop-admin",
         "group add shop-team",
         "ca init",
-        "cert add www shop.internal --ca internal --no-wait",
+        "cert add www shop.internal --ca internal --detach",
     ] {
         agent.run_cli_ok(line).await;
     }

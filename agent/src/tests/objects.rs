@@ -111,6 +111,6 @@ async fn verb_in_place_of_an_argument_and_misspelt_section_get_a_hint() {
         let output = agent.run_cli(line).await;
         assert!(output.err.contains(hint), "{output:?}");
     }
-    assert_eq!(agent.run_cli_ok("guests list --json").await.err, "");
+    assert_eq!(agent.run_cli_ok("guest list list --json").await.err, "");
     assert!(!agent.run_cli_ok("settings set app/nas a=1").await.err.contains("did you mean"));
 }

@@ -60,38 +60,6 @@ async fn every_documented_route_responds() {
 }
 
 #[tokio::test]
-async fn released_routes_and_their_aliases_respond_alike() {
-    let agent = Agent::start().await;
-    agent.run_cli_ok("create lab").await;
-    for (released, alias) in [
-        ("POST /api/v1/meet", "POST /api/v1/reconnect"),
-        ("POST /api/v1/settle/hooks/web", "POST /api/v1/resolve/hooks/web"),
-        ("GET /api/v1/deeds/pve-9", "GET /api/v1/audit/pve-9"),
-        ("GET /api/v1/effects/hooks/none", "GET /api/v1/apply-status/hooks/none"),
-    ] {
-        let old = agent.request(released, "").await;
-        let new = agent.request(alias, "").await;
-        assert!(!old.body.contains("has no endpoint"), "{released}: {old:?}");
-        assert_eq!((old.status, old.body), (new.status, new.body), "{alias}");
-    }
-    // Create the hook only now: its status changes while it runs for the first time.
-    agent.run_cli_ok("settings set hooks/web run=reload").await;
-    let headers =
-        ["content-type: application/x-www-form-urlencoded", &agent.sign_in_as_root().await];
-    for (released, alias, status) in [
-        ("GET /nodes/pve-1/deeds", "GET /nodes/pve-1/audit", 200),
-        ("GET /effects/hooks/web", "GET /apply-status/hooks/web", 200),
-        ("GET /eyes", "GET /impersonate", 303),
-        ("POST /look", "POST /preferences", 303),
-    ] {
-        for line in [released, alias] {
-            let body = if line.starts_with("POST") { "language=en&theme=dark&to=/" } else { "" };
-            assert_eq!(agent.request_https(line, &headers, body).await.status, status, "{line}");
-        }
-    }
-}
-
-#[tokio::test]
 async fn head_response_has_the_correct_content_length_or_none() {
     let agent = Agent::start().await;
     let length = agent.request("GET /api/v1/openapi.json", "").await.body.len();

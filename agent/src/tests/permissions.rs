@@ -186,7 +186,7 @@ async fn start_pair_with_hidden_documents() -> (Agent, Agent, String) {
     for path in
         ["settings/app/", "settings/templates/", "settings/notify/", "settings/certs/", "certs/"]
     {
-        let forbid = format!("--to user:ada --role Secretive --path /{path}{HIDDEN} --forbid");
+        let forbid = format!("--to user:ada --role Secretive --path /{path}{HIDDEN} --deny");
         first.run_cli_ok(&format!("grant add {forbid}")).await;
     }
     let auth_header = first.create_bearer_header("limited", "ada", "all").await;

@@ -374,7 +374,7 @@ async fn check_permission_matrix(with_local_user: bool) {
         "grant add --to user:audrey --role Auditor --path /",
         "grant add --to user:eddy --role SettingsEditor --path /settings/storages",
         "grant add --to user:barry --role Administrator --path /",
-        "grant add --to user:barry --role SettingsEditor --path / --forbid",
+        "grant add --to user:barry --role SettingsEditor --path / --deny",
     ] {
         first.run_cli_ok(words).await;
     }
@@ -470,7 +470,7 @@ async fn backup_needs_full_access_and_its_keys_need_root() {
     let keys = ask(r#"{"with_identity": true}"#).await;
     assert!(keys.status == 403 && keys.body.contains("only root on this host"), "{keys:?}");
     agent
-        .run_cli_ok("grant add --to user:ada --role SettingsEditor --path /settings/x --forbid")
+        .run_cli_ok("grant add --to user:ada --role SettingsEditor --path /settings/x --deny")
         .await;
     let barred = ask("{}").await;
     assert!(barred.status == 403 && barred.body.contains("settings.audit"), "{barred:?}");
@@ -498,7 +498,7 @@ async fn encrypted_backup_needs_every_privilege() {
     assert_eq!(status("backup/encrypted", &whole, body).await, 200);
     assert_eq!(status("backup/encrypted", &whole, r#"{"passphrase": ""}"#).await, 400);
     assert_eq!(status("backup/encrypted?passphrase=violet", &whole, "{}").await, 400);
-    agent.run_cli_ok("grant add --to user:ada --role Operator --path /nodes --forbid").await;
+    agent.run_cli_ok("grant add --to user:ada --role Operator --path /nodes --deny").await;
     assert_eq!(status("backup/encrypted", &whole, body).await, 403);
 }
 

@@ -127,7 +127,7 @@ async fn exposed_secret_is_listed_until_rotated() {
     set_storage_password(&first, "hunter2").await;
     wait_until_password_is_readable(&second, "hunter2").await;
     assert!(first.run_cli_ok("settings secrets").await.out.is_empty());
-    let removed = first.run_cli_ok("remove pve-2 --force").await;
+    let removed = first.run_cli_ok("node remove pve-2 --force").await;
     assert!(removed.err.contains("1 secret"), "{removed:?}");
     let exposed = first.run_cli_ok("settings secrets --json").await.json();
     let expected = json!([{"path": "storage/w1", "field": "password", "known_to": ["pve-2"]}]);

@@ -53,7 +53,7 @@ async fn node_reference_is_stored_by_id_and_shown_by_name() {
         "{output:?}"
     );
     agent.run_cli_ok(&format!("{NFS} nodes=pve-2")).await;
-    agent.run_cli_ok("rename pve-2 db-1").await;
+    agent.run_cli_ok("node rename pve-2 db-1").await;
     let shown = agent.run_cli("settings get storage/nas1 nodes").await;
     assert_eq!(shown.out, "[\"db-1\"]\n");
     let history = agent.run_cli("settings history storage/nas1 --json").await.json();
@@ -186,11 +186,11 @@ async fn if_match_is_checked_and_secrets_in_arguments_cause_a_warning() {
 #[tokio::test]
 async fn inventory_and_lag_list_the_members() {
     let (agent, _other) = Agent::start_pair().await;
-    let inventory = agent.run_cli_ok("inventory --ansible").await.json();
+    let inventory = agent.run_cli_ok("node inventory --ansible").await.json();
     assert_eq!(inventory["peerage"]["hosts"], json!(["pve-1", "pve-2"]));
     assert_eq!(inventory["peerage_alive"]["hosts"], json!(["pve-1", "pve-2"]));
     assert_eq!(inventory["_meta"]["hostvars"]["pve-2"]["ansible_host"], "127.0.0.1");
-    assert!(agent.run_cli_ok("inventory").await.out.contains("pve-2  127.0.0.1"));
+    assert!(agent.run_cli_ok("node inventory").await.out.contains("pve-2  127.0.0.1"));
     let lag = agent.run_cli_ok("settings lag").await;
     assert!(lag.out.contains("pve-1  the same"), "{lag:?}");
 }

@@ -199,7 +199,7 @@ async fn prune_requires_permission_on_each_document() {
         "settings set storages/b x=1",
         "user add ada",
         "grant add --to user:ada --role SettingsEditor --path /settings/storages",
-        "grant add --to user:ada --role SettingsEditor --path /settings/storages/b --forbid",
+        "grant add --to user:ada --role SettingsEditor --path /settings/storages/b --deny",
     ] {
         agent.run_cli_ok(words).await;
     }

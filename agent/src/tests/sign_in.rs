@@ -161,7 +161,7 @@ async fn deny_rule_does_not_prevent_signing_out() {
     let add = "user add ada --password-stdin";
     first.run_cli_with_input(add, &format!("{PASSWORD}\n"), Terminal::default()).await;
     first.run_cli_ok("role add keys access.keys").await;
-    first.run_cli_ok("grant add --to user:ada --role keys --path / --forbid").await;
+    first.run_cli_ok("grant add --to user:ada --role keys --path / --deny").await;
     let cookie =
         first.sign_in(&format!("name=ada&password={}", PASSWORD.replace(' ', "+"))).await.unwrap();
     second.wait_for_access_sync(&first).await;
@@ -221,7 +221,7 @@ async fn revoked_token_is_rejected_on_all_nodes() {
     })
     .await;
 
-    second.run_cli_ok("token revoke build").await;
+    second.run_cli_ok("token remove build").await;
     first.wait_for_access_sync(&second).await;
     for agent in [&first, &second] {
         let refused = agent.request_with_auth("GET /api/v1/settings", &bearer, "").await;
@@ -256,7 +256,7 @@ async fn stream_ends_when_its_token_is_revoked() {
     read_until(&mut stream, "id: ").await;
     agent.run_cli_ok("settings set first x=1").await;
     assert!(read_until(&mut stream, "\"path\":\"first\"").await.1);
-    agent.run_cli_ok("token revoke t").await;
+    agent.run_cli_ok("token remove t").await;
     agent.run_cli_ok("settings set second x=1").await;
     let (received, found) = read_until(&mut stream, "\"path\":\"second\"").await;
     assert!(!found, "{received}");
@@ -414,7 +414,7 @@ async fn permission_check_gives_a_reason_and_a_hint() {
         "group add all --comment everyone",
         "group set ops --join all",
         "user set ada --join ops",
-        "grant add --to group:all --role Auditor --path / --until 2h --reason training",
+        "grant add --to group:all --role Auditor --path / --expires 2h --comment training",
     ] {
         agent.run_cli_ok(command_line).await;
     }

@@ -177,7 +177,6 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/nodes/{node}/disks", get(resources::show_disks))
         .route("/nodes/{node}/accept", post(membership::accept_member).get(redirect_home))
         .route("/nodes/{node}/audit", get(audit::show_audit_log).post(audit::revert_node_changes))
-        .route("/nodes/{node}/deeds", get(audit::show_audit_log).post(audit::revert_node_changes)) // Old URL, kept for compatibility.
         .route("/nodes/{node}/confirm", post(membership::confirm_member_removal).get(redirect_home))
         .route(own_links::PATH, get(own_links::show_links_form).post(own_links::handle_links_form))
         .route(
@@ -204,10 +203,6 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
             "/apply-status/{*path}",
             get(apply_status::show_apply_status).post(apply_status::send_test_message),
         )
-        .route(
-            "/effects/{*path}",
-            get(apply_status::show_apply_status).post(apply_status::send_test_message),
-        ) // Old URL, kept for compatibility.
         .route("/reveal/{*path}", post(reveal::reveal_secrets).get(redirect_home))
         .route(import::PATH, get(import::show_import_form).post(import::preview_or_import))
         .route(
@@ -254,7 +249,6 @@ pub fn pages(agent: Agent) -> Router {
         .route("/account", get(account::show_account).post(account::handle_account_form))
         .route(totp::PATH, get(totp::show_totp_enrollment).post(totp::enable_or_disable_totp))
         .route("/impersonate", post(permissions::set_impersonated_user).get(redirect_home))
-        .route("/eyes", post(permissions::set_impersonated_user).get(redirect_home)) // Old URL, kept for compatibility.
         .route("/api", get(operations::show_api_reference))
         .route_layer(from_fn_with_state(agent.clone(), require_sign_in));
     Router::new()
@@ -262,7 +256,6 @@ pub fn pages(agent: Agent) -> Router {
         .route("/guide", get(guide::show_table_of_contents))
         .route("/guide/{topic}", get(guide::show_topic))
         .route("/preferences", post(preferences::save_preferences))
-        .route("/look", post(preferences::save_preferences)) // Old URL, kept for compatibility.
         .route("/sign-in", get(sign_in::show_sign_in_form).post(sign_in::sign_in))
         .route("/sign-in/{realm}", get(oidc::begin_flow))
         .route("/sign-in/{realm}/callback", get(oidc::finish_flow))

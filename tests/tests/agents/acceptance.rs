@@ -69,10 +69,10 @@ fn node_over_invite_limit_cannot_invite_until_accepted() {
         .assert_exit(REFUSED)
         .assert_stderr_contains(&["already used by pve-3", "accept pve-4"]);
     fleet[3]
-        .run_cli(&["members", "accept", "pve-4"])
+        .run_cli(&["node", "accept", "pve-4"])
         .assert_exit(REFUSED)
         .assert_stderr_contains(&["not been accepted itself"]);
-    fleet[2].run_cli(&["members", "accept", "pve-9"]).assert_exit(3);
+    fleet[2].run_cli(&["node", "accept", "pve-9"]).assert_exit(3);
     fleet[0]
         .run_cli_with_stdin(
             &["settings", "set", "app/db", "key=-", "--secret", "--wait", "all"],
@@ -85,7 +85,7 @@ fn node_over_invite_limit_cannot_invite_until_accepted() {
     reveal(&fleet[3]).assert_exit(REFUSED).assert_stderr_contains(&["cannot decrypt key"]);
 
     fleet[2]
-        .run_cli(&["members", "accept", "pve-4"])
+        .run_cli(&["node", "accept", "pve-4"])
         .assert_exit(0)
         .assert_stderr_contains(&["pve-4 is accepted"]);
 
@@ -98,7 +98,7 @@ fn node_over_invite_limit_cannot_invite_until_accepted() {
     let notices = || fleet[3].status()["notices"].to_string();
     until("nothing is left to do", LATER, notices, |n| !n.contains("node accept"));
     fleet[1]
-        .run_cli(&["members", "accept", "pve-4"])
+        .run_cli(&["node", "accept", "pve-4"])
         .assert_exit(0)
         .assert_stderr_contains(&["accepted already"]);
     until("it gets the key", LATER, || reveal(&fleet[3]).stdout, |shown| shown.contains("hunter2"));
@@ -126,7 +126,7 @@ fn unaccepted_nodes_invitation_works_once_it_is_accepted() {
 
     refused.assert_exit(REFUSED).assert_stderr_contains(&["pve-4", "node accept pve-4"]);
     assert_eq!(fifth.status()["datacenter"], Value::Null);
-    fleet[0].run_cli(&["members", "accept", "pve-4"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "accept", "pve-4"]).assert_exit(0);
     until(
         "it hears of it",
         LATER,

@@ -23,7 +23,7 @@ fn compromised_hosts_writes_are_reverted_and_others_are_kept() {
     fleet[1].set_fields("dns/lan", json!({"port": 5353}));
     fleet[1].set_fields("evil/plan", json!({"found": "by ada"}));
 
-    fleet[0].run_cli(&["remove", "pve-3"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-3"]).assert_exit(0);
     let compromised = fleet.take_agent(2);
     let heard = || [fleet[0].document_fields("evil/plan"), fleet[0].document_fields("dns/lan")];
     let written = [json!({"x": 1, "found": "by ada"}), json!({"server": "6.6.6.6", "port": 5353})];

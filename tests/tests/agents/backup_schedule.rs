@@ -116,7 +116,7 @@ fn backups_are_pruned_restorable_and_cannot_be_redirected() {
     first.set_fields("storage/vault", json!({"content-dirs": {"backup": "elsewhere"}}));
     let problem = schedule(first, "show --json").json()["problem"].to_string();
     assert!(problem.contains("storage/vault was changed"), "{problem}");
-    first.run_cli(&["remove", "pve-2", "--force"]).assert_exit(0);
+    first.run_cli(&["node", "remove", "pve-2", "--force"]).assert_exit(0);
     assert!(first.run_cli(&["settings", "secrets"]).stdout.contains("@backup/schedule"));
     schedule(first, "remove").assert_exit(0);
     assert_eq!(schedule(first, "show --json").json(), Value::Null);
@@ -150,7 +150,7 @@ fn failing_backup_raises_an_alert_and_only_an_administrator_may_schedule() {
     schedule(agent, "set --storage vault --passphrase-stdin").assert_exit(0);
     let notices = || agent.status()["notices"].to_string();
     until("it is reported", LATER, notices, |it| it.contains("the scheduled backup failed"));
-    assert!(!agent.run_cli(&["tasks", "--json"]).stdout.contains(PASSPHRASE));
+    assert!(!agent.run_cli(&["task", "list", "--json"]).stdout.contains(PASSPHRASE));
     schedule(agent, "remove").assert_exit(0);
     until("the alert ends", LATER, notices, |it| !it.contains("scheduled backup"));
 }

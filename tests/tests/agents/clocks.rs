@@ -140,7 +140,7 @@ mod system {
                 "timedatectl",
             ]);
             fleet[2]
-                .run_cli(&["rename", "pve-1", "other"])
+                .run_cli(&["node", "rename", "pve-1", "other"])
                 .assert_exit(REFUSED)
                 .assert_stderr_contains(&["clock"]);
             // The node still receives the others' writes, and the others get no warning.
@@ -247,7 +247,7 @@ mod system {
             fleet.wait_for_fields("a/b", &json!({"x": 1}));
             // Two nodes go offline and return with wrong clocks. One of them is removed meanwhile.
             fleet.kill_agents(&[2, 3]);
-            fleet[0].run_cli(&["remove", "pve-4"]).assert_exit(0);
+            fleet[0].run_cli(&["node", "remove", "pve-4"]).assert_exit(0);
             fleet[0].run_cli(&["settings", "unset", "a/b"]).assert_exit(0);
             fleet[2].set_clock_offset(shift);
             fleet[3].set_clock_offset(shift);

@@ -61,7 +61,7 @@ fn inspect_describes_a_token_without_using_it() {
     let token = node.create_join_token(json!({"uses": 1, "node_name": "pve-*"}));
     let other = Agent::start("pve-2");
 
-    let inspected = other.run_cli(&["inspect", &token, "--json"]).assert_exit(0).json();
+    let inspected = other.run_cli(&["invite", "inspect", &token, "--json"]).assert_exit(0).json();
 
     assert_eq!(inspected["datacenter"]["name"], "north");
     assert_eq!(inspected["datacenter"]["id"], node.status()["datacenter"]["id"]);

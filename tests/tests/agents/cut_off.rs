@@ -12,13 +12,13 @@ fn reconnect_requires_members_of_the_same_cluster() {
     let mut fleet = Fleet::create(2);
     let outsider = Agent::start("oak-1");
     outsider
-        .run_cli(&["meet", &fleet[0].create_join_token(json!({}))])
+        .run_cli(&["reconnect", &fleet[0].create_join_token(json!({}))])
         .assert_exit(REFUSED)
         .assert_stderr_contains(&["join"]);
     outsider.create_cluster("south");
     let of_another = outsider.create_join_token(json!({}));
     fleet[0]
-        .run_cli(&["meet", &of_another])
+        .run_cli(&["reconnect", &of_another])
         .assert_exit(REFUSED)
         .assert_stderr_contains(&["already", "north"]);
     assert_eq!(fleet[0].members().len(), 2);
@@ -26,13 +26,16 @@ fn reconnect_requires_members_of_the_same_cluster() {
     let own = fleet[0].client().post("invites", &json!({"strict": true})).unwrap();
     let own = own["token"].as_str().unwrap();
     fleet[0]
-        .run_cli(&["meet", own])
+        .run_cli(&["reconnect", own])
         .assert_exit(REFUSED)
         .assert_stderr_contains(&["created on this node", "peerage invite"]);
     fleet.kill_agents(&[0]);
     let address = format!("127.0.0.1:{}", fleet[0].port().unwrap());
-    fleet[1].run_cli(&["meet", own]).assert_exit(1).assert_stderr_contains(&["pve-1", &address]);
-    fleet[1].run_cli(&["meet", "peerage1-nonsense"]).assert_exit(2);
+    fleet[1]
+        .run_cli(&["reconnect", own])
+        .assert_exit(1)
+        .assert_stderr_contains(&["pve-1", &address]);
+    fleet[1].run_cli(&["reconnect", "peerage1-nonsense"]).assert_exit(2);
 }
 
 #[cfg(feature = "system")]
@@ -76,7 +79,7 @@ mod system {
                 "{row}"
             );
             assert!(!row.contains("remove"), "{row}");
-            let refused = fleet[0].run_cli(&["remove", name]).assert_exit(REFUSED);
+            let refused = fleet[0].run_cli(&["node", "remove", name]).assert_exit(REFUSED);
             refused.assert_stderr_contains(&[
                 "this node cannot reach any other member; the interface eth0 is down",
                 "cannot be undone",
@@ -125,7 +128,7 @@ mod system {
             let seen = || agent.status()["members"]["down"].clone();
             until("the larger side is missed", LATER, seen, |down| *down == 3);
             agent
-                .run_cli(&["remove", "pve-5"])
+                .run_cli(&["node", "remove", "pve-5"])
                 .assert_exit(REFUSED)
                 .assert_stderr_contains(&["reaches 1 of 4", "--force"]);
             assert!(notice_message(agent).contains("this node reaches 1 of 4 other members"));
@@ -134,7 +137,7 @@ mod system {
         let seen = || fleet[2].status()["members"]["down"].clone();
         until("the smaller side is missed", LATER, seen, |down| *down == 2);
         assert!(member_message(&fleet[2], "pve-1").contains("`peerage node remove` it"));
-        fleet[2].run_cli(&["remove", "pve-1"]).assert_exit(0);
+        fleet[2].run_cli(&["node", "remove", "pve-1"]).assert_exit(0);
 
         lab.heal();
 
@@ -178,7 +181,7 @@ mod system {
         let invite = fleet[0].client().post("invites", &json!({"uses": 1})).unwrap();
         let (token, id) = (invite["token"].as_str().unwrap(), invite["id"].as_str().unwrap());
         fleet[0].run_cli(&["invite", "revoke", id]).assert_exit(6);
-        let met = fleet[1].run_cli(&["meet", token, "--json"]).assert_exit(0).json();
+        let met = fleet[1].run_cli(&["reconnect", token, "--json"]).assert_exit(0).json();
         assert_eq!(met["met"][0]["name"], "pve-1", "{met}");
         fleet[2]
             .run_cli(&["join", token, "--yes"])
@@ -200,7 +203,7 @@ mod system {
         );
         // Reconnecting to a connected member succeeds immediately.
         fleet[1]
-            .run_cli(&["meet", token])
+            .run_cli(&["reconnect", token])
             .assert_exit(0)
             .assert_stderr_contains(&["reconnected to pve-1 of north"]);
     }

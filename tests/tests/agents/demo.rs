@@ -62,7 +62,7 @@ fn running_demo_has_examples_and_the_guests_of_its_host() {
     until(
         "the guest is listed once",
         SOON,
-        || run(&["guests"]),
+        || run(&["guest", "list"]),
         |list| list.matches("web").count() == 1,
     );
     assert!(

@@ -157,7 +157,7 @@ fn edited_configuration_and_unreachable_services_are_named() {
     agent.set_fields("acme/accounts/ca", json!({"directory": format!("https://{closed}/")}));
     agent.run_cli(&["acme", "plugin", "add", "http", "standalone"]).assert_exit(0);
     agent
-        .run_cli(&["cert", "add", "shop", "shop.example.org", "--ca", "ca", "--no-wait"])
+        .run_cli(&["cert", "add", "shop", "shop.example.org", "--ca", "ca", "--detach"])
         .assert_exit(0);
     assert_diagnosed(agent, &[], "FAILED", "the account ca: no answer from the CA");
 

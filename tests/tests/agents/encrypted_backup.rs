@@ -103,7 +103,7 @@ fn restore_brings_back_secrets_keys_the_ca_and_approvals() {
     assert!(!contains(&decrypt(&file), seed));
     assert!(files_with(fleet[0].data(), PASSPHRASE).is_empty());
     assert!(!fleet[0].log_tail().contains(PASSPHRASE));
-    assert!(run(&fleet[0], "tasks --json").stdout.contains("cluster.backup"));
+    assert!(run(&fleet[0], "task list --json").stdout.contains("cluster.backup"));
 
     let new = Agent::start("new-1");
     let report = run_with(&new, "restore --json", &file, PASSPHRASE).assert_exit(0).json();

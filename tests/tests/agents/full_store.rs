@@ -107,7 +107,7 @@ mod long {
         fleet.wait_all_alive();
         fleet.wait_converged();
         let gone = fleet.take_agent(1);
-        fleet[0].run_cli(&["remove", gone.name()]).assert_exit(0);
+        fleet[0].run_cli(&["node", "remove", gone.name()]).assert_exit(0);
         drop(gone);
         fleet.wait_converged();
 

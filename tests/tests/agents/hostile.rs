@@ -121,7 +121,7 @@ fn equivocating_founder_is_reported_and_evicts_no_member() {
     fleet.iter().for_each(names_it);
     fleet[1].set_fields("a/b", json!({"x": 1}));
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
-    fleet[2].run_cli(&["remove", "pve-1", "--force"]).assert_exit(0);
+    fleet[2].run_cli(&["node", "remove", "pve-1", "--force"]).assert_exit(0);
     fleet.wait_converged();
 }
 

@@ -136,7 +136,7 @@ fn restart_after_kill_is_not_a_duplicate_identity() {
 fn a_removed_host_joins_again_with_a_new_identity() {
     let mut fleet = Fleet::create(2);
     let removed = fleet.take_agent(1);
-    fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-2"]).assert_exit(0);
     let state = || status_or_null(&removed)["node"]["state"].clone();
     until("it learns of its removal", LATER, state, |state| state == "removed");
     let hint = removed.status()["notice"]["hint"].as_str().unwrap().to_owned();
@@ -207,7 +207,7 @@ fn departed_node_does_not_auto_join_after_reset() {
         let datacenter = || status_or_null(&agent)["datacenter"]["name"].clone();
         until("it has joined by itself", LATER, datacenter, |name| name == "north");
         if is_removed {
-            fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
+            fleet[0].run_cli(&["node", "remove", "pve-2"]).assert_exit(0);
             let state = || status_or_null(&agent)["node"]["state"].clone();
             until("it learns of its removal", LATER, state, |state| state == "removed");
         } else {
@@ -483,7 +483,7 @@ mod system {
             .assert_exit(REFUSED)
             .assert_stderr_contains(&["reaches only 1 of 2 other members", "peerage node remove"]);
 
-        fleet[0].run_cli(&["remove", "pve-3"]).assert_exit(0);
+        fleet[0].run_cli(&["node", "remove", "pve-3"]).assert_exit(0);
         wait_for_alive_count(&fleet[0], 2);
         reinstalled.run_cli(&["join", &token, "--replace", "--yes"]).assert_exit(0);
     }

@@ -61,7 +61,7 @@ fn first_node_can_leave() {
 fn removed_node_keeps_running_and_reports_who_removed_it() {
     let mut fleet = Fleet::create(3);
 
-    fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-2"]).assert_exit(0);
 
     assert_removed_by(&fleet[1], "pve-1");
     let mut removed = fleet.take_agent(1);
@@ -79,7 +79,7 @@ fn node_removed_while_offline_is_refused_on_return() {
     fleet[2].set_fields("a/b", json!({"x": 1}));
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
     fleet.kill_agents(&[2]);
-    fleet[1].run_cli(&["remove", "pve-3"]).assert_exit(0);
+    fleet[1].run_cli(&["node", "remove", "pve-3"]).assert_exit(0);
     // The first node must learn of the removal before the member that issued it is killed.
     fleet.wait_for_member_state("pve-3", &["removed"], LATER);
     fleet.kill_agents(&[1]);
@@ -101,7 +101,7 @@ fn the_old_disk_of_a_removed_node_stays_removed() {
     fleet[2].save_disk(&disk);
     fleet[2].restart();
     fleet.wait_all_alive();
-    fleet[0].run_cli(&["remove", "pve-3"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-3"]).assert_exit(0);
     assert_removed_by(&fleet[2], "pve-1");
     fleet[2].stop();
     fleet[2].restore_disk(&disk);
@@ -127,7 +127,7 @@ fn removed_node_cannot_rejoin_with_any_token() {
     let token = fleet[0].create_join_token(json!({"uses": "any"}));
     fleet[1].join(&token).unwrap();
     fleet.wait_all_alive();
-    fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-2"]).assert_exit(0);
     assert_removed_by(&fleet[1], "pve-1");
 
     for token in [token, fleet[0].create_join_token(json!({}))] {
@@ -145,11 +145,11 @@ fn removed_node_cannot_rejoin_with_any_token() {
 fn fourth_removal_needs_confirmation_by_another_node() {
     let mut fleet = Fleet::create(6);
     for removed in ["pve-3", "pve-4", "pve-5"] {
-        fleet[1].run_cli(&["remove", removed]).assert_exit(0);
+        fleet[1].run_cli(&["node", "remove", removed]).assert_exit(0);
     }
     (2..5).for_each(|at| assert_removed_by(&fleet[at], "pve-2"));
 
-    let refused = fleet[1].run_cli(&["remove", "pve-6"]);
+    let refused = fleet[1].run_cli(&["node", "remove", "pve-6"]);
 
     refused
         .assert_exit(REFUSED)
@@ -167,11 +167,11 @@ fn fourth_removal_needs_confirmation_by_another_node() {
         *asked == format!("{} on pve-2", current_user_name())
     });
     fleet[1]
-        .run_cli(&["members", "confirm", "pve-6"])
+        .run_cli(&["node", "confirm", "pve-6"])
         .assert_exit(REFUSED)
         .assert_stderr_contains(&["another member"]);
 
-    fleet[0].run_cli(&["members", "confirm", "pve-6"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "confirm", "pve-6"]).assert_exit(0);
 
     assert_removed_by(&fleet[2], "pve-2");
     gone.push(fleet.take_agent(2));
@@ -182,7 +182,7 @@ fn fourth_removal_needs_confirmation_by_another_node() {
 fn a_name_is_free_again_once_its_node_is_removed() {
     let mut fleet = Fleet::create(2);
     fleet.kill_agents(&[1]);
-    fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-2"]).assert_exit(0);
     let _old = fleet.take_agent(1);
     let new = Agent::start("pve-2");
 
@@ -198,14 +198,17 @@ fn a_name_is_free_again_once_its_node_is_removed() {
 #[test]
 fn removing_unknown_node_fails() {
     let fleet = Fleet::create(2);
-    fleet[0].run_cli(&["remove", "pve-9"]).assert_exit(3).assert_stderr_contains(&["pve-9"]);
+    fleet[0]
+        .run_cli(&["node", "remove", "pve-9"])
+        .assert_exit(3)
+        .assert_stderr_contains(&["pve-9"]);
     assert_eq!(fleet[0].members().len(), 2);
 }
 
 #[test]
 fn a_node_is_renamed_from_any_node() {
     let fleet = Fleet::create(3);
-    fleet[0].run_cli(&["rename", "pve-2", "db-1"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "rename", "pve-2", "db-1"]).assert_exit(0);
     for agent in fleet.iter() {
         until(
             "it has its new name",
@@ -218,7 +221,7 @@ fn a_node_is_renamed_from_any_node() {
     let name = || fleet[1].status()["node"]["name"].clone();
     until("it knows its own name", LATER, name, |name| name == "db-1");
     fleet[0]
-        .run_cli(&["rename", "db-1", "pve-3"])
+        .run_cli(&["node", "rename", "db-1", "pve-3"])
         .assert_exit(REFUSED)
         .assert_stderr_contains(&["pve-3", "taken"]);
 }
@@ -302,6 +305,6 @@ fn status_answers_while_a_node_learns_of_its_removal() {
                 assert!(std::time::Instant::now() < deadline, "it is still a member");
             }
         });
-        fleet[0].run_cli(&["remove", "pve-2", "--force"]).assert_exit(0);
+        fleet[0].run_cli(&["node", "remove", "pve-2", "--force"]).assert_exit(0);
     });
 }

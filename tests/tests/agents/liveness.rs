@@ -100,7 +100,7 @@ fn paused_node_is_down_until_resumed() {
 #[test]
 fn members_watch_shows_node_going_down() {
     let mut fleet = Fleet::create(2);
-    let mut command = fleet[0].cli_command(&["members", "--watch"]);
+    let mut command = fleet[0].cli_command(&["members", "--follow"]);
     kill_on_parent_exit(&mut command);
     let mut watch = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let output = BufReader::new(watch.stdout.take().unwrap());

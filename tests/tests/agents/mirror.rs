@@ -110,7 +110,7 @@ fn mirror_file_modes_follow_read_permissions() {
 
     agent.set_fields("plans/x", json!({"a": 1}));
     wait_for_content(&agent, "plans/x.json", &json!({"a": 1}));
-    let forbid = "grant add --to local:others --role Auditor --path /settings/plans --forbid";
+    let forbid = "grant add --to local:others --role Auditor --path /settings/plans --deny";
     agent.run_cli(&forbid.split(' ').collect::<Vec<_>>()).assert_exit(0);
     let plans = mirror_path(&agent, "plans");
     until("others see no plan", SOON, || file_mode(&plans.join("x.json")), |mode| *mode == 0o600);
@@ -163,7 +163,7 @@ fn mirror_keeps_foreign_files_and_recreates_directory() {
         |is_there| !is_there,
     );
     // Renaming a node makes the mirror rescan all files.
-    agent.run_cli(&["rename", "pve-1", "pve-7"]).assert_exit(0);
+    agent.run_cli(&["node", "rename", "pve-1", "pve-7"]).assert_exit(0);
     agent.set_fields("app/c", json!({"n": 1}));
     wait_for_content(&agent, "app/c.json", &json!({"n": 1}));
     assert!(other.exists());

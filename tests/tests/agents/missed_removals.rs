@@ -17,7 +17,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(180);
 fn fleet_with_removed_seed() -> Fleet {
     let mut fleet = Fleet::create(2);
     fleet.kill_agents(&[1]);
-    fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-2"]).assert_exit(0);
     fleet.kill_agents(&[0]);
     fleet[1].restart();
     fleet
@@ -124,7 +124,7 @@ fn leave_raises_no_notice_if_a_peer_was_reached_or_none_exists() {
 #[test]
 fn mutually_removed_nodes_are_notified_and_keep_their_data() {
     let mut fleet = fleet_with_removed_seed();
-    fleet[1].run_cli(&["remove", "pve-1"]).assert_exit(0);
+    fleet[1].run_cli(&["node", "remove", "pve-1"]).assert_exit(0);
     fleet[0].restart();
     fleet[0].set_fields("a/b", json!({"x": 1}));
     fleet[1].set_fields("a/b", json!({"x": 2}));
@@ -153,7 +153,7 @@ fn mutually_removed_nodes_are_notified_and_keep_their_data() {
 fn mutual_removals_both_apply_once_other_members_learn_them() {
     let mut fleet = Fleet::create(4);
     fleet.kill_agents(&[1, 3]);
-    fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-2"]).assert_exit(0);
     let state = || fleet[2].member_state("pve-2");
     until("the third has heard", LATER, state, |state| state == "removed");
     fleet.kill_agents(&[0, 2]);
@@ -161,7 +161,7 @@ fn mutual_removals_both_apply_once_other_members_learn_them() {
     fleet[3].restart();
     // Use `--force`, because `pve-2` might not be connected to `pve-4` yet, and would then refuse
     // the removal as an isolated node.
-    fleet[1].run_cli(&["remove", "pve-1", "--force"]).assert_exit(0);
+    fleet[1].run_cli(&["node", "remove", "pve-1", "--force"]).assert_exit(0);
     let state = || fleet[3].member_state("pve-1");
     until("the fourth has heard", LATER, state, |state| state == "removed");
 
@@ -209,7 +209,7 @@ mod system {
             until("all have heard", LATER, || agent.member_state("pve-3"), |state| state == "left");
         }
         fleet.kill_agents(&[1]);
-        fleet[0].run_cli(&["remove", "pve-2"]).assert_exit(0);
+        fleet[0].run_cli(&["node", "remove", "pve-2"]).assert_exit(0);
         fleet.kill_agents(&[0]);
         fleet[1].restart();
         back.join(&fleet[1].create_join_token(json!({}))).expect("the seed does not know yet");
@@ -235,7 +235,7 @@ mod system {
         let mut fleet = Fleet::create(4);
         let remove_nodes = |fleet: &Fleet, by: usize, other: usize, out: [&str; 2]| {
             for name in out {
-                fleet[by].run_cli(&["remove", name]).assert_exit(0);
+                fleet[by].run_cli(&["node", "remove", name]).assert_exit(0);
                 let state = || fleet[other].member_state(name);
                 until("its own side has heard", LATER, state, |state| state == "removed");
             }

@@ -15,7 +15,7 @@ fn rename_emits_event_and_survives_restart() {
     let mut events = fleet[2].open_event_stream("events?follow=true");
 
     // One node renames another, and the third observes it.
-    fleet[0].run_cli(&["rename", "pve-2", "db-1"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "rename", "pve-2", "db-1"]).assert_exit(0);
 
     let reported =
         std::iter::from_fn(|| events.next(SOON)).find(|event| event.data["kind"] == "renamed");
@@ -114,7 +114,7 @@ fn name_conflict_after_partition_suffixes_later_node() {
         "an event reports it too"
     );
 
-    fleet[0].run_cli(&["rename", &suffixed, "web-2"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "rename", &suffixed, "web-2"]).assert_exit(0);
 
     let notice = || fleet[3].status()["notice"].clone();
     until("there is nothing left to do", SOON, notice, Value::is_null);
@@ -137,12 +137,12 @@ fn names_are_case_insensitive() {
     fleet.wait_all_alive();
 
     fleet[0]
-        .run_cli(&["rename", "pve-3", "PVE-1"])
+        .run_cli(&["node", "rename", "pve-3", "PVE-1"])
         .assert_exit(4)
         .assert_stderr_contains(&["taken"]);
     // A node may change the case of its own name.
     fleet[0]
-        .run_cli(&["rename", "PVE-3", "pve-3"])
+        .run_cli(&["node", "rename", "PVE-3", "pve-3"])
         .assert_exit(0)
         .assert_stderr_contains(&["pve-3"]);
     for agent in fleet.iter() {
@@ -166,7 +166,7 @@ fn localhost_and_addresses_are_invalid_names() {
             .assert_exit(2)
             .assert_stderr_contains(&["address"]);
         fleet[0]
-            .run_cli(&["rename", "pve-1", name])
+            .run_cli(&["node", "rename", "pve-1", name])
             .assert_exit(2)
             .assert_stderr_contains(&["address"]);
     }

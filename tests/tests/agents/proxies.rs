@@ -98,7 +98,6 @@ mod system {
 
     use peerage_tests::acme::{AcmeSite, Daemon, temp_dir_with};
     use peerage_tests::skip::require_programs;
-    use peerage_tests::{binary, fail_missing_dependency};
 
     use super::*;
 
@@ -137,35 +136,5 @@ mod system {
         assert!(log.contains(&format!("CONNECT {address}:443")), "{log}");
     }
 
-    mod long {
-        use super::*;
-
-        #[test]
-        fn proxy_that_an_older_version_stored_is_inactive_until_confirmed() {
-            let old = binary::old_version_binary(binary::RELEASE_0_1)
-                .unwrap_or_else(|| fail_missing_dependency("release 0.1 in PEERAGE_OLD_BINS"));
-            for confirm in ["settings approve options --yes", "settings set options http_proxy=URL"]
-            {
-                let [proxy, hook] = [Protocol::Http; 2].map(RecordingServer::start);
-                let mut fleet =
-                    Fleet::create_from_agents(vec![Agent::new("pve-1").with_binary(&old)]);
-                fleet[0].set_fields("options", json!({"http_proxy": proxy_url(&proxy)}));
-                fleet[0].stop();
-                fleet[0].upgrade();
-                fleet[0].restart();
-                fleet[0].set_fields("notify/hook", webhook_target(&hook, "http"));
-                fleet[0].set_fields("options", json!({"keyboard": "de"}));
-
-                test_hook(&fleet[0]).assert_exit(0);
-                assert_eq!((hook.received().len(), proxy.received().len()), (1, 0));
-                let status = fleet[0].run_cli(&["settings", "status", "options"]).stdout;
-                assert!(status.contains("settings approve"), "{status}");
-
-                let confirm = confirm.replace("URL", &proxy_url(&proxy));
-                fleet[0].run_cli(&Vec::from_iter(confirm.split(' '))).assert_exit(0);
-                test_hook(&fleet[0]).assert_exit(0);
-                assert_eq!((hook.received().len(), proxy.received().len()), (1, 1));
-            }
-        }
-    }
+    mod long {}
 }

@@ -216,7 +216,7 @@ fn task_log_is_listed_as_its_release_printed_it() {
         let mut agent = agent_with_data_of(release).with_config("task_log_days = 3650\n");
         agent.restart();
 
-        let tasks = agent.run_cli(&["tasks", "--json"]).assert_exit(0).json();
+        let tasks = agent.run_cli(&["task", "list", "--json"]).assert_exit(0).json();
 
         let expected = printed(release, "tasks.json");
         assert!(!expected.as_array().unwrap().is_empty());

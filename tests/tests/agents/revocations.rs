@@ -15,7 +15,7 @@ fn revocation_takes_effect_at_once_and_succeeds_only_with_a_second_node() {
     node.run_cli(&["group", "add", "third"]).assert_exit(0);
     let grant = ["grant", "add", "--to", "group:third", "--role", "VmUser", "--path", "/"];
     node.run_cli(&grant).assert_exit(0);
-    node.run_cli(&[&grant[..], &["--forbid"]].concat()).assert_exit(6);
+    node.run_cli(&[&grant[..], &["--deny"]].concat()).assert_exit(6);
     node.run_cli(&["group", "remove", "second"])
         .assert_exit(6)
         .assert_stderr_contains(&["no other node has it yet"]);

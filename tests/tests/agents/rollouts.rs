@@ -105,7 +105,7 @@ fn rollout_outlives_the_node_that_started_it_and_a_restart_during_the_command() 
     assert!(task["output"].as_str().unwrap().contains("working on pve-2"), "{task}");
     assert_eq!(
         cluster.fleet[1]
-            .run_cli(&["tasks", "--status", "interrupted", "--on", "pve-2", "--json"])
+            .run_cli(&["task", "list", "--status", "interrupted", "--on", "pve-2", "--json"])
             .json(),
         json!([])
     );
@@ -393,7 +393,7 @@ fn deny_on_a_node_holds_for_the_start_and_the_continuation() {
     admin("role add Patcher node.rollout node.audit");
     admin("user add tia");
     admin("grant add --to user:tia --role Patcher --path /");
-    admin("grant add --to user:tia --role Patcher --path /nodes/pve-2 --forbid");
+    admin("grant add --to user:tia --role Patcher --path /nodes/pve-2 --deny");
     let token = admin("token create tia --user tia --scope all");
     let request =
         |line, body: Value| request_with_token(agent, token.trim(), line, &body.to_string());

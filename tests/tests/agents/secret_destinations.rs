@@ -263,7 +263,7 @@ fn secrets_entry_is_a_prefix_only_if_its_author_may_read_all_below_it() {
     admin(&format!("settings set --secret shop/db password={SECRET}"));
     admin("role add Secrets secrets.audit");
     admin("grant add --to user:eve --role Secrets --path /settings/shop");
-    admin("grant add --to user:eve --role Secrets --path /settings/shop/db --forbid");
+    admin("grant add --to user:eve --role Secrets --path /settings/shop/db --deny");
     let (text, file) = ("{{ setting('shop/db').password }}", cluster.rendered_file_path("shop"));
     let fields =
         json!({"set": {"text": text, "file": file, "secrets": ["shop"], "nodes": ["pve-1"]}});

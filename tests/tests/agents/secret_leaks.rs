@@ -221,7 +221,7 @@ fn secret_that_a_removed_node_knows_is_listed_until_it_has_a_new_value() {
     fleet.wait_converged();
     fleet[1].kill();
     let agent = &fleet[0];
-    agent.run_cli(&["remove", "pve-2", "--force", "--yes"]).assert_exit(0);
+    agent.run_cli(&["node", "remove", "pve-2", "--force", "--yes"]).assert_exit(0);
     let listed = || {
         ["passphrase", "credentials/db"]
             .map(|it| agent.run_cli(&["settings", "secrets"]).stdout.contains(it))

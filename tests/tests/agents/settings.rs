@@ -514,7 +514,7 @@ fn key_rotation_after_removal_survives_kills() {
     let removed = fleet.take_agent(2);
     let export = removed.run_cli(&["settings", "export"]).assert_exit(0).stdout;
 
-    fleet[0].run_cli(&["remove", "pve-3"]).assert_exit(0);
+    fleet[0].run_cli(&["node", "remove", "pve-3"]).assert_exit(0);
     crash(&mut fleet);
     set(&fleet[0], "hunter-new");
     crash(&mut fleet);

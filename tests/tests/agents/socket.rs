@@ -229,10 +229,10 @@ mod system {
             &["settings", "unset", "a/b"],
             &["invite"],
             &["leave"],
-            &["remove", "pve-1"],
+            &["node", "remove", "pve-1"],
             &["create", "south"],
             &["join", &token, "--yes"],
-            &["meet", &token],
+            &["reconnect", &token],
         ] {
             as_nobody(&agent, args).assert_exit(4);
         }

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 
 #[track_caller]
 pub(crate) fn list_tasks(agent: &Agent, options: &str) -> Vec<Value> {
-    let args = Vec::from_iter(["tasks", "--json"].into_iter().chain(options.split_whitespace()));
+    let args =
+        Vec::from_iter(["task", "list", "--json"].into_iter().chain(options.split_whitespace()));
     agent.run_cli(&args).assert_exit(0).json().as_array().unwrap().clone()
 }
 
@@ -96,7 +97,7 @@ fn pages_merge_all_nodes_and_a_frozen_node_is_named() {
         assert_eq!(list_tasks(&fleet[0], options).len(), count, "{options}");
     }
     fleet[0]
-        .run_cli(&["tasks", "--status", "good"])
+        .run_cli(&["task", "list", "--status", "good"])
         .assert_exit(2)
         .assert_stderr_contains(&["running, ok"]);
     fleet[0]
@@ -104,7 +105,7 @@ fn pages_merge_all_nodes_and_a_frozen_node_is_named() {
         .assert_stderr_contains(&["`peerage task list` lists the tasks"]);
 
     fleet[2].pause();
-    let output = fleet[0].run_cli(&["tasks"]);
+    let output = fleet[0].run_cli(&["task", "list"]);
     fleet[2].resume();
     assert!(
         output

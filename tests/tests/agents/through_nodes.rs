@@ -45,7 +45,7 @@ fn request_from_frozen_and_running_node() -> (Duration, Duration) {
 #[test]
 fn membership_commands_are_not_forwarded() {
     let fleet = Fleet::create(3);
-    for order in [&["leave", "--force"][..], &["remove", "pve-3", "--force"]] {
+    for order in [&["leave", "--force"][..], &["node", "remove", "pve-3", "--force"]] {
         let output = fleet[0].run_cli(&[&["--node", "pve-2"], order].concat());
         output.assert_exit(4).assert_stderr_contains(&["cannot be forwarded from"]);
     }
@@ -98,8 +98,8 @@ mod system {
         run(0, "user remove bob");
         run(2, "grant add --to user:bob --role Administrator --path /");
         // One side denies eve everything, the other grants it temporarily.
-        run(0, "grant add --to user:eve --role Administrator --path / --forbid");
-        run(2, "grant add --to user:eve --role Administrator --path / --until 2h");
+        run(0, "grant add --to user:eve --role Administrator --path / --deny");
+        run(2, "grant add --to user:eve --role Administrator --path / --expires 2h");
         // Both sides add a user with the same name.
         run(0, "user add zoe --comment first");
         run(2, "user add Zoe --comment second");

@@ -124,9 +124,6 @@ mod system {
 
     use super::*;
 
-    /// The releases that have catalogs.
-    const RELEASES: [&str; 3] = [binary::RELEASE_0_2, binary::RELEASE_0_3, binary::RELEASE_0_4];
-
     /// Returns the path of each catalog, relative to the workspace.
     fn catalog_paths() -> Vec<std::path::PathBuf> {
         let entries = fs::read_dir(binary::workspace_root().join(CATALOGS)).unwrap();
@@ -146,7 +143,7 @@ mod system {
     }
 
     #[test]
-    fn messages_of_each_release_are_still_translated() {
+    fn messages_of_the_latest_release_are_still_translated() {
         let root = binary::workspace_root();
         let mut translated = BTreeSet::new();
         for path in catalog_paths() {
@@ -156,18 +153,17 @@ mod system {
                 }
             }
         }
-        for release in RELEASES {
-            let released = BTreeMap::from_iter(catalog_paths().iter().flat_map(|path| {
-                let object = format!("{release}:{}", path.display());
-                let output = Command::new("git").args(["show", &object]).current_dir(root).output();
-                parse_catalog(&String::from_utf8(output.unwrap().stdout).unwrap(), path)
-            }));
-            assert!(!released.is_empty(), "the git history lacks {release}");
-            let is_lost = |(message, translation): &(&String, &Option<String>)| {
-                translation.is_some() && !translated.contains(&without_placeholder_names(message))
-            };
-            let lost = Vec::from_iter(released.iter().filter(is_lost));
-            assert!(lost.is_empty(), "add these to {CATALOGS}/released.po: {lost:#?}");
-        }
+        let release = binary::LATEST_RELEASE;
+        let released = BTreeMap::from_iter(catalog_paths().iter().flat_map(|path| {
+            let object = format!("{release}:{}", path.display());
+            let output = Command::new("git").args(["show", &object]).current_dir(root).output();
+            parse_catalog(&String::from_utf8(output.unwrap().stdout).unwrap(), path)
+        }));
+        assert!(!released.is_empty(), "the git history lacks {release}");
+        let is_lost = |(message, translation): &(&String, &Option<String>)| {
+            translation.is_some() && !translated.contains(&without_placeholder_names(message))
+        };
+        let lost = Vec::from_iter(released.iter().filter(is_lost));
+        assert!(lost.is_empty(), "add these to {CATALOGS}/released.po: {lost:#?}");
     }
 }

@@ -32,7 +32,7 @@ pub enum AccountCommand {
     /// Show an account, including who accepted the CA's terms of service
     Show(AccountNameArg),
     /// Change the contacts of an account
-    #[command(name = "set", alias = "update")]
+    #[command(name = "set")]
     Update {
         #[command(flatten)]
         account: AccountNameArg,

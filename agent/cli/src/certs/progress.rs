@@ -20,7 +20,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 pub(super) struct CertWaitArgs {
     /// Do not wait for the certificate; the nodes continue the order in the background
-    #[arg(long = "detach", alias = "no-wait")]
+    #[arg(long = "detach")]
     no_wait: bool,
     /// How long to wait for the certificate; after that the command exits with code 6, and the
     /// order continues in the background

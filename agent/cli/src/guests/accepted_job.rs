@@ -12,7 +12,7 @@ use crate::{CliResult, Client, Console};
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct DetachArgs {
     /// Print the ID of the task, and return without waiting for it
-    #[arg(long, alias = "no-wait")]
+    #[arg(long)]
     pub(super) detach: bool,
 }
 

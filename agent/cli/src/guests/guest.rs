@@ -140,7 +140,7 @@ pub struct PowerArgs {
     #[arg(long, value_name = "ID")]
     operation: Option<String>,
     /// Print the ID of each task, and return without waiting for the guests
-    #[arg(long, alias = "no-wait")]
+    #[arg(long)]
     detach: bool,
     /// Only show the selected guests
     #[arg(long)]

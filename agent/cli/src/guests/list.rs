@@ -15,10 +15,10 @@ use crate::table::Table;
 use crate::text::or_unknown;
 use crate::{CliResult, Client, Console};
 
-/// Debounce delay of `--watch`, so that a burst of changes prints one list.
+/// Debounce delay of `--follow`, so that a burst of changes prints one list.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
-/// Interval at which `--watch` redraws on a terminal, to keep the displayed CPU, memory and age
+/// Interval at which `--follow` redraws on a terminal, to keep the displayed CPU, memory and age
 /// current.
 const REFRESH: Duration = Duration::from_secs(5);
 
@@ -40,7 +40,7 @@ pub struct GuestsArgs {
     #[arg(long, add = pool_completer())]
     pool: Option<String>,
     /// Print the list again whenever it changes
-    #[arg(long = "follow", short = 'f', alias = "watch", short_alias = 'w')]
+    #[arg(long = "follow", short = 'f')]
     watch: bool,
 }
 

@@ -39,7 +39,7 @@ pub struct MigrateArgs {
     #[arg(long)]
     dry_run: bool,
     /// Print the ID of the task, and return without waiting for it
-    #[arg(long, alias = "no-wait")]
+    #[arg(long)]
     detach: bool,
     #[command(flatten)]
     batch: BatchArgs,

@@ -113,7 +113,7 @@ pub struct MaintenanceArgs {
     #[arg(long)]
     dry_run: bool,
     /// Return without waiting for the guests to stop or start
-    #[arg(long, alias = "no-wait")]
+    #[arg(long)]
     detach: bool,
     /// Only set or clear the maintenance flag and leave the guests alone; also works for an offline
     /// node

@@ -84,7 +84,7 @@ pub enum SettingsCommand {
     /// List conflicts: concurrent edits of the same field
     Conflicts,
     /// Resolve a conflict by choosing an edit or setting another value
-    #[command(name = "resolve", alias = "settle")]
+    #[command(name = "resolve")]
     Settle(write::ResolveArgs),
     /// List the secrets that former members still know and that should be rotated
     Secrets,

@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use super::TestHelper;
-use crate::allowlist::Allowlist;
 use crate::{AllowlistEditor, AllowlistError, Capability};
 
 fn open(host: &TestHelper) -> AllowlistEditor {
@@ -63,23 +62,6 @@ async fn customized_values_survive_allow_and_deny() {
     let host = TestHelper::with_allowlist(narrow);
     assert_eq!(allow(&host, &[Capability::Storage]), narrow);
     assert!(open(&host).status(Capability::Storage).limited);
-}
-
-#[tokio::test]
-async fn legacy_file_is_extended_and_denied() {
-    let host = TestHelper::with_allowlist("");
-    let legacy = "[storage]\nfolders = ['/srv']\n[follow.hosts]\nblock = '/etc/other'\n";
-    host.write_file("hands.toml", legacy);
-    let names = [Capability::Storage, Capability::Hosts];
-    let read = || Allowlist::read(&host.path("helper.toml")).unwrap();
-    allow(&host, &names);
-    assert_eq!(host.read_file("hands.toml"), legacy);
-    let storage = read().storage.unwrap();
-    assert_eq!((storage.folders, storage.libvirt), (vec!["/srv".into()], true));
-    deny(&host, &names);
-    assert!(read().storage.is_none() && read().section_target("hosts").is_none());
-    allow(&host, &names);
-    assert_eq!(host.read_file("hands.toml"), legacy);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Tests of a legacy `hands.toml` allowlist, as version 0.1 used it, beside `helper.toml`.
+//! The conversion of `hands.toml` into `helper.toml`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,14 +12,18 @@ const LEGACY: &str = "[[folder]]\npath = '/etc/a'\n[command.a]\nrun = ['true']\n
 fn read_merged_allowlist(legacy: &str, current: &str) -> Result<Allowlist, String> {
     let host = TestHelper::with_allowlist(current);
     host.write_file("hands.toml", legacy);
-    Allowlist::read(&host.path("helper.toml"))
+    let first = Allowlist::read(&host.path("helper.toml"))?;
+    assert!(!host.path("hands.toml").exists());
+    assert_eq!(host.read_file("hands.toml.converted"), legacy);
+    assert_eq!(Allowlist::read(&host.path("helper.toml"))?, first);
+    Ok(first)
 }
 
 #[tokio::test]
 async fn empty_new_file_does_not_hide_the_legacy_file() {
     let allowlist = read_merged_allowlist(LEGACY, "# Only comments.\n").unwrap();
     assert_eq!(allowlist.find_command("a").unwrap().run, ["true"]);
-    assert_refused(allowlist.find_command("b"), "hands.toml as [command.b]");
+    assert_refused(allowlist.find_command("b"), "helper.toml as [command.b]");
 }
 
 #[tokio::test]
@@ -45,9 +49,22 @@ async fn conflicting_values_are_an_error() {
 
 #[tokio::test]
 async fn legacy_file_is_checked_like_the_new_one() {
-    assert_refused(read_merged_allowlist("[comand.a]", LEGACY), "hands.toml cannot be parsed");
+    assert_refused(read_merged_allowlist("[command.a", LEGACY), "hands.toml cannot be parsed");
     let host = TestHelper::with_allowlist("");
     host.write_file("hands.toml", LEGACY);
     fs::set_permissions(host.path("hands.toml"), Permissions::from_mode(0o666)).unwrap();
     assert_refused(Allowlist::read(&host.path("helper.toml")), "hands.toml is writable by users");
+}
+
+#[tokio::test]
+async fn conversion_keeps_comments_and_the_narrower_mode() {
+    let host = TestHelper::with_allowlist("# new\n[storage]\nfolders = ['/mnt']\n");
+    host.write_file("hands.toml", "# old\n[storage]\nfolders = ['/srv']\n");
+    fs::set_permissions(host.path("hands.toml"), Permissions::from_mode(0o600)).unwrap();
+    for name in ["helper.toml", "hands.toml"] {
+        let storage = Allowlist::read(&host.path(name)).unwrap().storage.unwrap();
+        assert_eq!(storage.folders, [Path::new("/srv"), Path::new("/mnt")]);
+    }
+    assert!(host.read_file("helper.toml").ends_with("# old\n# new\n"));
+    assert_eq!(fs::metadata(host.path("helper.toml")).unwrap().permissions().mode() & 0o777, 0o600);
 }

@@ -1,16 +1,15 @@
 //! The layers of the configuration, each with the name of its source.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use figment::value::{Dict, Map, Value};
 use figment::{Metadata, Profile, Provider};
 use peerage_types::text;
 
 use super::{
-    ConfigError, Environment, FILE, FILE_VARIABLE, Flags, HELPER_SOCKET, KEY_ALIASES, KEYS, Listen,
-    SOCKET, WebListen,
+    ConfigError, Environment, FILE, FILE_VARIABLE, Flags, HELPER_SOCKET, KEYS, Listen, SOCKET,
+    WebListen, former_key,
 };
 
 /// Prefix of our environment variables.
@@ -85,14 +84,7 @@ pub(super) fn read_toml_layer(path: &Path) -> Result<Layer, ConfigError> {
         source_name: source.clone(),
         message: describe_syntax_error(&error, &text),
     })?;
-    for (alias, key) in KEY_ALIASES {
-        if let Some(value) = values.remove(alias)
-            && values.insert(key.to_owned(), value).is_some()
-        {
-            let message = format!("{alias} is an alias of this key: remove one of the two");
-            return Err(ConfigError::Invalid { key: key.to_owned(), source_name: source, message });
-        }
-    }
+    former_key::convert_values(&mut values);
     let unknown_key = values.keys().find(|key| !KEYS.contains(&key.as_str())).cloned();
     match unknown_key {
         Some(key) => Err(ConfigError::UnknownKey { key, source_name: source }),
@@ -102,8 +94,7 @@ pub(super) fn read_toml_layer(path: &Path) -> Result<Layer, ConfigError> {
 
 /// Returns the key that a variable sets, given its name without the prefix.
 fn key_for_variable(name: &str) -> String {
-    let name = name.to_ascii_lowercase();
-    KEY_ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, key)| (*key).to_owned())
+    name.to_ascii_lowercase()
 }
 
 /// Returns the variables that have our prefix but match no key. They may be misspelt, or set by an

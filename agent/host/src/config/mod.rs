@@ -6,6 +6,7 @@
 //! belong to another program, so it only causes a warning.
 
 mod address;
+pub mod former_key;
 mod guests;
 mod layers;
 mod links;
@@ -80,9 +81,6 @@ const KEYS: [&str; 27] = [
     "helper",
     "guests",
 ];
-
-/// Former key names that are still accepted, as (alias, current key).
-pub const KEY_ALIASES: [(&str, &str); 1] = [("hands", "helper")];
 
 /// The boolean keys.
 pub const FLAGS: [&str; 3] = ["replace", "web_metrics_open", "mirror_secrets"];
@@ -544,8 +542,7 @@ impl Config {
         &self.trusted_proxy_networks
     }
 
-    /// Returns each key with its value and source, in a fixed order, followed by the
-    /// [aliases](KEY_ALIASES).
+    /// Returns each key with its value and source, in a fixed order.
     pub fn entries(&self) -> &[ConfigEntry] {
         &self.entries
     }
@@ -689,8 +686,7 @@ fn display_entries(figment: &Figment) -> Vec<ConfigEntry> {
         };
         ConfigEntry { key, value, source: source_name_of_key(figment, key) }
     };
-    let aliases = KEY_ALIASES.map(|(alias, key)| ConfigEntry { key: alias, ..row(key) });
-    KEYS.into_iter().map(row).chain(aliases).collect()
+    KEYS.into_iter().map(row).collect()
 }
 
 fn to_config_error(error: figment::Error) -> ConfigError {

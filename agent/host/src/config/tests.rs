@@ -175,21 +175,14 @@ fn explicit_config_file_must_exist() {
 }
 
 #[test]
-fn helper_socket_can_be_set_under_either_name() {
-    for name in ["helper", "hands"] {
-        let (_directory, file) = write_config(&format!("{name} = '/run/file.sock'"));
-        assert_eq!(load_config(file.clone(), &[]).unwrap().hands, Path::new("/run/file.sock"));
-        for variable in ["PEERAGE_HELPER", "PEERAGE_HANDS"] {
-            let config = load_config(file.clone(), &[(variable, "/run/variable.sock")]).unwrap();
-            assert_eq!(config.hands, Path::new("/run/variable.sock"));
-            assert_eq!(config.warning(), None);
-            let entry = config.entries().iter().find(|entry| entry.key == name).unwrap();
-            assert_eq!(entry.value, ["/run/variable.sock"]);
-        }
+fn former_key_of_the_helper_is_converted() {
+    let (_directory, file) = write_config("# mine\nhands = '/run/hands.sock'\n");
+    for _ in 0..2 {
+        assert_eq!(load_config(file.clone(), &[]).unwrap().hands, Path::new("/run/hands.sock"));
+        super::former_key::convert_file(&file).unwrap();
     }
-    let (_directory, file) = write_config("helper = '/a'\nhands = '/b'");
-    let error = load_config(file, &[]).unwrap_err();
-    assert!(error.contains("hands is an alias of this key"), "{error}");
+    let text = std::fs::read_to_string(file).unwrap();
+    assert_eq!(text, "# mine\nhelper = '/run/hands.sock'\n");
 }
 
 #[test]

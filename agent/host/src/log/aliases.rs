@@ -3,9 +3,7 @@
 //! The target of a log event is its module path in the internal crate that emits it, such as
 //! `peerage_mesh::pool`.
 
-use super::compat::RENAMED_MODULES;
-
-/// Each module that `peerage` re-exports, and its path in the internal crate.
+/// Each name in a filter, and the module that it stands for.
 const ALIASES: &[(&str, &str)] = &[
     ("peerage::access", "peerage_services::access"),
     ("peerage::acme", "peerage_services::acme"),
@@ -48,7 +46,7 @@ pub(super) fn expand_module_aliases(filter: &str) -> String {
     public.sort_by_key(|(path, _)| path.len());
     let mut expanded = filter.to_owned();
     for (path, level) in public {
-        for (alias, internal) in ALIASES.iter().chain(RENAMED_MODULES) {
+        for (alias, internal) in ALIASES {
             // Filter targets match by string prefix, so `peerage::me` must match the alias
             // `peerage::mesh` too.
             if let Some(below) = path.strip_prefix(alias).or(alias.starts_with(path).then_some(""))

@@ -127,4 +127,8 @@ async fn other_cluster_and_standalone_nodes_are_rejected() {
         matches!(with_timeout(a.mesh.connect(c.id)).await, Err(DialError::RefusedHere(refusal))
         if refusal.code == RefusalCode::Version)
     );
+
+    let of_0_3 = network.start_member(4);
+    of_0_3.gate.modify_hello(|hello| hello.version = Some("0.3.0".into()));
+    assert_eq!(refused_with(&of_0_3, &a).await, RefusalCode::Version);
 }

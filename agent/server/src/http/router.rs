@@ -36,15 +36,6 @@ use super::stream::StreamLimiter;
 use super::{live, openapi};
 use crate::api::{Agent, Serve};
 
-/// Alternative URL paths for some operations, as (original path, alias). Our own clients use the
-/// original path, because agents of every version serve it.
-const PATH_ALIASES: [(&str, &str); 4] = [
-    ("meet", "reconnect"),
-    ("settle/{*path}", "resolve/{*path}"),
-    ("deeds/{node}", "audit/{node}"),
-    ("effects/{*path}", "apply-status/{*path}"),
-];
-
 /// Maximum number of path characters echoed in an error.
 const ECHOED_PATH_CHARS_MAX: usize = 200;
 
@@ -161,12 +152,7 @@ fn add_route(
         };
         answered.await.unwrap_or_else(|error| error_response(&error))
     };
-    let route = on(filter, handler);
-    let router = match PATH_ALIASES.iter().find(|(path, _)| *path == outline.path) {
-        Some((_, alias)) => router.route(&format!("{ROOT}{alias}"), route.clone()),
-        None => router,
-    };
-    router.route(&format!("{ROOT}{}", outline.path), route)
+    router.route(&format!("{ROOT}{}", outline.path), on(filter, handler))
 }
 
 async fn path_not_found_response(uri: Uri) -> Response {

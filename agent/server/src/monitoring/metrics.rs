@@ -255,11 +255,6 @@ pub const METRICS: &[Metric] = &[
     counter("peerage_settings_gc_rounds_total", "Completed garbage-collection rounds.", |f| {
         single_sample(f.status.settings.room.agreements)
     }),
-    counter(
-        "peerage_settings_agreements_total",
-        "An alias of peerage_settings_gc_rounds_total.",
-        |f| single_sample(f.status.settings.room.agreements),
-    ),
     gauge("peerage_journal_bytes", None, "Size of the journal on this node's disk.", |f| {
         single_sample(f.status.settings.room.journal_bytes)
     }),

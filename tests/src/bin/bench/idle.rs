@@ -130,16 +130,14 @@ pub(crate) fn measure_traffic_after_restarts(
     }
 }
 
-/// Measures what an idle agent uses beyond one of a release. Both clusters run at once.
+/// Measures what an idle agent uses beyond one of the latest release. Both clusters run at once.
 pub(crate) fn compare_with_old_version(
-    version: &str,
-    commit: &str,
     nodes: usize,
     runs: usize,
     record_result: &mut impl FnMut(&str, String),
 ) {
-    let Some(old) = binary::old_version_binary(commit) else {
-        return eprintln!("  not measured: PEERAGE_OLD_BINS has no binary of {version}");
+    let Some(old) = binary::old_version_binary(binary::LATEST_RELEASE) else {
+        return eprintln!("  not measured: PEERAGE_OLD_BINS has no binary of the latest release");
     };
     let fleets = [old.as_path(), binary::peerage_binary()].map(|program| {
         Fleet::create_from_agents(
@@ -174,11 +172,11 @@ pub(crate) fn compare_with_old_version(
             Vec::from_iter(windows.iter().map(|[old, new]| value(old[at], new[at])))
         };
         record_result(
-            &format!("Idle agent of {version}: {name}"),
+            &format!("Idle agent of the latest release: {name}"),
             format_median_range(&row(|old, _| old), unit),
         );
         record_result(
-            &format!("Added since {version}: {name}"),
+            &format!("Added since the latest release: {name}"),
             format_median_range(&row(|old, new| new - old), unit),
         );
     }

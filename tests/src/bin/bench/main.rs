@@ -161,9 +161,7 @@ fn measure_cluster_size(nodes: usize, args: &BenchArgs, table: &mut Table) {
         writes::compare_with_old_version(nodes, args.runs, &mut record_result);
     }
     if wants("added") {
-        for (version, commit) in [("0.1", binary::RELEASE_0_1), ("0.2", binary::RELEASE_0_2)] {
-            idle::compare_with_old_version(version, commit, nodes, args.runs, &mut record_result);
-        }
+        idle::compare_with_old_version(nodes, args.runs, &mut record_result);
     }
     if wants("tasks") {
         tasks::measure_first_page(nodes, &mut record_result);

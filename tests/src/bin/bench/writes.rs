@@ -155,14 +155,14 @@ pub(crate) fn compare_with_unreplicated(
     );
 }
 
-/// Compares the throughput of this version with that of release 0.1, on fresh clusters.
+/// Compares the throughput of this version with that of the latest release, on fresh clusters.
 pub(crate) fn compare_with_old_version(
     nodes: usize,
     runs: usize,
     record_result: &mut impl FnMut(&str, String),
 ) {
-    let Some(older) = binary::old_version_binary(binary::RELEASE_0_1) else {
-        return eprintln!("  not measured: PEERAGE_OLD_BINS has no binary of 0.1");
+    let Some(older) = binary::old_version_binary(binary::LATEST_RELEASE) else {
+        return eprintln!("  not measured: PEERAGE_OLD_BINS has no binary of the latest release");
     };
     let rate_of = |program: &Path| {
         let agent = |i| Agent::new(&format!("pve-{i}")).with_binary(program);

@@ -162,10 +162,10 @@ fn console_ends_with_its_session_its_token_or_its_permission() {
     run(&fleet, "grant add --to user:ada --role shell --path /nodes/pve-2");
     for (credential, withdrawal) in [
         (sign_in(&fleet), "user sign-out ada"),
-        (bearer(&create_token(&fleet, "first", "shell@/")), "token revoke first"),
+        (bearer(&create_token(&fleet, "first", "shell@/")), "token remove first"),
         (
             bearer(&create_token(&fleet, "second", "shell@/")),
-            "grant add --to user:ada --role Operator --path / --forbid",
+            "grant add --to user:ada --role Operator --path / --deny",
         ),
     ] {
         let consoles = Vec::from_iter(

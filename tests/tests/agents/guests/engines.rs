@@ -125,7 +125,7 @@ fn hung_engine_is_reported_blocks_no_other_and_recovers() {
 
     wait_for_engine_health(&agent, "hung");
     run_cli_line(&agent, "guest pause pve-1/db").assert_exit(0);
-    let listed = run_cli_line(&agent, "guests").assert_exit(0);
+    let listed = run_cli_line(&agent, "guest list").assert_exit(0);
     assert!(
         listed.stdout.contains("running (running, ") && listed.stdout.contains("paused"),
         "{listed:?}"

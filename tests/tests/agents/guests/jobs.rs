@@ -45,7 +45,7 @@ fn blocked_drain() -> (Fleet, Dockerd, String) {
 #[test]
 fn task_is_followed_from_each_node_and_its_result_survives_a_crash() {
     let (mut fleet, dockerd, id) = blocked_stop();
-    let again = run_cli_line(&fleet[1], "guest stop pve-2/web --operation once --no-wait");
+    let again = run_cli_line(&fleet[1], "guest stop pve-2/web --operation once --detach");
     assert_eq!(again.assert_exit(0).stdout.trim(), id);
     fleet.push(Agent::start("pve-3"));
     fleet[2].join(&fleet[0].create_join_token(json!({}))).unwrap();
@@ -215,12 +215,10 @@ fn cancelling_needs_the_privilege_of_the_action() {
 mod system {
     use std::process::Command;
 
-    use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2};
     use peerage_tests::wait::until;
     use peerage_tests::{Browser, require_programs};
 
     use super::*;
-    use crate::system::versions::old_binary;
 
     #[test]
     fn terminal_shows_a_progress_bar() {
@@ -243,44 +241,6 @@ mod system {
 
     mod long {
         use super::*;
-
-        #[test]
-        fn commands_fall_back_to_waiting_for_a_released_node() {
-            for release in [RELEASE_0_1, RELEASE_0_2] {
-                let dockerd = Dockerd::with_containers(&["web"]);
-                let old = dockerd.create_agent("pve-2").with_binary(&old_binary(release));
-                let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
-                wait_for_guest(&fleet[0], "web", |web| web["since"].is_string());
-                run_cli_line(&fleet[0], "node drain pve-2").assert_exit(0);
-                run_cli_line(&fleet[0], "node resume pve-2").assert_exit(0);
-                run_cli_line(&fleet[0], "guest kill pve-2/web --detach")
-                    .assert_exit(0)
-                    .assert_stderr_contains(&["--detach was ignored"]);
-                assert_eq!(dockerd.requested_actions(), ["stop web", "start web", "kill web"]);
-                if release == RELEASE_0_2 {
-                    let task = wait_for_task(&fleet[0], "--action kill", "ok");
-                    let run =
-                        |verb| fleet[0].run_cli(&["task", verb, task["id"].as_str().unwrap()]);
-                    run("follow").assert_exit(0);
-                    run("cancel").assert_exit(4).assert_stderr_contains(&["older version"]);
-                }
-            }
-        }
-
-        #[test]
-        fn released_node_reads_a_cancelled_job_and_its_copy() {
-            let dockerd = Dockerd::with_containers(&["web"]);
-            let old = Agent::new("pve-1").with_binary(&old_binary(RELEASE_0_2));
-            let mut fleet = Fleet::create_from_agents(vec![old, dockerd.create_agent("pve-2")]);
-            wait_for_guest(&fleet[1], "web", Value::is_object);
-            dockerd.set_actions_blocked("web", true);
-            let id = detach(&fleet[1], "guest stop pve-2/web --timeout 10m");
-            run_cli_line(&fleet[1], &format!("task cancel {id}")).assert_exit(0);
-            wait_for_task(&fleet[0], "--action stop", "interrupted");
-            dockerd.set_actions_blocked("web", false);
-            assert!(fleet[1].stop().success());
-            wait_for_task(&fleet[0], "--action stop", "interrupted");
-        }
 
         #[test]
         fn task_page_and_bar_show_progress_and_cancel() {

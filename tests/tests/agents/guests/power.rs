@@ -228,7 +228,7 @@ fn tags_select_guests_and_nodes_for_lists_and_actions() {
         ["pve-2"]
     );
     assert_eq!(
-        run_cli_line(&fleet[0], "inventory --ansible").assert_exit(0).json()["peerage_tag_rack_1"]
+        run_cli_line(&fleet[0], "node inventory --ansible").assert_exit(0).json()["peerage_tag_rack_1"]
             ["hosts"],
         json!(["pve-2"])
     );

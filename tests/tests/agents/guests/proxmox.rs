@@ -200,7 +200,7 @@ fn new_guest_with_the_same_vmid_inherits_only_the_deny_rules() {
     let mut fleet = Fleet::create_from_agents(vec![from.agent("pve-1"), to.agent("pve-2")]);
     let admin = |agent: &Agent, line: &str| run_cli_line(agent, line).assert_exit(0).stdout;
     admin(&fleet[0], "user add ada");
-    for rule in ["100", "100 --forbid", "101", "102"] {
+    for rule in ["100", "100 --deny", "101", "102"] {
         admin(
             &fleet[0],
             &format!(

@@ -37,7 +37,7 @@ north: 2 nodes, 3 guests
 ";
     assert_eq!(tree, expected);
     let running =
-        run_cli_line(&fleet[0], "guests --on pve-2 --engine docker --state running --json")
+        run_cli_line(&fleet[0], "guest list --on pve-2 --engine docker --state running --json")
             .assert_exit(0)
             .json();
     assert_eq!(guest_names(running.as_array().unwrap()), ["app", "web"]);
@@ -54,7 +54,7 @@ north: 2 nodes, 3 guests
         Value::Null
     );
     run_cli_line(&fleet[0], "who-has 192.0.2.77").assert_exit(3);
-    run_cli_line(&fleet[0], "guests --state up")
+    run_cli_line(&fleet[0], "guest list --state up")
         .assert_exit(2)
         .assert_stderr_contains(&["running"]);
     let summary = || fleet[0].members()[1]["guests"].clone();
@@ -67,7 +67,7 @@ north: 2 nodes, 3 guests
 fn remote_watcher_receives_each_change() {
     let (fleet, dockerd) = fleet_with_containers(&["web"]);
     let mut changes = fleet[0].open_event_stream("guest-changes?target=state:running");
-    let mut command = fleet[0].cli_command(&["guests", "--watch", "--json"]);
+    let mut command = fleet[0].cli_command(&["guest", "list", "--follow", "--json"]);
     let mut watching = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut lists = BufReader::new(watching.stdout.take().unwrap()).lines();
     let mut next = || {

@@ -58,7 +58,7 @@ fn stop_through_a_third_node_is_shown_after_restarts_and_with_its_node_dead() {
     fleet[2].restart();
     assert_eq!(wait_for_task(&fleet[0], "--action stop --on pve-2", "ok"), row);
     assert_eq!(show(&fleet[0]), task);
-    run_cli_line(&fleet[0], "tasks")
+    run_cli_line(&fleet[0], "task list")
         .assert_exit(0)
         .assert_stderr_contains(&["pve-2 does not answer", "from a copy"]);
 
@@ -204,7 +204,7 @@ fn tasks_and_metrics_name_nothing_that_a_deny_hides() {
     ] {
         run_cli_line(
             agent,
-            &format!("grant add --to user:aud --role Auditor --path {path} --forbid"),
+            &format!("grant add --to user:aud --role Auditor --path {path} --deny"),
         )
         .assert_exit(0);
     }
@@ -216,7 +216,7 @@ fn permission_that_matches_nothing_gets_a_warning_and_a_mark() {
     let (fleet, _dockerd) = fleet_with_containers(&["web"]);
     let admin = |line: &str| run_cli_line(&fleet[0], line).assert_exit(0);
     admin("user add ada");
-    admin("grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/web --forbid");
+    admin("grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/web --deny");
     assert!(admin("grant list").stdout.contains("/nodes/pve-2/guests/docker/web "));
     for (path, likely) in [
         ("/nodes/pve-2/guests/dokcer/web", "/nodes/pve-2/guests/docker/web?"),

@@ -49,7 +49,7 @@ fn privileges_apply_to_one_storage() {
         ] {
             assert_eq!(request(method, path, body).0 != 403, can_change, "{name} {method}");
         }
-        site.run(&format!("grant add --to user:{name} --role Auditor --path /settings --forbid"))
+        site.run(&format!("grant add --to user:{name} --role Auditor --path /settings --deny"))
             .assert_exit(0);
         assert_eq!(request("GET", "/store", "").0, 404, "{name}");
     }
@@ -77,7 +77,7 @@ fn upload_fails_if_it_is_short_or_loses_its_privilege() {
         if is_short {
             socket.send(Message::text(r#"{"type": "eof"}"#)).unwrap();
         } else {
-            site.run("grant add --to user:ada --role ada --path / --forbid").assert_exit(0);
+            site.run("grant add --to user:ada --role ada --path / --deny").assert_exit(0);
         }
         let error = until(
             "it fails",

@@ -47,7 +47,7 @@ fn task_log_outlasts_a_clock_that_was_ahead() {
         fleet[0].set_clock_offset(next_offset);
         fleet[0].restart();
     }
-    assert!(run(&fleet[0], "tasks").contains("app/early"));
+    assert!(run(&fleet[0], "task list").contains("app/early"));
 }
 
 #[test]

@@ -40,7 +40,8 @@ fn peerage_upgrades_itself_and_another_package_and_reboots_the_starting_node() {
     }
     let members = site[0].client().get("members").unwrap();
     assert!(members.as_array().unwrap().iter().all(|it| it["maintenance"].is_null()), "{members}");
-    let tasks = site[0].cli(&["tasks", "--on", "pve-1", "--action", "rollout", "--json"]).json();
+    let tasks =
+        site[0].cli(&["task", "list", "--on", "pve-1", "--action", "rollout", "--json"]).json();
     let rows = tasks
         .as_array()
         .unwrap()
@@ -68,8 +69,9 @@ fn failure_on_the_second_host_leaves_the_third_untouched() {
     in_browser(&site[0], start_upgrade);
 
     assert_eq!(boot_until(&mut site, "failed done failed waiting"), ["pve-1"]);
-    let task =
-        site[0].cli(&["tasks", "--action", "rollout.run", "--status", "failed", "--json"]).json();
+    let task = site[0]
+        .cli(&["task", "list", "--action", "rollout.run", "--status", "failed", "--json"])
+        .json();
     let output = site[0].cli(&["task", "show", task[0]["id"].as_str().unwrap()]).stdout;
     assert!(output.contains("tool cannot be upgraded"), "{output}");
     assert_eq!((versions(&site[2]), site[2].unit_property("MainPID")), before);

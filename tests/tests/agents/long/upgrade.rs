@@ -1,9 +1,9 @@
-//! Upgrades five hosts from the package of 0.1, under writes.
+//! Upgrades five hosts from the package of the latest release, under writes.
 
 use std::fs;
 use std::time::Duration;
 
-use peerage_tests::binary::{self, RELEASE_0_1};
+use peerage_tests::binary::{self, LATEST_RELEASE};
 use peerage_tests::hosts::{Host, HostKit, Site};
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 fn five_hosts_are_upgraded_from_the_release_without_loss_or_alarm() {
     let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 5);
-    site.for_each_parallel(|host| install_release(host, RELEASE_0_1));
+    site.for_each_parallel(|host| install_release(host, LATEST_RELEASE));
     site.create_and_join();
     site[0]
         .shell("peerage user add ada && peerage grant add --to user:ada --role Auditor --path /");
@@ -29,22 +29,22 @@ fn five_hosts_are_upgraded_from_the_release_without_loss_or_alarm() {
 
     let mut acknowledged = Vec::new();
     for (round, host) in site.iter().enumerate() {
-        assert!(host.cli(&["--version"]).stdout.contains(" 0.1."));
+        assert!(host.cli(&["--version"]).stdout.contains(" 0.4."));
         let writers = Vec::from_iter(site.iter().map(|it| {
             Writer::start_with_interval(it, &format!("by/{}/{round}", it.name()), WRITE_INTERVAL)
         }));
         writers.iter().for_each(|writer| writer.wait_for_writes(10));
-        // An agent forgets its events when it stops, and version 0.1 does not save them.
+        // An agent keeps only its latest events.
         assert_no_alarm(host);
         host.install();
         host.wait_ready();
-        assert!(!host.cli(&["--version"]).stdout.contains(" 0.1."));
+        assert!(!host.cli(&["--version"]).stdout.contains(" 0.4."));
         let others = writers.iter().enumerate().filter(|(index, _)| *index != round);
         others.for_each(|(_, writer)| writer.wait_for_writes(10));
         acknowledged.extend(writers.into_iter().flat_map(Writer::stop));
         site.wait_all_alive();
-        for command in ["top", "tasks", "updates"] {
-            host.cli(&[command]).assert_exit(0);
+        for command in ["top", "task list", "updates"] {
+            host.shell(&format!("peerage {command}"));
         }
     }
 

@@ -133,7 +133,7 @@ fn revoked_expired_and_narrow_tokens_are_explained_and_never_printed() {
 mod system {
     use std::net::TcpListener;
 
-    use peerage_tests::binary::{LATEST_RELEASE, RELEASE_0_3};
+    use peerage_tests::binary::LATEST_RELEASE;
     use peerage_tests::report_skip;
 
     use super::*;
@@ -167,19 +167,5 @@ mod system {
         assert_eq!(laptop.run("node shell pve-1 -- echo hi").assert_exit(0).stdout, "hi\n");
     }
 
-    mod long {
-        use super::*;
-
-        #[test]
-        fn older_version_names_what_it_lacks() {
-            let old = Agent::new("pve-2").with_binary(&old_binary(RELEASE_0_3));
-            let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
-            let missing = Laptop::logged_in(&fleet[1]).run("device list");
-            assert_ne!(missing.code, 0);
-            missing.assert_stderr_contains(&["upgrade"]);
-
-            let reset = fleet[0].client().post("guests/pve-2/libvirt/vm/reset", &json!({}));
-            reset.unwrap_err().assert_contains(&["upgrade peerage on pve-2"]);
-        }
-    }
+    mod long {}
 }

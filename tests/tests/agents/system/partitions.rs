@@ -112,10 +112,10 @@ mod long {
         // Only part of the message is checked, because it varies with whether the node considers itself
         // isolated.
         fleet[0]
-            .run_cli(&["remove", "pve-1"])
+            .run_cli(&["node", "remove", "pve-1"])
             .assert_exit(4)
             .assert_stderr_contains(&["this node reaches", "--force"]);
-        fleet[0].run_cli(&["remove", "pve-1", "--force"]).assert_exit(0);
+        fleet[0].run_cli(&["node", "remove", "pve-1", "--force"]).assert_exit(0);
         fleet[0].set_fields("split/one", json!({"by": "pve-2"}));
         fleet[4].set_fields("split/other", json!({"by": "pve-6"}));
 

@@ -20,7 +20,7 @@ pub(super) struct JobArgs {
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Print the ID of the task, and return without waiting for it
-    #[arg(long, alias = "no-wait")]
+    #[arg(long)]
     pub(super) detach: bool,
 }
 

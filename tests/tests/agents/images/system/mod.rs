@@ -14,7 +14,6 @@ use serde_json::json;
 
 use super::downloads::redirect;
 use super::{ImageSite, MIB, raw_disk};
-use crate::system::versions::old_binary;
 
 /// Builds a site on the usual ports of a namespace that has only a loopback interface.
 fn isolated_site(network: &Arc<Namespace>) -> ImageSite {
@@ -61,7 +60,6 @@ fn redirect_to_loopback_is_refused() {
 }
 
 mod long {
-    use peerage_tests::helper::HelperProcess;
 
     use super::*;
     use crate::images::downloads::start_stalling_download;
@@ -77,60 +75,5 @@ mod long {
         }
         output_without_eof(child).assert_exit(1);
         site.wait_until_empty();
-    }
-
-    #[test]
-    fn new_kinds_of_images_name_the_node_to_upgrade() {
-        let old = Agent::new("pve-2").with_binary(&old_binary("d164490"));
-        let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
-        let path = fleet[1].temp_file_path("store");
-        fleet[0].set_fields("images", json!({"mirror": "http://127.0.0.1:9"}));
-        fleet[0].set_fields(
-            "storage/store",
-            json!({"type": "dir", "path": path, "content": ["images"], "nodes": ["pve-2"]}),
-        );
-        fleet.wait_converged();
-        for line in [
-            "image add store - --name a.qcow2.xz",
-            "image add store - --name a.raw --replace",
-            &format!("image add store - --name a.raw --sha512 {:0128}", 0),
-            "image add store debian-13",
-            "image copy store/a.raw",
-            "guest create pve-2/web --image debian-13",
-        ] {
-            let output = fleet[0].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(4);
-            output.assert_stderr_contains(&["upgrade peerage on pve-2"]);
-        }
-        let output = fleet[0].run_cli(&["image", "add", "store", "debian-13"]);
-        output.assert_stderr_contains(&["lacks the image catalog"]);
-    }
-
-    #[test]
-    fn helper_of_an_older_version_stores_nothing() {
-        let mut site = ImageSite::new(Fleet::create(2));
-        site.helper.kill();
-        site.helper = HelperProcess::start_binary(&old_binary("d164490"), None, &site.fleet[1], "");
-        site.allow("");
-        site.wait_until_active();
-        std::fs::write(site.path("a.raw"), raw_disk(MIB)).unwrap();
-
-        let output = site.run("image add store a.raw").assert_exit(4);
-        output.assert_stderr_contains(&["older than the agent"]);
-        site.wait_until_empty();
-    }
-
-    #[test]
-    fn image_commands_name_the_node_to_upgrade() {
-        let old = Agent::new("pve-2").with_binary(&old_binary("8b12463"));
-        let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
-        let path = fleet[1].temp_file_path("store");
-        fleet[0].set_fields(
-            "storage/store",
-            json!({"type": "dir", "path": path, "content": ["iso"], "nodes": ["pve-2"]}),
-        );
-        for line in ["image list", "image add store - --name a.iso", "image remove store/a.iso"] {
-            let output = fleet[0].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(4);
-            output.assert_stderr_contains(&["upgrade peerage on pve-2"]);
-        }
     }
 }

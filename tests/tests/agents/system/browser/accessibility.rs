@@ -74,7 +74,7 @@ fn check_pages(pages: &[(&str, &str)], in_all_modes: &[(&str, &str)]) {
     let fleet = populated_cluster();
     for words in [
         "ca init",
-        "cert add db db.internal --ca internal shape=shared folder=/etc/ssl/db --no-wait",
+        "cert add db db.internal --ca internal shape=shared folder=/etc/ssl/db --detach",
         "acme plugin add http standalone",
         "settings set storage/nas2 type=nfs server=192.0.2.9 export=/vm content=iso,images",
         "settings set network/campus type=vxlan",

@@ -25,7 +25,7 @@ fn populated_cluster() -> Fleet {
     for words in [
         "group add ops",
         "user add ada --comment reader",
-        "grant add --to user:ada --role Auditor --path / --until 30d --reason review",
+        "grant add --to user:ada --role Auditor --path / --expires 30d --comment review",
         "token create ci --user ada",
         "invite --uses any",
     ] {

@@ -16,7 +16,7 @@ fn member_removal_prompts_ca_rotation_with_overlapping_roots() {
     (0..3).for_each(|node| drop(connect_tls(&lab, &fleet, node, &old).unwrap()));
     assert!(!is_rotation_due(&fleet[1]));
 
-    let removed = fleet[0].run_cli(&["remove", "pve-3", "--yes"]).assert_exit(0);
+    let removed = fleet[0].run_cli(&["node", "remove", "pve-3", "--yes"]).assert_exit(0);
     drop(fleet.take_agent(2));
     assert!(format!("{removed:?}").contains("settings secrets"), "{removed:?}");
     until("it is to do", LATER, || is_rotation_due(&fleet[1]), |it| *it);

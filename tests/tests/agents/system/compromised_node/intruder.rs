@@ -216,7 +216,7 @@ impl Intruder {
     }
 
     /// Renames members, creates an invitation, admits fake members and writes a setting, in a way
-    /// that all members accept. Must be called while connected and before the first attack.
+    /// that all node accept. Must be called while connected and before the first attack.
     pub(crate) fn run_audited_attacks(&mut self) {
         for attack in
             [IntruderAttack::Renames, IntruderAttack::Invites, IntruderAttack::AdmitsFakeMembers]

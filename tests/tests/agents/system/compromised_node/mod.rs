@@ -80,7 +80,7 @@ fn assert_contained_and_reverted(
         });
         // Use `--force`, because the attacker has added so many unreachable fake members that this
         // node can consider itself isolated.
-        fleet[0].run_cli(&["remove", &id, "--force"]).assert_exit(0);
+        fleet[0].run_cli(&["node", "remove", &id, "--force"]).assert_exit(0);
         fleet.wait_for_member_state(compromised.name(), &["removed"], LATER);
     });
     println!("{:?}", intruder.into_attack_counts());

@@ -30,7 +30,7 @@ fn deploy_respects_allowlist_and_keeps_key_private() {
     write_allowlist(host, FOLDER);
 
     let add =
-        "peerage cert add app app.example.org --ca internal --no-wait reload=reload-app retry=1";
+        "peerage cert add app app.example.org --ca internal --detach reload=reload-app retry=1";
     let shown = || host.cli(&["cert", "show", "app", "--json"]).stdout;
     host.shell(&format!("{add} folder=/etc/other"));
     until("the folder is refused", LATER, shown, |it| {

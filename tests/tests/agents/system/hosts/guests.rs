@@ -168,7 +168,7 @@ fn unprivileged_agent_lists_libvirt_but_not_docker(host: &Host) {
         |docker| docker["running"] == 1,
     );
     assert_eq!(docker["health"], "denied");
-    host.cli(&["guests"])
+    host.cli(&["guest", "list"])
         .assert_exit(0)
         .assert_stderr_contains(&["`list = [\"docker\"]` in [guests] of /etc/peerage/helper.toml"]);
     host.cli(&["guest", "pause", "pve-1/libvirt:one"])

@@ -69,11 +69,11 @@ pub(crate) fn newer_package(package: &Path, folder: &Path) -> PathBuf {
     repackage(package, folder, NEWER, |_| {})
 }
 
-/// Repackages `package` with the binary and the file layout of version 0.1, in which `peerage.toml`
+/// Repackages `package` with the latest release and the file layout of version 0.1, in which `peerage.toml`
 /// and `hands.toml` are conffiles.
 fn version_0_1_package(package: &Path, folder: &Path) -> PathBuf {
     repackage(package, folder, "0.1.0-1", |tree| {
-        let binary = old_binary(binary::RELEASE_0_1);
+        let binary = old_binary(binary::LATEST_RELEASE);
         fs::copy(binary, tree.join("usr/bin/peerage")).unwrap();
         fs::remove_dir_all(tree.join("usr/share/peerage")).unwrap();
         fs::create_dir_all(tree.join("etc/peerage")).unwrap();
@@ -82,14 +82,9 @@ fn version_0_1_package(package: &Path, folder: &Path) -> PathBuf {
         }
         let conffiles = "/etc/peerage/peerage.toml\n/etc/peerage/hands.toml\n";
         fs::write(tree.join("DEBIAN/conffiles"), conffiles).unwrap();
-        for (file, new, old) in [
-            ("usr/lib/systemd/system/peerage-hands.service", "peerage helper\n", "peerage hands\n"),
-            ("DEBIAN/postinst", "in peerage.toml helper.toml;", "in;"),
-        ] {
-            let text = fs::read_to_string(tree.join(file)).unwrap();
-            assert!(text.contains(new), "{file}");
-            fs::write(tree.join(file), text.replace(new, old)).unwrap();
-        }
+        let postinst = tree.join("DEBIAN/postinst");
+        let script = fs::read_to_string(&postinst).unwrap();
+        fs::write(postinst, script.replace("in peerage.toml helper.toml;", "in;")).unwrap();
     })
 }
 
@@ -137,14 +132,12 @@ mod long {
             until("the helper writes the file", LATER, file, |file| file.as_deref() == Some(text));
         };
         write_template("a", "before");
-        let edited = || host.shell("cat /etc/peerage/hands.toml /etc/peerage/peerage.toml");
-        let before = edited();
 
         // dpkg has no terminal here, so a question about a conffile would fail the upgrade.
         host.install();
         host.wait_ready();
-        assert_eq!(edited(), before);
         write_template("a", "after");
+        host.shell("cd /etc/peerage; ! test -e hands.toml && grep -q '^helper = ' peerage.toml");
 
         host.shell("printf '[[folder]]\\npath = \"/etc/b\"\\n' >>/etc/peerage/helper.toml");
         write_template("b", "both");
@@ -152,6 +145,28 @@ mod long {
 
         host.run(&["dpkg", "--purge", "peerage"]).assert_exit(0);
         host.shell("! test -e /etc/peerage");
+    }
+
+    #[test]
+    fn upgrade_is_refused_beside_a_member_older_than_0_4() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::booted(&kit, 1);
+        let host = &site[0];
+        install_release(host, binary::LATEST_RELEASE);
+        fs::copy(kit.package(), host.path("/srv/new.deb")).unwrap();
+        let members = "#!/bin/sh\ncat <<END\nNAME STATE PATH SEEN VERSION MESSAGE\n\
+            a alive self 0.0s 0.3.0\nb alive via a 0.2s 0.3.0\nc removed - - 0.2.0\nd alive direct 0.2s 0.4.0\nEND\n";
+        host.shell(
+            "systemctl stop peerage peerage-hands.socket peerage-hands; rm /usr/bin/peerage",
+        );
+        fs::write(host.path("/usr/bin/peerage"), members).unwrap();
+        host.shell("chmod +x /usr/bin/peerage");
+
+        host.run(&["dpkg", "--install", "/srv/new.deb"])
+            .assert_exit(1)
+            .assert_stderr_contains(&["older than 0.4: b\n"]);
+        host.shell("PEERAGE_FORCE_UPGRADE=1 dpkg --install /srv/new.deb");
+        host.wait_ready();
     }
 
     #[test]
@@ -195,7 +210,7 @@ mod long {
         second.wait_ready();
         let status = second.cli(&["status", "--json"]).json();
         assert!(status["datacenter"].is_null() && status["node"]["id"] != node, "{status}");
-        first.cli(&["remove", "pve-2"]).assert_exit(0);
+        first.cli(&["node", "remove", "pve-2"]).assert_exit(0);
         invite_and_join(first, second);
         until(
             "it reads again",

@@ -1,6 +1,5 @@
 //! A host keeps its own connectivity: refusals, boots and rollbacks.
 
-use peerage_tests::binary::peerage_binary;
 use peerage_tests::netlab::{Families, Layout};
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
@@ -109,7 +108,7 @@ fn what_the_host_begins_to_need_is_given_back() {
         return;
     };
     lab.host(0).run_ip("address flush dev eth1").unwrap();
-    let site = Site::in_lab(lab, 1, peerage_binary());
+    let site = Site::in_lab(lab, 1);
     site.add_simple_zone();
     site.add_subnet("lan4", "lan", 5, json!({}));
     site.set("br0", json!({"type": "bridge", "bridge_ports": ["eth1"]}));
@@ -170,7 +169,7 @@ fn site_with_a_peer_behind_a_bridge() -> Option<Site> {
     let lab = build_lab(Layout::with_hosts(3).networks(2).families(Families::V4))?;
     lab.host(0).run_ip("address flush dev eth1").unwrap();
     lab.host(2).run_ip("address flush dev eth1").unwrap();
-    let site = Site::in_lab(lab, 3, peerage_binary());
+    let site = Site::in_lab(lab, 3);
     site.set("br0", json!({"type": "bridge", "bridge_ports": ["eth1"], "cidr": "10.78.0.3/16", "nodes": ["pve-3"]}));
     site.wait_for_reason(2, "br0", "null");
     site.shell(1, "nft 'table ip own { chain in { type filter hook input priority 0; ip saddr 10.77.0.3 drop; }; }'");

@@ -216,7 +216,7 @@ fn gateway_on_one_node_survives_another_subnet_a_rename_and_a_move() {
 
     let mac_of = |host| site.shell(host, "ip -brief link show dev lan | awk '{ printf $3 }'");
     let before = mac_of(0);
-    site.fleet[0].run_cli(&["rename", "pve-1", "web-1"]).assert_exit(0);
+    site.fleet[0].run_cli(&["node", "rename", "pve-1", "web-1"]).assert_exit(0);
     site.wait_for_round(0, "lan");
     assert_eq!(mac_of(0), before);
 

@@ -38,14 +38,15 @@ impl Site {
     }
 
     pub(super) fn start(layout: Layout, members: usize) -> Option<Self> {
-        Some(Self::in_lab(build_lab(layout)?, members, peerage_binary()))
+        Some(Self::in_lab(build_lab(layout)?, members))
     }
 
-    pub(super) fn in_lab(lab: Lab, members: usize, binary: &Path) -> Self {
-        let agents = (0..members).map(|host| lab.new_agent(host).with_binary(binary));
+    pub(super) fn in_lab(lab: Lab, members: usize) -> Self {
+        let agents = (0..members).map(|host| lab.new_agent(host));
         let fleet = Fleet::create_from_agents(agents.collect());
-        let helpers =
-            (0..members).map(|host| start_helper(&lab, host, &fleet[host], binary)).collect();
+        let helpers = (0..members)
+            .map(|host| start_helper(&lab, host, &fleet[host], peerage_binary()))
+            .collect();
         Self { helpers, fleet, lab }
     }
 
@@ -58,15 +59,6 @@ impl Site {
         self.helpers.push(start_helper(&self.lab, host, &agent, peerage_binary()));
         eventually("it joins", LATER, || agent.join(&self.fleet[0].create_join_token(json!({}))));
         self.fleet.push(agent);
-    }
-
-    /// Replaces a host's agent and helper with the binary under test.
-    pub(super) fn upgrade(&mut self, host: usize) {
-        self.fleet[host].stop();
-        self.helpers[host].kill();
-        self.helpers[host] = start_helper(&self.lab, host, &self.fleet[host], peerage_binary());
-        self.fleet[host].upgrade();
-        self.fleet[host].restart();
     }
 
     /// Boots a host: it loses what the kernel held, restores its network before DHCP gives eth0 its

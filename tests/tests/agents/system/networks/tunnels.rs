@@ -1,6 +1,5 @@
 //! VXLAN tunnels: their addresses, their MTU, and the probes behind their status.
 
-use peerage_tests::binary::peerage_binary;
 use peerage_tests::netlab::{Families, Layout};
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
@@ -91,7 +90,7 @@ fn address_that_all_hosts_have_is_no_endpoint() {
     for host in 0..2 {
         lab.host(host).run_ip("address flush dev eth0\naddress add 10.0.2.15/24 dev eth0").unwrap();
     }
-    let site = Site::in_lab(lab, 2, peerage_binary());
+    let site = Site::in_lab(lab, 2);
     site.add_overlay();
     assert_carries(&site, 1450);
 }
@@ -108,7 +107,7 @@ fn tunnel_between_sites_uses_the_vpn_and_its_mtu() {
             .unwrap();
         lab.set_interface_mtu(host, 1, 1420);
     }
-    let site = Site::in_lab(lab, 2, peerage_binary());
+    let site = Site::in_lab(lab, 2);
     site.add_overlay();
     assert_carries(&site, 1370);
 }
@@ -216,7 +215,7 @@ mod long {
         let Some(lab) = build_lab(Layout::with_hosts(3)) else { return };
         lab.set_interface_mtu(0, 0, 9000);
         lab.host(2).run_ip("address delete 10.77.0.3/16 dev eth0").unwrap();
-        let mut site = Site::in_lab(lab, 2, peerage_binary());
+        let mut site = Site::in_lab(lab, 2);
         site.add_overlay();
         assert_carries(&site, 1450);
         let device = site.shell(0, "ip -oneline link show dev pvx100");

@@ -1,13 +1,11 @@
 //! What must not lead to a realm's privileges: settings, a moved secret, and older nodes.
 
-use peerage_tests::binary::RELEASE_0_2;
+use peerage_tests::Fleet;
 use peerage_tests::https::request_with_token;
-use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-use super::directory::{ADD_REALM, delete, dn, start_directory};
-use super::site::{PASSWORD, SECRET, Visitor, with_site};
-use crate::system::versions::old_binary;
+use super::directory::{ADD_REALM, start_directory};
+use super::site::{SECRET, with_site};
 
 #[test]
 fn only_an_administrators_own_change_of_a_ca_reaches_the_realms() {
@@ -70,58 +68,6 @@ fn only_an_administrators_own_change_of_a_ca_reaches_the_realms() {
 
 mod long {
     use super::*;
-
-    #[test]
-    fn old_node_gives_a_realms_user_nothing_until_it_is_upgraded() {
-        with_site(1, |site| {
-            let (_slapd, mut old) =
-                (start_directory(site), Agent::new("pve-2").with_binary(&old_binary(RELEASE_0_2)));
-            site.ok(ADD_REALM);
-            for line in [
-                "user add ada@corp --password-stdin",
-                "grant add --to user:ada@corp --role Auditor --path /",
-                "user add local --password-stdin --group ops",
-                "realm link corp ada@corp",
-            ] {
-                site.ok(line);
-            }
-            let (ada, bob, token) = (
-                site.session_of("ada@corp"),
-                site.session_of("bob@corp"),
-                site.add_token("ada@corp", "all"),
-            );
-            old.restart();
-            old.join(&site.fleet[0].create_join_token(json!({}))).unwrap();
-            site.fleet.push(old);
-            site.fleet.wait_converged();
-
-            let status_on = |visitor: &Visitor, origin: String| {
-                visitor.get(&format!("{origin}/api/v1/status")).status
-            };
-            assert_eq!(
-                [&ada, &site.session_of("local")].map(|it| status_on(it, site.origin(1))),
-                [401, 200]
-            );
-            assert_eq!(request_with_token(&site.fleet[1], &token, "GET /api/v1/status", "").0, 403);
-            site.fleet.wait_all_alive();
-            assert_eq!(
-                ada.get(&format!("{}/api/v1/nodes/pve-2/status", site.origin(0))).status,
-                403
-            );
-            site.sign_in("ada@corp", PASSWORD).1.assert_refused("is wrong");
-            site.fleet[1].run_cli(&["token", "create", "x", "--user", "ada@corp"]).assert_exit(3);
-            site.fleet[1].run_cli(&["user", "enable", "ada@corp"]).assert_exit(3);
-            delete(site, &dn("bob"));
-            site.ok("realm set corp --sync-interval 3s");
-            site.wait_signed_out(&bob);
-
-            site.fleet[1].stop();
-            site.fleet[1].upgrade();
-            site.fleet[1].restart();
-            site.fleet.wait_converged();
-            assert_eq!([&ada, &bob].map(|it| status_on(it, site.origin(1))), [200, 401]);
-        });
-    }
 
     #[test]
     fn restored_cluster_has_the_realm_its_secret_and_its_users() {

@@ -27,7 +27,7 @@ fn vm_is_restarted_migrated_and_disarmed_under_its_lease() {
 
     let crashed = qemu_pid(first, "a");
     run(first, &format!("kill -KILL {crashed}"));
-    wait_for(first, "peerage tasks --action guest.auto-start --status ok", "libvirt:a");
+    wait_for(first, "peerage task list --action guest.auto-start --status ok", "libvirt:a");
     assert_counter(first, "a", 1);
 
     run(first, "peerage guest migrate pve-1/a pve-2");

@@ -107,5 +107,5 @@ pub(super) fn boot(host: &mut Host) {
 #[track_caller]
 pub(super) fn assert_no_failover(site: &Site, watchdogs: &[Watchdog]) {
     assert!(!watchdogs.iter().any(Watchdog::has_fired));
-    assert_eq!(run(&site[0], "peerage tasks --action guest.failover --json"), "[]");
+    assert_eq!(run(&site[0], "peerage task list --action guest.failover --json"), "[]");
 }

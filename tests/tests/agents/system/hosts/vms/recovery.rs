@@ -62,39 +62,13 @@ fn vm_is_recovered_with_its_last_write_and_the_returning_host_gives_it_up() {
 }
 
 mod long {
-    use peerage_tests::binary::RELEASE_0_3;
-    use peerage_tests::hosts::HostKit;
+
     use peerage_tests::wait::LATER;
 
     use super::*;
     use crate::long::rollouts::in_browser;
-    use crate::system::hosts::package::install_release;
-    use crate::system::hosts::vms::migration_site::{prepare_migrations, wait_until_settled};
 
-    #[test]
-    fn older_version_cannot_start_a_recovered_vm_and_gives_it_up_after_the_upgrade() {
-        let Some(kit) = HostKit::with_engines() else { return };
-        let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");
-        install_release(&site[0], RELEASE_0_3);
-        site[1].install();
-        site.create_and_join();
-        let mut site = prepare_migrations(site);
-        start_counter(&site[0], "pve-1/a", "san", "--onboot").type_text("w+").expect("=0002;");
-
-        kill_first_host(&mut site);
-        prints(&site[1], RECOVER, "version 0.3 wrote");
-        wait_for_counter(&mut console(&site[1], "pve-2/a"), 1);
-        // Without QEMU's lock, only the new name protects the disk.
-        run(&site[1], "peerage guest kill pve-2/a");
-
-        boot_first_host(&mut site);
-        refuses(&site[0], "virsh start a", "disk0.qcow2");
-        wait_for(&site[0], "peerage guest remove pve-1/a --yes", "--keep-disks");
-        site[0].install();
-        wait_for(&site[0], "virsh domstate a", "failed to get domain");
-        run(&site[1], "peerage guest start pve-2/a");
-        wait_for_counter(&mut console(&site[1], "pve-2/a"), 1);
-    }
+    use crate::system::hosts::vms::migration_site::wait_until_settled;
 
     #[test]
     fn firmware_snapshots_and_jobs_are_recovered_in_the_browser() {

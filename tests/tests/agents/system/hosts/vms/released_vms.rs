@@ -177,9 +177,7 @@ mod long {
 
     use super::*;
     use crate::system::hosts::package::install_release;
-    use crate::system::hosts::vms::migration_site::{
-        copies, prepare_migrations, start_counter, wait_until_settled,
-    };
+    use crate::system::hosts::vms::migration_site::{prepare_migrations, start_counter};
     use crate::system::hosts::vms::site::refuses;
 
     #[test]
@@ -215,54 +213,6 @@ mod long {
     }
 
     #[test]
-    fn running_vm_migrates_between_versions_and_outlives_the_upgrade() {
-        let Some(kit) = HostKit::with_engines() else { return };
-        let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");
-        install_release(&site[0], RELEASE_0_3);
-        site[1].install();
-        site.create_and_join();
-        let site = prepare_migrations(site);
-        drop(start_counter(&site[0], "pve-1/a", "nas1", "--disk san:8M"));
-        let migrate = |from: &Host, to: &Host| {
-            from.wait_for_guest("libvirt", "a", |guest| guest["state"] == "running");
-            run(from, &format!("peerage guest migrate {}/a {}", from.name(), to.name()));
-            wait_until_settled(&site);
-            assert_eq!(copies(&site, "a"), [format!("{} running", to.name())]);
-            wait_for_counter(&mut console(to, &format!("{}/a", to.name())), 1);
-        };
-
-        migrate(&site[0], &site[1]);
-        migrate(&site[1], &site[0]);
-
-        // The release can neither change cloud-init settings, nor store the changed ones.
-        refuses(&site[1], "peerage guest set pve-1/a --hostname b", "runs an older version");
-        run(
-            &site[1],
-            "peerage guest create pve-2/b --disk san:8M --memory 64M --net none --hardware-revision 1",
-        );
-        run(&site[1], "peerage guest set pve-2/b --hostname c");
-        refuses(&site[1], "peerage guest migrate pve-2/b pve-1", "cannot store all settings");
-
-        // Nor can it hold a new VM, or a running one whose upgrade is pending.
-        refuses(&site[1], "peerage guest set pve-1/a --sockets 1", "runs an older version");
-        run(&site[1], "peerage guest create pve-2/c --disk san:8M --memory 64M --net none");
-        refuses(&site[1], "peerage guest migrate pve-2/c pve-1", "cannot store all settings");
-        run(
-            &site[1],
-            "peerage guest create pve-1/e --disk san:8M --net none --hardware-revision 1",
-        );
-        drop(start_counter(&site[1], "pve-2/d", "san", "--hardware-revision 1"));
-        run(&site[1], "peerage guest migrate pve-2/d pve-1; peerage guest migrate pve-1/d pve-2");
-        run(&site[1], "peerage guest set pve-2/d --upgrade-hardware");
-        refuses(&site[1], "peerage guest migrate pve-2/d pve-1", "cannot store all settings");
-
-        site[0].install();
-        site.wait_all_alive();
-        wait_for(&site[0], "peerage settings status storage/san", "applied on 2 of 2");
-        migrate(&site[0], &site[1]);
-    }
-
-    #[test]
     fn host_of_0_4_upgrades_under_its_guests_and_closes_only_what_the_steps_name() {
         let Some(kit) = HostKit::with_engines() else { return };
         let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");
@@ -291,29 +241,5 @@ mod long {
         run(first, &format!("{as_nobody} settings get storage/san"));
         run(first, "peerage guest migrate pve-1/a pve-2");
         wait_for_counter(&mut console(first, "pve-2/a"), 1);
-    }
-
-    #[test]
-    fn linked_clone_keeps_its_base_when_the_release_sends_it_to_a_renamed_storage() {
-        let Some(kit) = HostKit::with_engines() else { return };
-        let site = Site::booted_with_shared_dir(&kit, 2, "/mnt/san");
-        install_release(&site[0], RELEASE_0_3);
-        site[1].install();
-        site.create_and_join();
-        let site = prepare_migrations(site);
-        let old = &site[0];
-        run(
-            old,
-            "peerage guest create pve-1/base --image san/counter.raw --disk san:8M --memory 64M
-            peerage guest set pve-1/base --template true
-            peerage guest clone pve-1/base linked --linked
-            peerage storage remove san --yes
-            peerage storage add new type=dir path=/mnt/san content=images,iso shared=true",
-        );
-        wait_for(old, "peerage settings status storage/new", "applied on 2 of 2");
-
-        run(old, "peerage guest migrate pve-1/linked pve-2 --storage new");
-        refuses(old, "peerage guest remove pve-1/base --yes", "linked clone");
-        run(old, "peerage guest start pve-2/linked");
     }
 }

@@ -1,8 +1,5 @@
 //! Reset, and the restart that applies pending changes.
 
-use std::fs;
-
-use peerage_tests::binary::RELEASE_0_3;
 use peerage_tests::hosts::Host;
 use peerage_tests::wait::{LATER, until};
 use rustix::process::Signal;
@@ -11,7 +8,6 @@ use serde_json::json;
 use super::super::migration_site::{migration_site, read_counter, start_counter};
 use super::super::site::{SMALL, hardware, prints, refuses, run, try_run, vm_site, wait_for};
 use super::health::{ACPI_GUEST, add_image};
-use crate::system::versions::old_binary;
 
 /// Returns libvirt's number for the VM's current process.
 fn domain_number(host: &Host, vm: &str) -> String {
@@ -59,22 +55,6 @@ fn reset_boots_the_guest_again_in_the_same_process() {
     run(host, "peerage guest kill web");
     refuses(other, "peerage guest reset web", "peerage guest start pve-1/libvirt:web");
     prints(other, "peerage guest reset node:pve-1", "skipped: it is not running");
-}
-
-#[test]
-fn helper_of_an_older_version_refuses_a_reset() {
-    let Some(site) = vm_site(1) else { return };
-    let host = &site[0];
-    run(host, "peerage image add nas1 /srv/boot.qcow2");
-    run(host, &format!("peerage guest create web {SMALL} --start"));
-    fs::copy(old_binary(RELEASE_0_3), host.path("/usr/bin/peerage-old")).unwrap();
-    run(
-        host,
-        "cd /etc/systemd/system; mkdir -p peerage-hands.service.d
-        printf '[Service]\\nExecStart=\\nExecStart=/usr/bin/peerage-old helper\\n' >peerage-hands.service.d/old.conf
-        systemctl daemon-reload; systemctl restart peerage-hands.service",
-    );
-    refuses(host, "peerage guest reset web", "helper is older than the agent");
 }
 
 #[test]

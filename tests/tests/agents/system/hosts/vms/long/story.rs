@@ -1,6 +1,6 @@
 //! The life of a cluster and of its VMs, from a release to the loss of a node.
 
-use peerage_tests::binary::{LATEST_RELEASE, RELEASE_0_2};
+use peerage_tests::binary::LATEST_RELEASE;
 use peerage_tests::hosts::{Host, HostKit, Site};
 use peerage_tests::wait::LATER;
 
@@ -134,11 +134,11 @@ fn cluster_of_a_release_without_vms_runs_migrates_backs_up_and_restores_a_vm() {
     wait_for_counter(&mut console(&site[0], "pve-2/web"), 3);
 }
 
-/// Forms a cluster with the package of 0.2, and upgrades one host at a time.
+/// Forms a cluster with the package of the latest release, and upgrades one host at a time.
 fn upgraded_site(kit: &HostKit) -> Site {
     let site = Site::booted_with_shared_dir(kit, 3, "/mnt/san");
     site.for_each_parallel(|host| {
-        install_release(host, RELEASE_0_2);
+        install_release(host, LATEST_RELEASE);
         run(host, "peerage helper allow guests storage network");
     });
     site.create_and_join();

@@ -34,7 +34,7 @@ fn key_is_in_no_command_line_definition_or_log() {
     let leaks = try_run(
         host,
         "{ journalctl -a; virsh dumpxml --security-info a; peerage storage show rbd
-           peerage guest hardware a --json; peerage tasks --json; } >/srv/outputs
+           peerage guest hardware a --json; peerage task list --json; } >/srv/outputs
         grep -rlFf /srv/ceph/vms.key /srv/trace /srv/outputs /var/log /var/lib/peerage* /mnt /run/libvirt /etc",
     );
     let files: Vec<&str> = leaks.1.lines().collect();

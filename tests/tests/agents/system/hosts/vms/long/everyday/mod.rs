@@ -3,7 +3,6 @@
 mod copies;
 mod hotplug;
 mod moves;
-mod older_nodes;
 mod options;
 mod pages;
 mod permissions;

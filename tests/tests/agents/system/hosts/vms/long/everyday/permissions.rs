@@ -78,5 +78,5 @@ fn new_vm_joins_its_pool_even_if_it_does_not_start() {
     let hook = "/etc/libvirt/hooks/qemu.d/refuse";
     run(host, &format!("printf '#!/bin/sh\\nexit 1\\n' >{hook}; chmod +x {hook}"));
     refuses(host, "peerage guest clone a copy --pool dev --start", "it did not start");
-    prints(host, "peerage guests pool:dev", "copy");
+    prints(host, "peerage guest list pool:dev", "copy");
 }

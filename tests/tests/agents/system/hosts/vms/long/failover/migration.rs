@@ -88,7 +88,7 @@ fn target_that_loses_the_storage_after_the_commit_discards_its_paused_copy() {
     keep_workers_going(&site[SOURCE]);
 
     let takeovers =
-        || run(&site[SOURCE], "sleep 1; peerage tasks --action guest.failover --status ok");
+        || run(&site[SOURCE], "sleep 1; peerage task list --action guest.failover --status ok");
     until("the source takes the VM back", AFTER_EXPIRY, takeovers, |tasks| {
         tasks.contains("libvirt:a")
     });

@@ -1,12 +1,9 @@
 //! Where failover would not be safe, and who may turn it on.
 
-use peerage_tests::binary::RELEASE_0_3;
-
-use crate::system::hosts::package::install_release;
 use crate::system::hosts::vms::failover_site::{
-    allow_failover, boot_with_watchdogs, start_protected, wait_until_ready, watchdog_site,
+    allow_failover, start_protected, wait_until_ready, watchdog_site,
 };
-use crate::system::hosts::vms::migration_site::{prepare_migrations, start_counter};
+use crate::system::hosts::vms::migration_site::start_counter;
 use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
 const TURN_ON: &str = "peerage guest set pve-1/a --failover true";
@@ -62,30 +59,6 @@ fn each_unsafe_host_or_change_is_refused_with_its_reason() {
     refuses(owner, "virsh start a", "differs from its settings");
     run(owner, "virsh detach-disk a vdy --config; peerage guest start a");
     run(owner, "peerage guest set a --failover false; peerage guest set a --move-disk disk0=nas1");
-}
-
-#[test]
-fn node_of_an_older_version_gets_no_vm_with_failover() {
-    let Some((site, _watchdogs)) = boot_with_watchdogs(2) else { return };
-    site[0].install();
-    install_release(&site[1], RELEASE_0_3);
-    site.create_and_join();
-    let site = prepare_migrations(site);
-    let new = &site[0];
-    allow_failover(new);
-    drop(start_counter(new, "pve-1/a", "san", "--hardware-revision 1"));
-    drop(start_counter(&site[1], "pve-2/b", "san", ""));
-    wait_for(new, "peerage guests | grep pve-2", "running");
-
-    refuses(new, "peerage guest set pve-2/b --failover true", "pve-2 runs an older version");
-    prints(new, &format!("{TURN_ON} --preferred-nodes pve-2"), "pve-2 runs an older version");
-    refuses(new, "peerage guest migrate a pve-2", "older version");
-    run(new, "peerage failover disarm; peerage failover arm");
-
-    site[1].install();
-    allow_failover(&site[1]);
-    wait_until_ready(new, "a");
-    run(new, "peerage guest migrate a pve-2");
 }
 
 #[test]

@@ -70,7 +70,8 @@ fn long_outage_restarts_the_vm_unless_failover_is_disarmed() {
     on_all(HANG);
     wait_for(owner, "journalctl -u peerage-failover", "the VM is fenced");
     on_all(RETURN);
-    let restarts = || run(owner, "sleep 1; peerage tasks --action guest.auto-start --status ok");
+    let restarts =
+        || run(owner, "sleep 1; peerage task list --action guest.auto-start --status ok");
     until("the VM is restarted", AFTER_EXPIRY, restarts, |tasks| tasks.contains("libvirt:a"));
     assert_counter(owner, "a", 1);
     wait_until_ready(owner, "a");

@@ -30,7 +30,7 @@ fn second_host_takes_the_vms_over_and_the_first_returns_without_them() {
     wait_for(survivor, "virsh domstate off", "shut off");
     wait_for(survivor, "peerage events", "a has failed over from pve-1 to pve-2, and runs");
     wait_for(survivor, "peerage events", "off has failed over from pve-1 to pve-2, and stays");
-    let tasks = survivor.cli(&["tasks", "--action", "guest.failover", "--json"]).json();
+    let tasks = survivor.cli(&["task", "list", "--action", "guest.failover", "--json"]).json();
     let task = tasks[0]["id"].as_str().unwrap();
     prints(survivor, &format!("peerage task show {task}"), " s: acquired the lease");
     prints(survivor, "peerage failover status", "no other node could take it");

@@ -61,7 +61,7 @@ acl:1:/pool/lab:ada@pve:PVEVMUser:\nacl:1:/vms:bob@pve:PVEAuditor:\n";
     run(
         host,
         "peerage import proxmox /srv/pve
-        peerage grant add --to user:bob@pve --role GuestOperator /nodes/pve-2/guests/pve/100 --forbid",
+        peerage grant add --to user:bob@pve --role GuestOperator /nodes/pve-2/guests/pve/100 --deny",
     );
     assert!(import(host, 100, &namesake(200), "reused").contains("belongs to another guest"));
     import(host, 100, &namesake(100), "second --new-uuid --new-macs");
@@ -95,7 +95,7 @@ fn copy_that_cannot_join_the_pool_of_its_original_gets_the_deny_rules_of_that_po
         host,
         "peerage import proxmox /srv/pve
         peerage grant add --to user:bob@pve --role VmUser /
-        peerage grant add --to user:bob@pve --role VmUser /pools/lab --forbid
+        peerage grant add --to user:bob@pve --role VmUser /pools/lab --deny
         peerage role add Importer guest.create guest.audit settings.use
         peerage grant add --to local:others --role Importer /nodes
         peerage grant add --to local:others --role Importer /settings",
@@ -219,7 +219,7 @@ fn failed_and_removed_trials_do_not_hinder_the_final_copy() {
     run(
         first,
         "peerage import proxmox /srv/pve; peerage user add bob
-        peerage grant add --to user:bob --role GuestOperator /nodes/pve-1/guests/pve/100 --forbid
+        peerage grant add --to user:bob --role GuestOperator /nodes/pve-1/guests/pve/100 --deny
         peerage role add Importer guest.create guest.audit guest.backup node.modify settings.use access.audit
         peerage grant add --to local:others --role Importer /",
     );

@@ -48,9 +48,9 @@ fn drain_stops_a_vm_with_a_device_and_the_resume_starts_it() {
 
     run(first, "peerage node drain pve-1 --migrate --yes --detach");
     // The guest ignores the request to shut down.
-    wait_for(first, "peerage tasks --action guest.stop --json", "guest.stop");
+    wait_for(first, "peerage task list --action guest.stop --json", "guest.stop");
     run(first, "virsh destroy a");
-    wait_for(first, "peerage tasks --action node.drain --status ok --json", "node.drain");
+    wait_for(first, "peerage task list --action node.drain --status ok --json", "node.drain");
     assert_eq!(copies(&site, "a"), ["pve-1 shut off"]);
     assert_eq!(copies(&site, "b"), ["pve-2 running"]);
 

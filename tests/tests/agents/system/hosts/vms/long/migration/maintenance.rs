@@ -106,8 +106,8 @@ fn drain_does_not_stop_a_vm_that_its_plan_would_migrate() {
     );
     wait_for(second, "virsh list", "paused");
     run(first, "peerage node drain pve-2 --mark-only");
-    wait_for(first, "peerage tasks --action node.drain --status running --json", "[]");
-    assert_eq!(run(first, "peerage tasks --action guest.stop --json"), "[]");
+    wait_for(first, "peerage task list --action node.drain --status running --json", "[]");
+    assert_eq!(run(first, "peerage task list --action guest.stop --json"), "[]");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn drain_does_not_stop_a_vm_whose_target_is_offline() {
 
     refuses(first, "peerage node drain pve-1 --migrate --timeout 1s --yes", "it keeps running");
 
-    assert_eq!(run(first, "peerage tasks --action guest.stop --json 2>/dev/null"), "[]");
+    assert_eq!(run(first, "peerage task list --action guest.stop --json 2>/dev/null"), "[]");
     run(first, "peerage node drain pve-2 --mark-only");
     prints(
         first,

@@ -119,11 +119,11 @@ fn disturbed_drains_stop_no_vm() {
     serials.iter_mut().for_each(|serial| _ = serial.type_text("f+").expect("=0002;"));
     run(host, "peerage settings set options bwlimit=default=256");
     prints(host, "peerage node drain pve-1 --migrate --yes --detach", "it is migrated if possible");
-    let drain = run(host, "peerage tasks --action node.drain | awk 'NR == 2 { print $1 }'");
+    let drain = run(host, "peerage task list --action node.drain | awk 'NR == 2 { print $1 }'");
     wait_for(&site[1], "virsh list", "paused");
     let waiting = if run(&site[1], "virsh list --name") == "a" { "b" } else { "a" };
     run(host, &format!("peerage guest migrate pve-1/{waiting} pve-2 --bwlimit 0
-        peerage task cancel $(peerage tasks --action guest.migrate --status running | awk 'NR == 2 {{ print $1 }}')"));
+        peerage task cancel $(peerage task list --action guest.migrate --status running | awk 'NR == 2 {{ print $1 }}')"));
     refuses(host, &format!("peerage task follow {drain}"), "incomplete");
     wait_until_settled(&site);
     run(host, "peerage guest create pve-2/c --disk san:8M --memory 64M --net none");

@@ -1,15 +1,8 @@
 //! A storage gets a new path, and its VMs follow.
 
-use peerage_tests::binary::RELEASE_0_3;
-use peerage_tests::hosts::{HostKit, Site};
-use peerage_tests::wait::LATER;
-
-use crate::system::hosts::package::install_release;
 use crate::system::hosts::vms::backup_site::{backup_site, disk_io};
 use crate::system::hosts::vms::migration_site::{start_counter, wait_for_counter};
-use crate::system::hosts::vms::site::{
-    console, disk_path, prepare, prints, refuses, run, wait_for,
-};
+use crate::system::hosts::vms::site::{console, prints, refuses, run, wait_for};
 
 const MOVE: &str = "peerage storage set nas1 path=/mnt/big";
 const COPY: &str = "cp -aT /mnt/nas1 /mnt/big";
@@ -59,35 +52,4 @@ fn vms_follow_with_their_snapshots_bases_cds_and_jobs() {
     prints(host, "virsh domblklist a", "/mnt/big/template/iso/cd.iso");
     run(host, "peerage guest backup-job run nightly");
     wait_for(host, "ls /mnt/big/dump/peerage-vms/*/*", "manifest.json");
-}
-
-#[test]
-fn vms_of_an_older_version_or_an_absent_node_are_named_and_follow_later() {
-    let Some(kit) = HostKit::with_engines() else { return };
-    let site = Site::booted(&kit, 2);
-    install_release(&site[0], RELEASE_0_3);
-    site[1].install();
-    site.create_and_join();
-    let site = prepare(site);
-    let owner = &site[0];
-    let host = &site[1];
-    run(owner, "peerage helper allow guests --yes");
-    run(owner, "peerage guest create pve-1/old --disk nas1:8M --memory 64M --net backend");
-    wait_for(host, "peerage guests", "old");
-
-    prints(host, "peerage network set backend tag=8", "network of these VMs: pve-1/old");
-    refuses(host, MOVE, "pve-1 runs an older version");
-    run(owner, "systemctl stop peerage");
-    refuses(host, MOVE, "it is unknown which VMs of pve-1");
-    prints(host, "peerage storage set nas1 nodes=pve-2", "use storage/nas1: pve-1/old");
-    run(host, MOVE);
-
-    owner.install();
-    run(owner, "mv /mnt/nas1 /mnt/big; systemctl start peerage");
-    site.wait_for_state("pve-1", &["alive"], LATER);
-    run(host, "peerage storage set nas1 --unset nodes --wait all");
-    wait_for(host, "peerage doctor", "former location of storage/nas1: pve-1/old");
-    prints(host, MOVE, "unknown whether /mnt/big/");
-    assert!(disk_path(host, "old", 0).starts_with("/mnt/big/"));
-    run(host, "peerage guest start pve-1/old");
 }

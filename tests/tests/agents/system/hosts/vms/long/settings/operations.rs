@@ -54,7 +54,7 @@ fn each_operation_names_what_it_affects_and_can_be_undone() {
     let host = &site[0];
     drop(start_counter(&site[1], "pve-2/busy", "nas1", ""));
     prepare(host);
-    let references = || run(host, "peerage grant list --json; peerage guests tag:prod | wc -l");
+    let references = || run(host, "peerage grant list --json; peerage guest list tag:prod | wc -l");
     let expected_references = references();
 
     let mut failures = Vec::new();
