@@ -291,7 +291,7 @@ fn resolve_join_token(mut flags: Flags) -> Result<Flags, ApiError> {
                     .hint("pass the output of `peerage invite` on stdin, or use --join-file FILE")
             };
             let bytes = reexec::read_token_from_stdin().map_err(|error| token_error(&error))?;
-            let read = text::decode_text(bytes).map_err(|error| token_error(&error))?;
+            let read = text::decode_text(&bytes).map_err(|error| token_error(&error))?;
             let token = text::join_wrapped_token(&read);
             if token.is_empty() {
                 return Err(token_error(&"stdin is empty"));

@@ -3,12 +3,11 @@
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::Timestamp;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use peerage_api::{Since, Span};
-use time::{OffsetDateTime, UtcOffset};
 
 use super::Console;
-
-const DAY_S: i64 = 86_400;
 
 /// A point in time given on the command line.
 #[derive(Debug, Clone, Copy)]
@@ -34,28 +33,23 @@ impl TimeArg {
         self.since
     }
 
-    /// Parses a time. `offset_at` returns the local zone's offset at a Unix time, in seconds.
-    fn parse(text: &str, offset_at: impl Fn(i64) -> Option<i64>) -> Result<Self, String> {
+    /// Parses a time, which is in `zone` unless it has an offset.
+    fn parse(text: &str, zone: &TimeZone) -> Result<Self, String> {
         let local_ms = match Since::parse_with_zone(text).map_err(|error| error.to_string())? {
             (Since::At(ms), false) => ms,
             (since, _) => return Ok(Self { since, local_offset_s: None }),
         };
-        let local_s = (local_ms / 1000).cast_signed();
-        // Around a change of daylight saving time, two offsets are candidates.
-        let mut offsets = Vec::from_iter(
-            [-DAY_S, DAY_S].map(|shift| offset_at(local_s + shift)).into_iter().flatten(),
-        );
-        offsets.dedup();
-        offsets.retain(|offset| offset_at(local_s - offset) == Some(*offset));
-        match offsets[..] {
-            [offset] => Ok(Self {
-                since: Since::At(local_ms.saturating_add_signed(-1000 * offset)),
-                local_offset_s: Some(offset),
-            }),
-            _ => Err("in the local time zone, this time is ambiguous or does not exist: add its \
-                      offset, such as +01:00, or Z for UTC"
-                .to_owned()),
-        }
+        let local = Timestamp::from_millisecond(local_ms.cast_signed());
+        let local = Offset::UTC.to_datetime(local.map_err(|error| error.to_string())?);
+        let AmbiguousOffset::Unambiguous { offset } = zone.to_ambiguous_timestamp(local).offset()
+        else {
+            return Err("in the local time zone, this time is ambiguous or does not exist: add \
+                        its offset, such as +01:00, or Z for UTC"
+                .to_owned());
+        };
+        let offset_s = i64::from(offset.seconds());
+        let since = Since::At(local_ms.saturating_add_signed(-1000 * offset_s));
+        Ok(Self { since, local_offset_s: Some(offset_s) })
     }
 }
 
@@ -63,11 +57,7 @@ impl FromStr for TimeArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::parse(text, |unix_s| {
-            let offset =
-                UtcOffset::local_offset_at(OffsetDateTime::from_unix_timestamp(unix_s).ok()?);
-            Some(offset.ok()?.whole_seconds().into())
-        })
+        Self::parse(text, &TimeZone::system())
     }
 }
 
@@ -116,10 +106,8 @@ impl FromStr for LifetimeArg {
 mod tests {
     use super::*;
 
-    /// Parses in Central European Time, with the summer time of 2026.
     fn parse_in_cet(text: &str) -> Result<String, String> {
-        let summer = 1_774_746_000..1_792_890_000;
-        let time = TimeArg::parse(text, |at| Some(if summer.contains(&at) { 7200 } else { 3600 }))?;
+        let time = TimeArg::parse(text, &TimeZone::get("Europe/Berlin").unwrap())?;
         Ok(time.since.to_string())
     }
 

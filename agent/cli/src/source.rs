@@ -72,7 +72,7 @@ pub(super) fn read_bytes(
 }
 
 /// Decodes the contents of an input from UTF-8 or UTF-16, and removes a byte order mark.
-pub(super) fn decode(path: &Path, bytes: Vec<u8>) -> Result<String, ApiError> {
+pub(super) fn decode(path: &Path, bytes: &[u8]) -> Result<String, ApiError> {
     text::decode_text(bytes).map_err(|error| read_error(path, &error))
 }
 
@@ -82,7 +82,7 @@ pub(super) fn read_text_file(
     bytes_max: u64,
     console: &mut Console,
 ) -> Result<String, ApiError> {
-    decode(path, read_bytes(path, bytes_max, console)?)
+    decode(path, &read_bytes(path, bytes_max, console)?)
 }
 
 /// Creates a file in memory, so that keys in a backup never reach the disk. Returns it with a path

@@ -3,7 +3,6 @@
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use peerage_guest::GuestError;
 use peerage_model::guests::{Guest, Health};
@@ -82,17 +81,8 @@ pub(super) trait Driver: Send {
 /// Parses an RFC 3339 time into Unix milliseconds. Returns `None` for the year 1, which engines use
 /// for "never".
 pub(super) fn parse_time_ms(text: &str) -> Option<u64> {
-    let (local, ahead_s) = match text.strip_suffix('Z') {
-        Some(local) => (local, 0),
-        None => {
-            let (local, zone) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
-            let (hours, minutes) = zone.get(1..)?.split_once(':')?;
-            let seconds = hours.parse::<i64>().ok()? * 3600 + minutes.parse::<i64>().ok()? * 60;
-            (local, if zone.starts_with('-') { -seconds } else { seconds })
-        }
-    };
-    let since = humantime::parse_rfc3339_weak(local).ok()?.duration_since(UNIX_EPOCH).ok()?;
-    u64::try_from(since.as_millis()).ok()?.checked_add_signed(-ahead_s * 1000).filter(|ms| *ms > 0)
+    let time: jiff::Timestamp = text.parse().ok()?;
+    u64::try_from(time.as_millisecond()).ok().filter(|ms| *ms > 0)
 }
 
 #[cfg(test)]

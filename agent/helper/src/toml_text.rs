@@ -3,6 +3,7 @@
 //! The edits do not cover every way of spelling a table, such as one inside an inline table. The
 //! caller parses the result and checks that it has the intended meaning.
 
+use peerage_types::text::strip_bom;
 use toml::{Table, Value};
 
 /// A table header, a key with its value, a comment or a blank line.
@@ -26,7 +27,7 @@ fn split_statements(text: &str) -> Vec<Statement<'_>> {
         let text = &text[start..end];
         let Ok(parsed) = text.parse::<Table>() else { continue };
         start = end;
-        let is_header = text.trim_start_matches(['\u{feff}', ' ', '\t']).starts_with('[');
+        let is_header = strip_bom(text).trim_start().starts_with('[');
         let mut key = dotted_key(&parsed);
         if is_header {
             header.clone_from(&key);

@@ -4,19 +4,20 @@
 //! libvirt before 9.2 chooses the template only when a VM starts, so it is looked up here in the
 //! same way: in the firmware descriptors of QEMU's `docs/interop/firmware.json`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use peerage_guest::vm::Firmware;
 use peerage_vm::spec::VmSpec;
 use serde_json::Value;
+use x509_parser::parse_x509_certificate;
 
 /// A descriptor in a later directory replaces one of the same name, and an empty one hides it.
 const DESCRIPTOR_DIRS: [&str; 2] = ["usr/share/qemu/firmware", "etc/qemu/firmware"];
 
 /// The common names of each certificate of 2011 and of its successor: for Windows, and for other
-/// systems. A template has its certificates in DER, where the names are plain text.
+/// systems.
 const SUCCESSORS: [[&str; 2]; 2] = [
     ["Microsoft Windows Production PCA 2011", "Windows UEFI CA 2023"],
     ["Microsoft Corporation UEFI CA 2011", "Microsoft UEFI CA 2023"],
@@ -30,9 +31,10 @@ pub(crate) fn certificate_warning(root: &Path, spec: &VmSpec) -> Option<String> 
     }
     let template = find_template(root)?;
     let variables = fs::read(root.join(template.trim_start_matches('/'))).ok()?;
-    let text = String::from_utf8_lossy(&variables);
+    let names = certificate_names(&variables);
 
-    let is_outdated = SUCCESSORS.iter().any(|[old, new]| text.contains(old) && !text.contains(new));
+    let is_outdated =
+        SUCCESSORS.iter().any(|[old, new]| names.contains(*old) && !names.contains(*new));
     is_outdated.then(|| {
         format!(
             "{template} lacks Microsoft's Secure Boot certificates of 2023, so media that are \
@@ -40,6 +42,19 @@ pub(crate) fn certificate_warning(root: &Path, spec: &VmSpec) -> Option<String> 
              create the VM with `--firmware uefi`"
         )
     })
+}
+
+/// Returns the common names of the certificates in a file of UEFI variables, in which each is DER.
+fn certificate_names(variables: &[u8]) -> BTreeSet<String> {
+    /// The start of a sequence of 256 to 65,535 bytes.
+    const SEQUENCE: [u8; 2] = [0x30, 0x82];
+    (0..variables.len())
+        .filter(|start| variables[*start..].starts_with(&SEQUENCE))
+        .filter_map(|start| {
+            let (_, certificate) = parse_x509_certificate(&variables[start..]).ok()?;
+            Some(certificate.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
+        })
+        .collect()
 }
 
 /// Returns the path of the template in the first descriptor that has keys for an x86-64 VM.

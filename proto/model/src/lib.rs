@@ -25,3 +25,4 @@ pub mod tasks;
 pub mod updates;
 pub mod validation;
 pub mod vm_backups;
+pub mod zone;

@@ -5,6 +5,9 @@
 //! password). Multi-line input (a configuration, a list of documents) keeps its line count, so that
 //! errors report the right line.
 
+use std::io;
+
+use encoding_rs::Encoding;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// The byte order mark, which some editors put before a text.
@@ -15,30 +18,40 @@ const COMMENT: char = '#';
 
 /// The input is not valid text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is not UTF-8 text")]
-pub struct NotText;
+pub enum NotText {
+    /// It has bytes that the named encoding does not allow.
+    #[error("it is not {0} text")]
+    Invalid(&'static str),
+    /// It declares an encoding that is not known.
+    #[error("it declares an unknown encoding: save it as UTF-8")]
+    UnknownEncoding,
+}
+
+impl From<NotText> for io::Error {
+    fn from(error: NotText) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
 
 /// Decodes file contents as UTF-8, or as UTF-16 if a byte order mark indicates it. The mark is
 /// stripped.
 ///
 /// # Errors
-/// [`NotText`] if the encoding is invalid.
-pub fn decode_text(bytes: Vec<u8>) -> Result<String, NotText> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = rest.as_chunks();
-        let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-        odd.is_empty().then(|| String::from_utf16(&units).ok()).flatten().ok_or(NotText)
-    };
-    match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        _ => {
-            let mut text = String::from_utf8(bytes).map_err(|_| NotText)?;
-            if text.starts_with(BOM) {
-                text.drain(..BOM.len_utf8());
-            }
-            Ok(text)
-        }
+/// The bytes are invalid in that encoding.
+pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
+    decode_text_as(bytes, "UTF-8")
+}
+
+/// Like [`decode_text`], for a file that declares its encoding.
+///
+/// # Errors
+/// The encoding is unknown, or the bytes are invalid in it.
+pub fn decode_text_as(bytes: &[u8], declared: &str) -> Result<String, NotText> {
+    let encoding = Encoding::for_label(declared.as_bytes()).ok_or(NotText::UnknownEncoding)?;
+    // A declaration that could be read as ASCII is not in UTF-16, whatever it says.
+    match encoding.output_encoding().decode(bytes) {
+        (text, _, false) => Ok(text.into_owned()),
+        (_, used, true) => Err(NotText::Invalid(used.name())),
     }
 }
 
@@ -127,11 +140,11 @@ mod tests {
         let wide = |text: &str, unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
             format!("{BOM}{text}").encode_utf16().flat_map(unit).collect()
         };
-        assert_eq!(decode_text(wide("é\r\n", u16::to_le_bytes)).unwrap(), "é\r\n");
-        assert_eq!(decode_text(wide("é\r\n", u16::to_be_bytes)).unwrap(), "é\r\n");
-        assert_eq!(decode_text("\u{feff}é".into()).unwrap(), "é");
+        assert_eq!(decode_text(&wide("é\r\n", u16::to_le_bytes)).unwrap(), "é\r\n");
+        assert_eq!(decode_text(&wide("é\r\n", u16::to_be_bytes)).unwrap(), "é\r\n");
+        assert_eq!(decode_text("\u{feff}é".as_bytes()).unwrap(), "é");
         for no_text in [&b"\xff"[..], b"\xff\xfea", b"\xff\xfe\x00\xd8", b"\x80"] {
-            assert_eq!(decode_text(no_text.to_vec()), Err(NotText));
+            assert!(decode_text(no_text).is_err());
         }
     }
 
@@ -145,7 +158,7 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-            let _ = decode_text(bytes).map(|text| (join_wrapped_token(&text), without_comments(&text)));
+            let _ = decode_text(&bytes).map(|text| (join_wrapped_token(&text), without_comments(&text)));
         }
     }
 }

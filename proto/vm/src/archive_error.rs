@@ -2,6 +2,8 @@
 
 use std::io;
 
+use peerage_types::text::NotText;
+
 /// The cause inside the `io::Error` of a decoder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
@@ -18,6 +20,8 @@ pub enum ArchiveError {
     Position,
     #[error("it describes more data than peerage accepts")]
     TooLarge,
+    #[error("a configuration in it cannot be read, since {0}")]
+    Text(NotText),
 }
 
 impl From<ArchiveError> for io::Error {

@@ -152,7 +152,7 @@ fn check_plan(vm: &ForeignVm) {
 }
 
 fn check(data: &[u8]) {
-    let text = ovf::decode_text(data);
+    let text = ovf::decode_document(data).unwrap_or_default();
     if let Ok(translated) = ovf::translate(&text, None, &[]) {
         assert!(translated.files.values().all(|disk| *disk < translated.vm.disk_keys().len()));
         check_plan(&translated.vm);

@@ -47,7 +47,7 @@ fuzz_target!(
         assert_round_trip::<Span>(words);
         assert_round_trip::<Since>(words);
         assert_round_trip::<Wait>(words);
-        let _ = text::decode_text(words.as_bytes().to_vec());
+        let _ = text::decode_text(words.as_bytes());
         let _ = text::without_comments(words);
         let _ = text::join_wrapped_token(words);
         let _ = text::url_decoded(words);

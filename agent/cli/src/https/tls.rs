@@ -10,6 +10,7 @@ use std::sync::Arc;
 use data_encoding::HEXUPPER_PERMISSIVE;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::tls::crypto_provider;
+use pem::Pem;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -91,11 +92,10 @@ impl Trust {
         File::open(path)
             .and_then(|file| file.take(CA_FILE_BYTES_MAX).read_to_end(&mut bytes))
             .map_err(|error| usage_error(format!("cannot read {}: {error}", path.display())))?;
-        let mut pem = String::new();
-        for certificate in CertificateDer::pem_slice_iter(&bytes).flatten() {
-            let base64 = data_encoding::BASE64.encode(&certificate);
-            pem += &format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n");
-        }
+        let pem: String = CertificateDer::pem_slice_iter(&bytes)
+            .flatten()
+            .map(|der| pem::encode(&Pem::new("CERTIFICATE", &*der)))
+            .collect();
         if pem.is_empty() {
             let message = format!("{} has no certificate in PEM format", path.display());
             return Err(usage_error(message));

@@ -11,6 +11,7 @@ use peerage_api::{ApiError, ErrorCode};
 use super::upload::{SourceFile, read_error, upload_file};
 use super::{follow_or_detach, print_result};
 use crate::completion::object_completer;
+use crate::source::decode;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]
@@ -124,5 +125,5 @@ fn read_checksum_argument(argument: String) -> Result<String, ApiError> {
     File::open(path)
         .and_then(|file| file.take(limit).read_to_end(&mut bytes))
         .map_err(|error| read_error(path, &error))?;
-    Ok(format!("{}\n", String::from_utf8_lossy(&bytes)))
+    Ok(format!("{}\n", decode(path, &bytes)?))
 }

@@ -228,7 +228,7 @@ async fn run_editor(initial_text: &str) -> Result<String, CliError> {
     let bytes = std::fs::read(file.path())?;
     let is_new = bytes != initial_text.as_bytes();
     let text = match ended.success() {
-        true => text::decode_text(bytes).map_err(|error| failed(&error)),
+        true => text::decode_text(&bytes).map_err(|error| failed(&error)),
         false => Err(failed(&format_args!("{editor} ended with {ended}"))
             .hint("set EDITOR to an editor, such as nano; nothing was changed")),
     };

@@ -32,7 +32,7 @@ pub(super) fn read_documents(
             ApiError::new(ErrorCode::TooLarge, message).hint("split it")
         })?;
         bytes_left -= bytes.len() as u64;
-        let text = decode(&file, bytes)?;
+        let text = decode(&file, &bytes)?;
         let name = input_name(&file);
         documents.extend(match DocumentFileFormat::from_extension(&file) {
             Some(format) => format.read(&text, &name)?,

@@ -76,9 +76,7 @@ pub(super) fn config_file_layer(
 pub(super) fn read_toml_layer(path: &Path) -> Result<Layer, ConfigError> {
     let source = path.display().to_string();
     let unreadable = |error| ConfigError::Unreadable { file: path.to_owned(), source: error };
-    let text = fs::read(path).and_then(|bytes| {
-        text::decode_text(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-    });
+    let text = fs::read(path).and_then(|bytes| Ok(text::decode_text(&bytes)?));
     let text = text.map_err(unreadable)?;
     let mut values: Dict = toml::from_str(&text).map_err(|error| ConfigError::Malformed {
         source_name: source.clone(),

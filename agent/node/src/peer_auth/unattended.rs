@@ -164,7 +164,7 @@ async fn read_join_file(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).await;
     read.map_err(|error| error.to_string())?;
-    text::decode_text(bytes).map_err(|error| error.to_string())
+    text::decode_text(&bytes).map_err(|error| error.to_string())
 }
 
 /// Returns whether a retry could succeed without any change on this host.

@@ -399,6 +399,7 @@ mod tests {
     use peerage_store::MemoryDisk;
 
     use super::*;
+    use crate::certs::x509::encode_pem;
 
     fn in_memory_store() -> Store {
         let (store, owner) = Store::with_disk(MemoryDisk::default(), "/nowhere".into());
@@ -484,11 +485,5 @@ mod tests {
         fs::write(&certificate, "half a file").unwrap();
         web.0.state.lock().await.last_check = None;
         assert_eq!(web.current().await.unwrap().fingerprint, second.fingerprint);
-    }
-
-    fn encode_pem(label: &str, der: &[u8]) -> String {
-        let text = data_encoding::BASE64.encode(der);
-        let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
-        format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
     }
 }

@@ -2,6 +2,7 @@
 
 use peerage_api::images::{CHECKSUM_FILE_BYTES_MAX, Checksum};
 use peerage_api::{ApiError, ErrorCode};
+use peerage_types::text::decode_text;
 use tokio::time::timeout;
 
 use super::bad_request;
@@ -88,5 +89,5 @@ async fn read_text(
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    decode_text(&bytes).map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))
 }

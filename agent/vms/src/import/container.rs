@@ -6,6 +6,8 @@ use data_encoding::HEXLOWER;
 use peerage_guest::vm::import::{HEAD_BYTES, ImportOptions, ImportOrder};
 use peerage_guest::vm::pve_config::CONFIG_BYTES_MAX;
 use peerage_guest::vm::{VmDetails, VmErrorKind};
+use peerage_types::text::decode_text;
+use peerage_vm::archive::ArchiveError;
 use peerage_vm::container::tar::{EntryKind, TarReader};
 use peerage_vm::container::{ForeignContainer, PCT_CONFIG, PCT_FIREWALL, setup};
 use peerage_vm::{Result, fail};
@@ -98,5 +100,5 @@ fn read_description(mut archive: TarReader<impl Read>) -> io::Result<Option<(Str
     let has_firewall = archive.next_entry()?.is_some_and(|entry| {
         entry.has_path(PCT_FIREWALL) && !matches!(entry.kind, EntryKind::File { size: 0, .. })
     });
-    Ok(Some((String::from_utf8_lossy(&config).into_owned(), has_firewall)))
+    Ok(Some((decode_text(&config).map_err(ArchiveError::Text)?, has_firewall)))
 }

@@ -9,7 +9,7 @@ use peerage_guest::vm::import::{HEAD_BYTES, ImportOptions, ImportSource, LocalVm
 use peerage_guest::vm::{VmId, printable};
 use peerage_helper::vms::IMPORT_PERMIT_EXTENSION;
 use peerage_vm::archive::ova::{Ova, seek_descriptor};
-use peerage_vm::archive::vma::{FIREWALL_CONFIG, VM_CONFIG, VmaHeader};
+use peerage_vm::archive::vma::VmaHeader;
 use peerage_vm::import::ForeignVm;
 use peerage_vm::import::ovf::{self, OvfVm};
 use peerage_vm::import::pve::{self, PveSource};
@@ -94,8 +94,8 @@ impl Source {
         let header = reader.decode(VmaHeader::read)?;
         let source = PveSource {
             file_name: reader.name.clone(),
-            config: header.configs.get(VM_CONFIG).cloned().unwrap_or_default(),
-            has_firewall: header.configs.contains_key(FIREWALL_CONFIG),
+            config: header.config.clone(),
+            has_firewall: header.has_firewall,
             sizes: header.devices.iter().map(|device| (device.key.clone(), device.size)).collect(),
         };
         Self::of_proxmox(&source, options, SourceData::Vma(reader, header))

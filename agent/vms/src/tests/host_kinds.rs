@@ -106,6 +106,14 @@ fn vm_on_a_share_names_the_selinux_boolean_that_is_off() {
     assert!(planned_warnings(&mut host, json!({})).contains("setsebool -P virt_use_samba on"));
 }
 
+/// Returns a certificate with a common name, between other bytes.
+fn uefi_variable(name: &str) -> Vec<u8> {
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, name);
+    let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    [b"\x30\x82\xff", &certificate.der()[..], b"\xff"].concat()
+}
+
 #[test]
 fn secure_boot_warns_of_the_template_that_libvirt_would_choose() {
     let mut host = TestHost::new();
@@ -117,8 +125,9 @@ fn secure_boot_warns_of_the_template_that_libvirt_would_choose() {
         });
         host.write_file(file, descriptor.to_string().as_bytes());
     };
-    host.write_file("old.fd", b"\xff\x13Microsoft Windows Production PCA 2011\x82");
-    host.write_file("new.fd", b"Microsoft Windows Production PCA 2011\xffWindows UEFI CA 2023");
+    let old = uefi_variable("Microsoft Windows Production PCA 2011");
+    host.write_file("old.fd", &[&old[..], b"Windows UEFI CA 2023"].concat());
+    host.write_file("new.fd", &[old, uefi_variable("Windows UEFI CA 2023")].concat());
     describe(&host, "usr/share/qemu/firmware/30-arm.json", "aarch64", "/new.fd");
     describe(&host, "usr/share/qemu/firmware/40-keys.json", "x86_64", "/old.fd");
     describe(&host, "usr/share/qemu/firmware/41-keys.json", "x86_64", "/new.fd");

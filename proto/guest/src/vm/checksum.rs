@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use peerage_types::text::strip_bom;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +64,7 @@ impl Checksum {
     /// # Errors
     /// The file has no checksum for the name, or several.
     pub fn find_in_file(text: &str, file_name: &str) -> Result<Self, ChecksumError> {
-        let lines = text.trim_start_matches('\u{feff}').lines();
+        let lines = strip_bom(text).lines();
         let mut entries: Vec<(&str, Self)> = lines.filter_map(parse_line).collect();
         let lists_one_file = entries.iter().all(|(name, _)| *name == entries[0].0);
         if !lists_one_file {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use peerage_model::guests::mac;
+use peerage_types::text::strip_bom;
 use percent_encoding::percent_decode_str;
 
 use super::difference::printable;
@@ -56,7 +57,7 @@ impl PveConfig {
         let invalid = |message: &str| VmErrorKind::Invalid.error(message);
         let mut config = Self::default();
         let mut is_in_section = false;
-        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+        for (number, line) in (1..).zip(strip_bom(text).lines()) {
             if let Some(name) =
                 line.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'))
             {
@@ -83,7 +84,7 @@ impl PveConfig {
             return Some(());
         }
         if let Some(note) = line.strip_prefix('#').or(line.strip_prefix("description: ")) {
-            self.notes += &decode_text(note);
+            self.notes += &decode_percent(note);
             self.notes.push('\n');
             return Some(());
         }
@@ -237,7 +238,8 @@ pub fn parse_uuid(text: &str) -> Option<VmId> {
     (bytes != [bytes[0]; 16]).then_some(id)
 }
 
-/// Decodes percent-encoded UTF-8.
-pub fn decode_text(text: &str) -> String {
-    percent_decode_str(text).decode_utf8_lossy().into_owned()
+/// Decodes percent-encoded UTF-8. A malformed escape, and a text whose escapes are not UTF-8, stay
+/// as they are.
+pub fn decode_percent(text: &str) -> String {
+    percent_decode_str(text).decode_utf8().unwrap_or(text.into()).into_owned()
 }

@@ -2,12 +2,12 @@
 //! PuTTYgen saves. No error quotes a line, which may be a secret.
 
 use data_encoding::BASE64;
+use peerage_types::text::strip_bom;
 use ssh_key::public::KeyData;
 use ssh_key::{Algorithm, PublicKey};
 
 const BEGIN_MARKER: &str = "BEGIN SSH2 PUBLIC KEY";
 const END_MARKER: &str = "END SSH2 PUBLIC KEY";
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// sshd refuses shorter RSA keys (`SSH_RSA_MINIMUM_MODULUS_SIZE`).
 const RSA_BITS_MIN: u32 = 1024;
@@ -57,7 +57,7 @@ pub fn to_authorized_keys(file: &str) -> Result<Vec<String>, KeyFileError> {
     }
 
     // Files that were joined have a BOM in the middle.
-    let mut lines = text.lines().map(|line| line.trim_start_matches(BYTE_ORDER_MARK));
+    let mut lines = text.lines().map(strip_bom);
     let mut keys = Vec::new();
     while let Some(line) = lines.next() {
         let line = line.trim();

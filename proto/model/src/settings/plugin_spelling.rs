@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
+use peerage_types::text::strip_bom;
 use serde_json::{Map, Value};
 
 use super::check::{Fields, TYPE};
@@ -50,7 +51,7 @@ pub(super) fn normalize_plugin(stored: &Fields, set: &mut BTreeMap<String, Value
 /// Parses `KEY=VALUE` lines, their base64 encoding as in Proxmox VE's `plugins.cfg`, or the bare
 /// token of a provider that needs nothing else.
 fn parse_data(text: &str, provider: Option<DnsProvider>) -> Option<Map<String, Value>> {
-    let text = text.trim_start_matches('\u{feff}').trim();
+    let text = strip_bom(text).trim();
     let decoded = || String::from_utf8(BASE64.decode(text.as_bytes()).ok()?).ok();
     let bare_token = || {
         let (provider, is_word) =

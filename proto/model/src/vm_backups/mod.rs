@@ -3,7 +3,6 @@
 //! Jobs are system records and not ordinary documents, because a job discloses the data of any VM.
 //! No write to the settings can therefore create, change or revert a job.
 
-mod calendar;
 mod job;
 mod record;
 mod retention;
@@ -11,7 +10,6 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
-pub use calendar::Zone;
 pub use job::{BackupJob, JOBS_MAX};
 pub use record::{BackupFailure, BackupRecord, GoodBackup, JobRun};
 pub use retention::{ParseRetentionError, Retention};

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::calendar::{DAY_S, HOUR_S, Zone, date_of, week_of};
+use crate::zone::Zone;
 
 const RULE_COUNT: usize = Retention::RULES.len();
 
@@ -103,12 +103,13 @@ enum Verdict {
 /// Returns the periods of a backup, in the order of [`Retention::RULES`]. For `keep-last`, each
 /// backup is a period of its own, which is numbered by the backup's position.
 fn periods_of(position: usize, time_ms: u64, zone: &Zone) -> [i64; RULE_COUNT] {
-    let local_s = zone.to_local((time_ms / 1000) as i64);
-    let hour = local_s / HOUR_S;
-    let day = local_s.div_euclid(DAY_S);
-    let date = date_of(day);
-    let month = date.year * 12 + i64::from(date.month);
-    [position as i64, hour, day, week_of(day), month, date.year]
+    let local = zone.to_local(time_ms);
+    let year = i64::from(local.year());
+    let month = year * 100 + i64::from(local.month());
+    let day = month * 100 + i64::from(local.day());
+    let hour = day * 100 + i64::from(local.hour());
+    let week = local.iso_week_date();
+    [position as i64, hour, day, i64::from(week.year()) * 100 + i64::from(week.week()), month, year]
 }
 
 /// Keeps the newest undecided backup in each of up to `count` periods. `rule` is an index into

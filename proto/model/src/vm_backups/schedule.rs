@@ -1,18 +1,19 @@
 //! Schedules in the syntax of Proxmox VE's calendar events, which derives from systemd.time(7).
 
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
+use std::{fmt, iter};
 
+use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 
-use super::calendar::{DAY_S, HOUR_S, MINUTE_S, Zone, date_of, weekday_of};
+use crate::zone::Zone;
 
 /// Maximum length of a schedule without its zone.
 const TEXT_BYTES_MAX: usize = 160;
 
 /// Every combination of a date and a weekday occurs within this many days.
-const CYCLE_DAYS: i64 = 28 * 366;
+const CYCLE_DAYS: usize = 28 * 366;
 
 const WEEKDAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
@@ -122,34 +123,27 @@ impl Schedule {
 
     /// Returns the first of its times after `after_ms`, in milliseconds since 1970.
     pub fn next_ms(&self, after_ms: u64) -> Option<u64> {
-        let after_s = (after_ms / 1000) as i64;
-        let today = self.zone.to_local(after_s).div_euclid(DAY_S);
-        for day in today..today + CYCLE_DAYS {
-            if self.runs_on(day)
-                && let Some(next_s) = self.next_time_on(day, after_s)
-            {
-                return Some(next_s as u64 * 1000);
-            }
-        }
-        None
+        let today = self.zone.to_local(after_ms).date();
+        iter::successors(Some(today), |day| day.tomorrow().ok())
+            .take(CYCLE_DAYS)
+            .filter(|day| self.runs_on(*day))
+            .find_map(|day| self.next_time_on(day, after_ms))
     }
 
-    /// Returns whether the schedule includes a local day, counted from 1970.
-    fn runs_on(&self, day: i64) -> bool {
-        let date = date_of(day);
-        self.weekdays.contains(weekday_of(day))
-            && self.months.contains(date.month)
-            && self.days.contains(date.day_of_month)
+    fn runs_on(&self, day: Date) -> bool {
+        self.weekdays.contains(day.weekday().to_monday_zero_offset().cast_unsigned())
+            && self.months.contains(day.month().cast_unsigned())
+            && self.days.contains(day.day().cast_unsigned())
     }
 
-    /// Returns the Unix time of the first run on a local day that is later than `after_s`.
-    fn next_time_on(&self, day: i64, after_s: i64) -> Option<i64> {
+    /// Returns the first run on a local day that is later than `after_ms`.
+    fn next_time_on(&self, day: Date, after_ms: u64) -> Option<u64> {
         for hour in (0..24).filter(|hour| self.hours.contains(*hour)) {
             for minute in (0..60).filter(|minute| self.minutes.contains(*minute)) {
-                let local_s = day * DAY_S + i64::from(hour) * HOUR_S + i64::from(minute) * MINUTE_S;
-                let unix_s = self.zone.to_unix(local_s);
-                if unix_s > after_s {
-                    return Some(unix_s);
+                let local = day.at(hour.cast_signed(), minute.cast_signed(), 0, 0);
+                let time_ms = self.zone.to_time_ms(local)?;
+                if time_ms > after_ms {
+                    return Some(time_ms);
                 }
             }
         }

@@ -6,7 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
 
-use super::{BackupJob, JobRun, Retention, Schedule, Zone};
+use super::{BackupJob, JobRun, Retention, Schedule};
+use crate::zone::Zone;
 
 const HALF_DAY_MS: u64 = 12 * 3_600_000;
 

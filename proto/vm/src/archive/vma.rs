@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::ops::Range;
 
+use peerage_types::text::decode_text;
+
 use super::clusters::{ClusterSet, ClusterSink, DISK_BYTES_MAX};
 use super::input::{big_endian, little_endian, read_next};
 use crate::archive_error::{ArchiveError, require};
@@ -42,12 +44,17 @@ const EMPTY_EXTENTS_MAX: usize = 256;
 /// A cluster has 16 blocks, of which those with only zeros are not stored.
 pub(super) const BLOCK_BYTES: usize = 4096;
 
+/// The contents of each configuration file, by its name.
+type Configs<'a> = BTreeMap<&'a str, &'a [u8]>;
+
 /// The header of an archive.
 #[derive(Debug, Clone)]
 pub struct VmaHeader {
     uuid: Vec<u8>,
-    /// The text of each configuration file, by its name.
-    pub configs: BTreeMap<String, String>,
+    /// The VM's configuration.
+    pub config: String,
+    /// Whether it has firewall rules.
+    pub has_firewall: bool,
     /// The devices. A [`ClusterSink`] knows each by its position here.
     pub devices: Vec<VmaDevice>,
 }
@@ -78,20 +85,27 @@ impl VmaHeader {
         input.read_exact(&mut bytes[DEVICES.end..])?;
         verify_checksum(&mut bytes, CHECKSUM)?;
 
-        let header = Self::parse(&bytes).ok_or(ArchiveError::Header)?;
+        let (configs, devices) = Self::parse(&bytes).ok_or(ArchiveError::Header)?;
+        let config = configs.get(VM_CONFIG).copied().unwrap_or_default();
+        let header = Self {
+            uuid: bytes[UUID].to_vec(),
+            config: decode_text(config).map_err(ArchiveError::Text)?,
+            has_firewall: configs.contains_key(FIREWALL_CONFIG),
+            devices,
+        };
         let total = header.devices.iter().map(|device| device.size).fold(0, u64::saturating_add);
         require(total <= DISK_BYTES_MAX, ArchiveError::TooLarge)?;
         Ok(header)
     }
 
-    fn parse(bytes: &[u8]) -> Option<Self> {
+    fn parse(bytes: &[u8]) -> Option<(Configs<'_>, Vec<VmaDevice>)> {
         let blobs = bytes.get(big_endian(&bytes[BLOBS_OFFSET]) as usize..)?;
         let blobs = blobs.get(..big_endian(&bytes[BLOBS_SIZE]) as usize)?;
 
         let mut configs = BTreeMap::new();
         for (name, data) in bytes[CONFIG_NAMES].chunks(4).zip(bytes[CONFIG_DATA].chunks(4)) {
             if big_endian(name) != 0 {
-                configs.insert(read_blob(blobs, name)?, read_blob(blobs, data)?);
+                configs.insert(read_name(blobs, name)?, read_blob(blobs, data)?);
             }
         }
 
@@ -102,7 +116,7 @@ impl VmaHeader {
                 continue;
             }
             // The names are those of QEMU's drives, such as `drive-tpmstate0-backup`.
-            let name = read_blob(blobs, &entry[..4])?;
+            let name = read_name(blobs, &entry[..4])?;
             let key =
                 format!("{:.40}", name.trim_start_matches("drive-").trim_end_matches("-backup"));
             if devices.iter().any(|device| device.key == key) {
@@ -110,7 +124,7 @@ impl VmaHeader {
             }
             devices.push(VmaDevice { id, key, size });
         }
-        Some(Self { uuid: bytes[UUID].to_vec(), configs, devices })
+        Some((configs, devices))
     }
 
     /// Reads all that follows the header.
@@ -169,10 +183,13 @@ fn read_cluster(input: &mut dyn Read, mask: u16, buffer: &mut [u8]) -> io::Resul
 }
 
 /// Unlike the specification says, the length of a blob is little-endian (`vma-reader.c`).
-fn read_blob(blobs: &[u8], offset: &[u8]) -> Option<String> {
+fn read_blob<'a>(blobs: &'a [u8], offset: &[u8]) -> Option<&'a [u8]> {
     let (length, rest) = blobs.get(big_endian(offset) as usize..)?.split_at_checked(2)?;
-    let text = String::from_utf8_lossy(rest.get(..little_endian(length) as usize)?);
-    Some(text.trim_end_matches('\0').to_owned())
+    rest.get(..little_endian(length) as usize)?.split(|byte| *byte == 0).next()
+}
+
+fn read_name<'a>(blobs: &'a [u8], offset: &[u8]) -> Option<&'a str> {
+    str::from_utf8(read_blob(blobs, offset)?).ok()
 }
 
 /// Writes the checksum of a header into its `field`.

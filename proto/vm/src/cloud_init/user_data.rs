@@ -5,11 +5,10 @@ use std::ops::Range;
 
 use granit_parser::{Event, Parser, ScalarStyle};
 use peerage_guest::vm::ssh_keys::is_accepted_by_sshd;
+use peerage_types::text::strip_bom;
 
 use super::validation::TEXT_BYTES_MAX;
 use crate::{Result, fail_at};
-
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// How the formats of user-data begin (cloud-init's `handlers/__init__.py`), in lower case.
 const HEADERS: [&str; 5] = ["#cloud-config", "#cloud-boothook", "#!", "#include", "#part-handler"];
@@ -29,7 +28,7 @@ pub(super) fn parse_user_data(text: &str, is_raw: bool) -> Result<String> {
     }
 
     // cloud-init ignores a file with a BOM, and a script with CRLF finds no interpreter.
-    let text = text.trim_start_matches(BYTE_ORDER_MARK).trim_start().replace("\r\n", "\n");
+    let text = strip_bom(text).trim_start().replace("\r\n", "\n");
     let lowercase = text.to_ascii_lowercase();
     if !has_known_header(&lowercase) {
         fail_at!(

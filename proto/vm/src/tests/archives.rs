@@ -6,7 +6,7 @@ use crate::archive::firmware::{move_variables, permanent_tpm_state};
 use crate::archive::lzop::{self, LzopDecoder};
 use crate::archive::manifest::parse_manifest;
 use crate::archive::ova::Ova;
-use crate::archive::vma::{VM_CONFIG, VmaHeader};
+use crate::archive::vma::VmaHeader;
 use crate::archive::vmdk::VmdkReader;
 use crate::archive::{ArchiveError, ClusterSink, samples};
 use crate::backup::CLUSTER_BYTES;
@@ -65,7 +65,7 @@ fn vma_yields_interleaved_devices_with_their_partial_last_clusters() {
     let archive =
         samples::vma("name: a\n", &[("scsi0", &disks[0]), ("tpmstate0-backup", &disks[1])]);
     let header = VmaHeader::read(&mut &archive[..]).unwrap();
-    assert_eq!(header.configs[VM_CONFIG], "name: a\n");
+    assert_eq!(header.config, "name: a\n");
     assert_eq!(header.devices[1].key, "tpmstate0");
     assert!(decode_vma(&archive).unwrap() == disks);
 }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_guest::vm::{BackupName, BackupOrigin, ByteSize, JobOrder};
-use peerage_model::vm_backups::{Retention, Zone};
+use peerage_model::vm_backups::Retention;
+use peerage_model::zone::Zone;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::{Value, from_value, json};

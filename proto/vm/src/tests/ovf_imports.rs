@@ -8,7 +8,7 @@ use super::fixtures::{TestHost, assert_refused};
 use super::pve_imports::options;
 use crate::Result;
 use crate::archive::samples::OVF;
-use crate::import::ovf::{decode_text, translate};
+use crate::import::ovf::{decode_document, translate};
 use crate::models::DiskBus;
 use crate::plan::plan_import;
 use crate::spec::VmSpec;
@@ -30,12 +30,22 @@ fn vmware_vm_keeps_its_controller_card_and_notes() {
 }
 
 #[test]
+fn descriptor_is_read_in_its_declared_encoding_and_loses_no_letter() {
+    let latin = b"<?xml version='1.0' encoding='ISO-8859-1'?><Name>B\xfcro</Name>";
+    assert!(decode_document(latin).unwrap().contains("Büro"));
+    let mislabelled = "<?xml version=\"1.0\" encoding=\"utf-16\"?><Name>Büro</Name>";
+    assert_eq!(decode_document(mislabelled.as_bytes()).unwrap(), mislabelled);
+    let error = decode_document(b"<Name>B\xfcro</Name>").unwrap_err();
+    assert_eq!(error.to_string(), "it is not UTF-8 text");
+}
+
+#[test]
 fn spelling_of_a_descriptor_makes_no_difference() {
     let utf16: Vec<u8> =
         format!("\u{feff}{OVF}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let larger = "<Item ovf:configuration='large'><ResourceType>3</ResourceType><VirtualQuantity>4</VirtualQuantity></Item>";
     let variants = [
-        decode_text(&utf16),
+        decode_document(&utf16).unwrap(),
         OVF.replace("byte * 2^20", "MegaBytes"),
         OVF.replace("byte * 2^20", "byte*1024*1024"),
         OVF.replace("<Item", "<ovf:StorageItem").replace("</Item", "</ovf:StorageItem"),

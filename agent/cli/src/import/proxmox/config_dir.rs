@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::{fs, io};
 
+use peerage_api::text::decode_text;
 use peerage_api::{ApiError, ErrorCode};
 use serde_json::Value;
 
@@ -83,7 +84,7 @@ impl ConfigDir {
             Err(error) => Err(error),
             Ok(file) if !file.is_file() => Err(io::Error::other("it is not a regular file")),
             Ok(file) if file.len() > FILE_BYTES_MAX => Err(io::ErrorKind::FileTooLarge.into()),
-            Ok(_) => Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned()),
+            Ok(_) => Ok(decode_text(&fs::read(path)?)?),
         }
     }
 

@@ -4,10 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use peerage_api::schema::SectionInfo;
 use peerage_api::settings::Fields;
+use peerage_api::vm_import::pve_config::decode_percent;
 use serde_json::{Map, Value};
 
 use super::ConfigDir;
-use super::syntax::{decode_base64, decode_percent, is_key, split_list, split_properties};
+use super::syntax::{decode_base64, is_key, split_list, split_properties};
 use crate::import::documents::{Draft, OPTIONS};
 use crate::import::report::Report;
 

@@ -9,10 +9,11 @@ use peerage_api::vm_backups::{
     AddBackupJob, BackupJobDetails, JobOptions, ListBackupJobs, Retention, Schedule,
 };
 use peerage_api::vm_import::VMID_TAG_PREFIX;
+use peerage_api::vm_import::pve_config::decode_percent;
 
 use super::access::{Inventory, UserConfig};
 use super::config_dir::ConfigDir;
-use super::syntax::{Section, decode_percent};
+use super::syntax::Section;
 use crate::Client;
 use crate::import::report::{Outcome, Report};
 

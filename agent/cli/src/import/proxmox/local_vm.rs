@@ -12,6 +12,7 @@ use super::ConfigDir;
 use super::syntax::{Section, split_properties};
 use crate::images::upload::read_error;
 use crate::import::report::Report;
+use crate::source::decode;
 
 /// A configuration is at `nodes/NODE/qemu-server/VMID.conf`, or nearer to storage.cfg.
 const DIRECTORY_LEVELS: usize = 4;
@@ -88,7 +89,7 @@ pub(crate) fn read_local_vm(
     if read.map_err(|error| read_error(path, &error))? > CONFIG_BYTES_MAX {
         return Err(invalid("this is not the configuration of a Proxmox VE VM".to_owned()));
     }
-    let text = String::from_utf8_lossy(&bytes).into_owned();
+    let text = decode(path, &bytes)?;
     let config = PveConfig::parse(&text).map_err(|why| invalid(why.message))?;
     let volumes = config.volumes();
     if let Some((key, _)) = named.iter().find(|(key, _)| !volumes.contains_key(key)) {

@@ -1,6 +1,6 @@
 //! Parsers for the formats that Proxmox VE's files share: sections, lists and property strings.
 
-use data_encoding::{BASE64, HEXUPPER_PERMISSIVE};
+use data_encoding::BASE64;
 use peerage_api::settings::Fields;
 use serde_json::Value;
 
@@ -51,7 +51,7 @@ impl Section {
 pub(super) fn parse_sections(file: &str, text: &str, report: &mut Report) -> Vec<Section> {
     let mut sections: Vec<Section> = Vec::new();
     let mut is_open = false;
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    for (number, line) in (1..).zip(text.lines()) {
         let content = line.trim();
         let mut skip = |reason| report.skip(&format!("{file}:{number}"), reason);
         if content.starts_with('#') {
@@ -112,19 +112,6 @@ pub(super) fn split_properties<'a>(
 ) -> impl Iterator<Item = (&'a str, &'a str)> {
     let properties = text.split(',').map(str::trim).filter(|property| !property.is_empty());
     properties.map(move |property| property.split_once('=').unwrap_or((default_key, property)))
-}
-
-/// Decodes percent-encoded UTF-8. A malformed escape stays as it is.
-pub(super) fn decode_percent(text: &str) -> String {
-    let mut bytes = Vec::new();
-    let mut rest = text.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        let digits = after.get(..2).filter(|_| first == b'%');
-        let decoded = digits.and_then(|digits| HEXUPPER_PERMISSIVE.decode(digits).ok());
-        rest = if decoded.is_some() { &after[2..] } else { after };
-        bytes.push(decoded.map_or(first, |decoded| decoded[0]));
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 pub(super) fn decode_base64(text: &str) -> Option<String> {

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use data_encoding::BASE64;
+use peerage_api::vm_import::pve_config::decode_percent;
 use serde_json::{Map, Value};
 
-use super::syntax::{Section, decode_base64, decode_percent, split_properties};
+use super::syntax::{Section, decode_base64, split_properties};
 use crate::import::documents::Draft;
 use crate::import::report::Report;
 

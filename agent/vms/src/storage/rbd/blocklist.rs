@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use peerage_vm::Result;
 use serde::Deserialize;
 
@@ -28,11 +29,10 @@ impl Expiry {
         Duration::from_secs(if self == Self::Soon { 3600 } else { 10 * YEAR_S })
     }
 
-    /// Judges the end of an entry, which starts with its year.
-    fn of_entry(until: &str) -> Self {
-        let this_year = 1970 + now_ms() / 1000 / YEAR_S;
-        let year = until.split('-').next().and_then(|year| year.parse::<u64>().ok());
-        if year.is_some_and(|year| year >= this_year + 2) { Self::Never } else { Self::Soon }
+    /// Judges an entry by its end.
+    fn of_entry(until: Timestamp) -> Self {
+        let left_s = until.as_second() - (now_ms() / 1000).cast_signed();
+        if left_s > YEAR_S.cast_signed() { Self::Never } else { Self::Soon }
     }
 }
 
@@ -49,10 +49,10 @@ impl Rbd {
         #[derive(Deserialize)]
         struct Entry {
             addr: String,
-            until: String,
+            until: Timestamp,
         }
         let entries: Vec<Entry> = self.query(&["ceph", "osd", "blocklist", "ls"])?;
-        Ok(entries.into_iter().map(|entry| (entry.addr, Expiry::of_entry(&entry.until))).collect())
+        Ok(entries.into_iter().map(|entry| (entry.addr, Expiry::of_entry(entry.until))).collect())
     }
 
     pub(crate) fn add_to_blocklist(&self, address: &str, expiry: Expiry) -> Result<()> {
@@ -69,6 +69,14 @@ impl Rbd {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn entry_is_permanent_if_it_lasts_for_years() {
+        let in_an_hour = (Timestamp::now() + Duration::from_hours(1)).strftime("%FT%T%.6f%z");
+        assert_eq!(Expiry::of_entry(in_an_hour.to_string().parse().unwrap()), Expiry::Soon);
+        let far = "2999-01-06T10:15:42.618309+0100".parse().unwrap();
+        assert_eq!(Expiry::of_entry(far), Expiry::Never);
+    }
 
     #[test]
     fn address_of_a_whole_host_is_not_that_of_a_client() {

@@ -12,7 +12,7 @@ use tar::{Entries, Entry, EntryType};
 use crate::archive::ArchiveError;
 use crate::archive::manifest::parse_manifest;
 use crate::archive::tar_limits::{MEMBERS_MAX, TAR_HEADER_BYTES_MAX};
-use crate::import::ovf::{DESCRIPTOR_BYTES_MAX, decode_text};
+use crate::import::ovf::{DESCRIPTOR_BYTES_MAX, decode_document};
 
 /// Maximum length of a member's name, in characters.
 const NAME_CHARS_MAX: usize = 512;
@@ -28,7 +28,7 @@ pub(super) fn read_text(input: impl Read) -> io::Result<String> {
     if input.take(DESCRIPTOR_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > DESCRIPTOR_BYTES_MAX {
         return Err(ArchiveError::TooLarge.into());
     }
-    Ok(decode_text(&bytes))
+    Ok(decode_document(&bytes).map_err(ArchiveError::Text)?)
 }
 
 /// Returns the name of a regular file, without its directory.

@@ -1,6 +1,7 @@
 //! Reads an untrusted descriptor. Exporters disagree about namespaces, so only local names count.
 
 use peerage_guest::vm::printable;
+use peerage_types::text::{NotText, decode_text_as};
 use roxmltree::{Document, Node};
 
 use crate::{Result, fail};
@@ -14,18 +15,19 @@ const DEPTH_MAX: usize = 40;
 const ATTRIBUTES_MAX: usize = 256;
 const NAMESPACES_MAX: usize = 1000;
 
-/// Decodes UTF-8 or, as an editor on Windows may save it, UTF-16.
-pub fn decode_text(bytes: &[u8]) -> String {
-    let (pairs, _) = bytes.as_chunks();
-    let utf16 = |decode: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&pairs.iter().copied().map(decode).collect::<Vec<_>>())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.trim_matches(['\u{feff}', '\0']).trim().to_owned()
+/// Decodes a descriptor or a manifest, in the encoding that its XML declaration names.
+///
+/// # Errors
+/// It is not text in that encoding.
+pub fn decode_document(bytes: &[u8]) -> std::result::Result<String, NotText> {
+    let text = decode_text_as(bytes, declared_encoding(bytes).unwrap_or("UTF-8"))?;
+    Ok(text.trim_matches('\0').trim().to_owned())
+}
+
+fn declared_encoding(bytes: &[u8]) -> Option<&str> {
+    let declaration = bytes.trim_ascii_start().strip_prefix(b"<?xml")?.utf8_chunks().next()?;
+    let (attributes, _) = declaration.valid().split_once("?>")?;
+    attributes.split_once("encoding")?.1.split(['"', '\'']).nth(1)
 }
 
 /// Parses a descriptor. The parser refuses a DTD, and so all external entities.

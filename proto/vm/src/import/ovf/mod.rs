@@ -14,7 +14,7 @@ use peerage_guest::vm::pve_config::parse_uuid;
 use peerage_guest::vm::{ByteSize, Difference, Firmware, OsType, printable};
 use roxmltree::Node;
 
-pub use self::document::{DESCRIPTOR_BYTES_MAX, decode_text};
+pub use self::document::{DESCRIPTOR_BYTES_MAX, decode_document};
 use self::document::{all, attribute, child_text, first, parse_document, to_bytes};
 use super::ForeignVm;
 use crate::{Result, fail, fail_at};

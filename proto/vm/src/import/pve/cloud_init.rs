@@ -5,7 +5,7 @@
 //! configuration again, and repeats nothing else. If that configuration would differ, the VM gets no
 //! cloud-init disk at all, and the guest keeps the files that it has.
 
-use peerage_guest::vm::pve_config::{Properties, decode_text};
+use peerage_guest::vm::pve_config::{Properties, decode_percent};
 use peerage_guest::vm::{CloudInitOptions, Difference};
 
 use super::Translation;
@@ -70,7 +70,7 @@ impl Translation {
         let servers = servers.split([' ', ',', ';']).filter(|server| !server.is_empty());
         let mut options = CloudInitOptions {
             user: settings.take("ciuser"),
-            ssh_keys: settings.take("sshkeys").iter().map(|keys| decode_text(keys)).collect(),
+            ssh_keys: settings.take("sshkeys").iter().map(|keys| decode_percent(keys)).collect(),
             dns: servers.map(|server| server.parse().ok()).collect::<Option<_>>()?,
             ..CloudInitOptions::default()
         };

@@ -1,7 +1,7 @@
 //! Translates the disks, the CD drives and the boot order (`DriveDevice.pm` in qemu-server).
 
 use peerage_guest::vm::hardware::ScsiController;
-use peerage_guest::vm::pve_config::{DRIVE_BUSES, Properties, decode_text};
+use peerage_guest::vm::pve_config::{DRIVE_BUSES, Properties, decode_percent};
 use peerage_guest::vm::{ByteSize, Difference, Firmware};
 
 use super::Translation;
@@ -109,7 +109,7 @@ impl Translation {
 
         let DrivePort { bus, port } = place;
         let mut serial = drive.take_with("serial", |text| {
-            Some(decode_text(text)).filter(|serial| is_valid_serial(serial))
+            Some(decode_percent(text)).filter(|serial| is_valid_serial(serial))
         });
         // A SCSI disk's ID is the name of its drive, and was its serial number before 10.0. libvirt
         // can set the ID only through the serial number.

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_api::vm_import::pve_config::decode_percent;
+
 use super::acl::{Acl, AclRole};
 use super::privileges::{Privileges, UNMAPPED, built_in_role, parse_privilege};
-use crate::import::proxmox::syntax::{decode_percent, split_list};
+use crate::import::proxmox::syntax::split_list;
 use crate::import::report::Report;
 
 #[derive(Debug)]
