@@ -34,6 +34,15 @@ pub(super) enum Engine {
 /// Returns hosts with the storages `local` and `san` (shared), the VXLAN vnet `backend`, and the image
 /// `local/tiny.tar.gz` on the first.
 pub(super) fn container_site(engine: Engine, hosts: usize) -> Option<Site> {
+    container_site_with(engine, hosts, Host::install)
+}
+
+/// Returns a [`container_site`] whose hosts get peerage from `install`.
+pub(super) fn container_site_with(
+    engine: Engine,
+    hosts: usize,
+    install: fn(&Host),
+) -> Option<Site> {
     let kit = match engine {
         Engine::Lxd => HostKit::with_lxd()?,
         Engine::Incus => HostKit::with_incus()?,
@@ -47,7 +56,8 @@ pub(super) fn container_site(engine: Engine, hosts: usize) -> Option<Site> {
         host.add_shared_dir(Arc::new(dir), "/mnt/local");
     }
     site.power_on();
-    site.form_cluster();
+    site.for_each_parallel(install);
+    site.create_and_join();
 
     site.for_each_parallel(|host| {
         run(

@@ -59,3 +59,4 @@ fn add_nat_network(site: &Site) {
     );
     wait_until_applied(site, "network/nat4");
 }
+mod upgrade;
