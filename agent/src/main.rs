@@ -223,10 +223,7 @@ fn run_command(line: CommandLine) -> Exit {
                     Config::load(&Flags { config: args.config.clone(), ..flags }, &environment)
                         .map_err(doctor_config_error);
                 let host = peerage_cli::doctor::LocalHost {
-                    settings: config
-                        .as_ref()
-                        .map(|config| config_settings(config))
-                        .map_err(Clone::clone),
+                    settings: config.as_ref().map(config_settings).map_err(Clone::clone),
                     check: &|agent_runs| {
                         config
                             .iter()

@@ -44,7 +44,6 @@ pub trait AllowlistFile {
     ///
     /// # Errors
     /// If the caller is not root, or systemd refuses.
-    #[doc(hidden)]
     fn configure_vm_shutdown(&self) -> std::io::Result<()> {
         Ok(())
     }
@@ -53,13 +52,11 @@ pub trait AllowlistFile {
     ///
     /// # Errors
     /// If the host lacks sanlock or a watchdog, the caller is not root, or systemd refuses.
-    #[doc(hidden)]
     fn configure_failover(&self) -> std::io::Result<()> {
         Err(std::io::Error::other("only the peerage program can do that"))
     }
 
     /// Returns what makes this host unsupported or untested for the capabilities with these names.
-    #[doc(hidden)]
     fn support_warnings(&self, _names: &[&str]) -> Vec<String> {
         Vec::new()
     }
@@ -68,7 +65,6 @@ pub trait AllowlistFile {
     ///
     /// # Errors
     /// If `vms` is not allowed, or its table cannot be edited.
-    #[doc(hidden)]
     fn allow_bridge(&mut self, _bridge: &str) -> Result<bool, ApiError> {
         Err(ApiError::new(ErrorCode::Refused, "only the peerage program can allow a bridge"))
     }
@@ -77,7 +73,6 @@ pub trait AllowlistFile {
     ///
     /// # Errors
     /// If the allowlist is invalid.
-    #[doc(hidden)]
     fn device(&self, _name: &DeviceName) -> Result<Option<DeviceMapping>, ApiError> {
         Err(no_devices_error())
     }
@@ -86,7 +81,6 @@ pub trait AllowlistFile {
     ///
     /// # Errors
     /// If there is no such device, or the host uses it.
-    #[doc(hidden)]
     fn add_device(
         &mut self,
         _name: &DeviceName,
@@ -100,7 +94,6 @@ pub trait AllowlistFile {
     ///
     /// # Errors
     /// If its table cannot be edited.
-    #[doc(hidden)]
     fn remove_device(&mut self, _name: &DeviceName) -> Result<(), ApiError> {
         Err(no_devices_error())
     }
@@ -109,7 +102,6 @@ pub trait AllowlistFile {
     ///
     /// # Errors
     /// If the caller is not root.
-    #[doc(hidden)]
     fn permit_adoption(&self, _uuid: &str) -> Result<Box<dyn Any>, ApiError> {
         Err(ApiError::new(ErrorCode::Refused, "only the peerage program can adopt a VM"))
     }
@@ -119,7 +111,6 @@ pub trait AllowlistFile {
     ///
     /// # Errors
     /// If the caller is not root.
-    #[doc(hidden)]
     fn permit_import(&self, _vm: &LocalVm) -> Result<(VmId, Box<dyn Any>), ApiError> {
         Err(ApiError::new(ErrorCode::Refused, "only the peerage program can import files"))
     }

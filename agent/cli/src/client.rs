@@ -150,7 +150,6 @@ impl Client {
     }
 
     /// Enables installing packages.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_installer(self, installer: Installer) -> Self {
         Self { installer: Some(installer), ..self }

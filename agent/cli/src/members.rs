@@ -309,7 +309,7 @@ fn watched_fields(members: &[Member]) -> Vec<[String; 8]> {
         let [link, version] = [link, version].map(Option::unwrap_or_default);
         [id, name, state.to_string(), path, link, version, status_message(member), tags.join(",")]
     };
-    members.iter().map(|details| row(&details)).collect()
+    members.iter().map(row).collect()
 }
 
 /// Rename a member or the cluster.

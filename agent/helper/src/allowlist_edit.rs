@@ -220,7 +220,6 @@ impl AllowlistEditor {
     ///
     /// # Errors
     /// If `[vms]` is missing, or cannot be edited.
-    #[doc(hidden)]
     pub fn allow_bridge(&mut self, bridge: &str) -> Result<bool, AllowlistError> {
         const KEY: &str = "bridges";
         let parsed = self.table();
@@ -245,7 +244,6 @@ impl AllowlistEditor {
     ///
     /// # Errors
     /// If the edits have made the allowlist invalid.
-    #[doc(hidden)]
     pub fn devices(&self) -> Result<DeviceMappings, AllowlistError> {
         Ok(self.parse()?.devices)
     }
@@ -254,7 +252,6 @@ impl AllowlistEditor {
     ///
     /// # Errors
     /// If its table cannot be edited.
-    #[doc(hidden)]
     pub fn set_device(
         &mut self,
         name: &DeviceName,

@@ -39,28 +39,20 @@ pub enum Capability {
     /// `[updates]`.
     Updates,
     /// `[consoles]`.
-    #[doc(hidden)]
     Consoles,
     /// `[shell]`.
-    #[doc(hidden)]
     Shell,
     /// `[vms]`.
-    #[doc(hidden)]
     Vms,
     /// `[migration]`.
-    #[doc(hidden)]
     Migration,
     /// `[snapshots]`.
-    #[doc(hidden)]
     Snapshots,
     /// `[backups]`.
-    #[doc(hidden)]
     Backups,
     /// `[failover]`.
-    #[doc(hidden)]
     Failover,
     /// `[containers]`.
-    #[doc(hidden)]
     Containers,
 }
 
@@ -81,8 +73,8 @@ pub struct CapabilityStatus {
 }
 
 impl Capability {
-    /// The capabilities of version 0.2, in the order in which they are listed.
-    pub const ALL: [Self; 10] = [
+    /// All capabilities, in the order in which they are listed.
+    pub const ALL: [Self; 18] = [
         Self::Storage,
         Self::Network,
         Self::Guests,
@@ -93,22 +85,15 @@ impl Capability {
         Self::Disks,
         Self::Logs,
         Self::Updates,
+        Self::Consoles,
+        Self::Shell,
+        Self::Vms,
+        Self::Migration,
+        Self::Snapshots,
+        Self::Backups,
+        Self::Failover,
+        Self::Containers,
     ];
-
-    /// Returns all capabilities, in the order in which they are listed.
-    #[doc(hidden)]
-    pub fn all() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().chain([
-            Self::Consoles,
-            Self::Shell,
-            Self::Vms,
-            Self::Migration,
-            Self::Snapshots,
-            Self::Backups,
-            Self::Failover,
-            Self::Containers,
-        ])
-    }
 
     /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {

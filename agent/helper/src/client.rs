@@ -66,7 +66,6 @@ pub struct HelperClient {
 
 impl HelperClient {
     /// The file name that `peerage demo` configures as the helper's socket. Nothing listens there.
-    #[doc(hidden)]
     pub const DEMO_SOCKET_NAME: &str = "demo-has-no-helper";
 
     /// Creates a client for the helper that listens on `socket`.
@@ -75,7 +74,6 @@ impl HelperClient {
     }
 
     /// Returns whether this is the client of a node of `peerage demo`.
-    #[doc(hidden)]
     pub fn is_demo(&self) -> bool {
         self.socket.ends_with(Self::DEMO_SOCKET_NAME)
     }
@@ -147,9 +145,7 @@ impl HelperClient {
     /// A message that says why the request failed. It may have been partly executed.
     pub async fn request_host(&self, request: &HostRequest) -> Result<HostResponse, String> {
         let capability = match request {
-            HostRequest::CheckNetwork
-            | HostRequest::ApplyNetwork(_)
-            | HostRequest::ReconcileNetwork(_) => "network",
+            HostRequest::ReconcileNetwork(_) => "network",
             HostRequest::CheckDisksWithCounters => "disks",
             HostRequest::ReadGuestLog { .. } => "logs",
             HostRequest::CheckUpdates { .. }
@@ -220,7 +216,6 @@ impl HelperClient {
     ///
     /// # Errors
     /// Why it would refuse the setting, and how root allows it.
-    #[doc(hidden)]
     pub async fn check_allowlist(
         &self,
         capability: Option<&str>,

@@ -13,7 +13,7 @@ use std::{fmt, io};
 use peerage_base::process::{RunError, Runner};
 use peerage_base::transient_unit::{self, installed_binary};
 use peerage_model::helper::{HostResponse, Volume};
-use peerage_model::network::{NetworkRequest, Plan};
+use peerage_model::network::NetworkRequest;
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
@@ -40,10 +40,6 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 /// The input of the subprocess.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum HostTask {
-    Network {
-        plan: Plan,
-        state_dir: PathBuf,
-    },
     ReconcileNetwork {
         request: NetworkRequest,
         state_dir: PathBuf,
@@ -93,9 +89,6 @@ impl HostTask {
 
     fn execute(self) -> Result<HostResponse, String> {
         match self {
-            Self::Network { plan, state_dir } => {
-                network::apply_and_confirm(plan, &state_dir).map(HostResponse::Network)
-            }
             Self::ReconcileNetwork { request, state_dir } => {
                 network::reconcile(&request, &state_dir).map(HostResponse::NetworkReport)
             }

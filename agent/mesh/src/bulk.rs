@@ -19,7 +19,7 @@ use super::paths::candidates::DialCandidate;
 use super::paths::dial::{DialError, DialTiming, STAGGER};
 use super::peer::router::BulkConnection;
 use super::pool::Pool;
-use super::tcp_upgrade::{self, TcpUpgrade};
+use super::tcp_upgrade::TcpUpgrade;
 use super::wire::hello::{HELLO_TIMEOUT, HelloError, send_hello};
 
 /// The paths that a bulk connection may take.
@@ -38,7 +38,6 @@ impl Mesh {
     ///
     /// # Errors
     /// [`DialError`].
-    #[doc(hidden)]
     pub async fn dial_bulk(
         &self,
         peer: NodeId,
@@ -85,7 +84,7 @@ impl Pool {
         let relay = self.relays.by_address(connection.remote_address());
         let mut tcp_upgrade = None;
         // A connection that is relayed at one end is relayed at the other too.
-        if relay.is_none() && tcp_upgrade::is_negotiated(&connection) {
+        if relay.is_none() {
             tcp_upgrade = Some(Arc::new(TcpUpgrade::new(
                 peer,
                 connection.clone(),

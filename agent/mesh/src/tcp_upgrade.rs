@@ -30,7 +30,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::wire::buffers::are_buffers_capped;
-use crate::wire::tls::{self, ALPN_BULK_TCP, Identity};
+use crate::wire::tls::{self, Identity};
 
 /// How long the TCP handshake may take. A firewall that drops it delays a transfer by this much.
 /// Linux repeats a lost SYN after one second.
@@ -333,11 +333,6 @@ impl fmt::Debug for TcpUpgrade {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TcpUpgrade").field("peer", &self.peer).finish_non_exhaustive()
     }
-}
-
-/// Returns whether both ends of a bulk connection negotiate TCP. Version 0.3 does not.
-pub(crate) fn is_negotiated(connection: &Connection) -> bool {
-    tls::negotiated_alpn(connection).as_deref() == Some(ALPN_BULK_TCP)
 }
 
 fn buffered(socket: TcpStream) -> io::Result<BufReader<TcpStream>> {

@@ -97,8 +97,11 @@ fn write(path: &str, mut fields: Fields) -> Result<Fields, String> {
 fn apply(section: &str, path: &str, fields: &Fields) -> Result<(), String> {
     let type_name = fields.get("type").and_then(Value::as_str).unwrap_or_default();
     let rendered = |kind: HostConfigKind| {
-        let texts =
-            kind.render_files(&[(path.to_owned(), fields.clone())].into(), &Roster::default());
+        let texts = kind.render_files(
+            &[(path.to_owned(), fields.clone())].into(),
+            &Roster::default(),
+            &[].into(),
+        );
         String::from_iter(texts.into_iter().flatten().map(|text| text.text))
     };
     let require_all =

@@ -42,13 +42,15 @@ impl AllowlistFile for LocalAllowlist {
             let manual_step = self.0.manual_step(capability);
             AllowlistEntry { name, allowed, limited, details, types, section, manual_step }
         };
-        Capability::all().map(entry).collect()
+        Capability::ALL.into_iter().map(entry).collect()
     }
 
     fn set_allowed(&mut self, name: &str, is_allowed: bool) -> Result<(), ApiError> {
         let unknown = || ApiError::new(ErrorCode::BadRequest, format!("cannot allow {name:?}"));
-        let capability =
-            Capability::all().find(|capability| capability.name() == name).ok_or_else(unknown)?;
+        let capability = Capability::ALL
+            .into_iter()
+            .find(|capability| capability.name() == name)
+            .ok_or_else(unknown)?;
         if is_allowed { self.0.allow(capability) } else { self.0.deny(capability) }
             .map_err(to_api_error)
     }

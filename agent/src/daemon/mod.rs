@@ -62,18 +62,6 @@ pub use assembly::{AssembledAgent, HostEnv, assemble};
 pub use host_checks::check_host;
 pub use offline::{become_owner, become_owner_with, reset_identity, restore_identity};
 
-#[doc(hidden)]
-pub use self::{AssembledAgent as Assembled, HostEnv as Ground, restore_identity as bring_back};
-
-#[doc(hidden)]
-pub mod again {
-    pub use super::reexec::{
-        ON_STDIN, read_token_from_stdin, read_token_from_stdin as token_on_stdin, reexec_command,
-        reexec_command as again, reexec_command_with_file, reexec_command_with_file as again_with,
-        reexec_with_token, reexec_with_token as with_token,
-    };
-}
-
 /// The functions with which the CLI reads backup files.
 pub const BACKUPS: Backups = Backups { look: inspect_backup, ask: query_backup };
 
@@ -258,12 +246,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         Some(web) => {
             let guarded = http::with_security_layers(router.clone(), &config.web.trusted_origins);
             let guarded = guarded.context("web_trusted_origins")?;
-            Some(spawn(http::serve_web_with_proxy_networks(
-                web,
-                proxy_networks,
-                guarded,
-                shutdown.clone(),
-            )))
+            Some(spawn(http::serve_web(web, proxy_networks, guarded, shutdown.clone())))
         }
         None => None,
     };

@@ -199,7 +199,7 @@ impl Agent {
         let listening = http::Web { listener, certificate, proxies };
         let guarded =
             http::with_security_layers(router, &["https://dc.example.org".to_owned()]).unwrap();
-        tokio::spawn(http::serve_web(listening, guarded, whole_life.clone()));
+        tokio::spawn(http::serve_web(listening, Vec::new(), guarded, whole_life.clone()));
         let mut agent = Self {
             api_agent: served,
             clock,

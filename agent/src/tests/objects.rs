@@ -82,7 +82,7 @@ async fn grants_and_tokens_take_their_arguments_like_pveum() {
 }
 
 #[tokio::test]
-async fn node_commands_match_their_released_spellings() {
+async fn node_commands_list_show_rename_and_remove() {
     let (first, _second) = Agent::start_pair().await;
     let names = async |line: &str| {
         let members = first.run_cli_ok(line).await.json();

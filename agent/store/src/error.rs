@@ -213,7 +213,6 @@ impl StoreError {
     }
 
     /// Wraps an I/O error, with its chain of causes.
-    #[doc(hidden)]
     pub fn from_io(attempt: &'static str, path: &Path, error: &io::Error) -> Self {
         let failure = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Failure::Full,

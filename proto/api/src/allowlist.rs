@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Listed, Method, Operation, Restricted, deserialize_flag};
 
 /// Asks each online node whether the allowlist of its helper permits a document, before it is
-/// written. A node that does not respond within two seconds, or runs an older version, is left out.
+/// written. A node that does not respond within two seconds is left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckAllowlist {

@@ -75,14 +75,12 @@ pub struct Use {
 }
 
 impl Use {
-    /// The reason of a use that the node has yet to apply. Release 8b12463e matches this text, and
-    /// that of [`RUNNING`](Self::RUNNING).
+    /// The reason of a use that the node has yet to apply.
     pub const QUEUED: &str = "it is about to be done";
     /// The reason of a use that the node is applying.
     pub const RUNNING: &str = "it is being done";
 
     /// The `by` of an entry that is no use, but has a warning in `at`.
-    #[doc(hidden)]
     pub const WARNING: &str = "warning";
 
     /// Returns whether the node will apply the document without anyone's help.

@@ -34,7 +34,6 @@ pub mod encoding;
 pub mod error;
 pub mod events;
 pub mod failover;
-#[doc(hidden)]
 pub mod formats;
 pub mod former_nodes;
 pub mod guests;

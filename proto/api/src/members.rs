@@ -176,14 +176,12 @@ pub struct Member {
 
 impl Member {
     /// Returns who has shut it down, if it is offline for that reason.
-    #[doc(hidden)]
     pub fn shut_down_by(&self) -> Option<&str> {
         let maintenance = self.maintenance.as_ref().filter(|_| self.state != MemberState::Alive)?;
         (maintenance.reason == Maintenance::SHUT_DOWN).then_some(&maintenance.by)
     }
 
     /// Returns whether it is offline in maintenance, and should have been back by `now_ms`.
-    #[doc(hidden)]
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         let is_overdue = |maintenance: &Maintenance| {
             let unheard_ms = self.seen_s.map_or(u64::MAX, |seconds| (seconds * 1000.0) as u64);

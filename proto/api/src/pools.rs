@@ -257,7 +257,7 @@ pub struct PoolMove {
     pub warnings: Vec<String>,
 }
 
-/// A guest together with its pool, which the released type of a guest cannot hold.
+/// A guest together with its pool, for a selector to match.
 pub struct PooledGuest<'a> {
     guest: &'a Guest,
     access: &'a Access,

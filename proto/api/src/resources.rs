@@ -35,7 +35,7 @@ impl Operation for ListUsage {
     }
 }
 
-/// The resource usage of a node. Without data, as from version 0.1, `age_s` is null.
+/// The resource usage of a node. Without data, `age_s` is null.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeUsage {
     /// The name of the node.

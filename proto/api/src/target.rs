@@ -21,12 +21,12 @@ pub enum Key {
     Name,
     Node,
     NodeTag,
+    Pool,
     State,
     Tag,
     Version,
 }
 
-/// The key for a guest's pool. [`Key`] is released, and cannot have it.
 const POOL_KEY: &str = "pool";
 
 const GUEST_KEYS: &[(&str, Key)] = &[
@@ -39,6 +39,7 @@ const GUEST_KEYS: &[(&str, Key)] = &[
     ("name", Key::Name),
     ("node", Key::Node),
     ("node-tag", Key::NodeTag),
+    (POOL_KEY, Key::Pool),
     ("state", Key::State),
     ("tag", Key::Tag),
 ];
@@ -61,7 +62,6 @@ pub trait Subject {
     fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool;
 
     /// Returns the names and IDs by which a selector can match the item's pool.
-    #[doc(hidden)]
     fn pool_labels(&self, _reading: PoolReading) -> Vec<String> {
         Vec::new()
     }
@@ -105,16 +105,9 @@ pub struct Target(Vec<Term>);
 
 #[derive(Debug, Clone)]
 struct Term {
-    attribute: Attribute,
+    /// `None` for free text.
+    key: Option<Key>,
     values: Vec<WildMatch>,
-}
-
-/// What a term is compared with.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Attribute {
-    FreeText,
-    Key(Key),
-    Pool,
 }
 
 impl Target {
@@ -123,10 +116,7 @@ impl Target {
     /// # Errors
     /// A key or value is misspelt, which would otherwise silently match nothing.
     pub fn of_guests(text: &str) -> Result<Self, String> {
-        let mut attributes = attributes_of(GUEST_KEYS);
-        attributes.push((POOL_KEY, Attribute::Pool));
-        attributes.sort_by_key(|(name, _)| *name);
-        Self::parse(text, &attributes, |key, value| match key {
+        Self::parse(text, GUEST_KEYS, |key, value| match key {
             Key::Engine => value.parse().map(|engine: Engine| engine.as_str().to_owned()),
             Key::State => require_one_of("state", value, &State::ALL.map(State::as_str)),
             Key::Kind => require_one_of("kind", value, &["vm", "container"]),
@@ -135,10 +125,8 @@ impl Target {
     }
 
     /// Returns whether a word is the key of a term in a guest selector.
-    #[doc(hidden)]
     pub fn is_guest_key(word: &str) -> bool {
-        let mut keys = GUEST_KEYS.iter().map(|(name, _)| *name).chain([POOL_KEY]);
-        keys.any(|key| key.eq_ignore_ascii_case(word))
+        GUEST_KEYS.iter().any(|(key, _)| key.eq_ignore_ascii_case(word))
     }
 
     /// Parses a node selector.
@@ -146,7 +134,7 @@ impl Target {
     /// # Errors
     /// A key or value is misspelt, which would otherwise silently match nothing.
     pub fn of_nodes(text: &str) -> Result<Self, String> {
-        Self::parse(text, &attributes_of(NODE_KEYS), |key, value| match key {
+        Self::parse(text, NODE_KEYS, |key, value| match key {
             Key::State => require_one_of("state", value, &NODE_STATES),
             _ => Ok(value.to_owned()),
         })
@@ -160,12 +148,11 @@ impl Target {
     pub(crate) fn matches_with(&self, subject: &impl Subject, reading: PoolReading) -> bool {
         self.0.iter().all(|term| {
             let predicate = |text: &str| term.matches(text);
-            match term.attribute {
-                Attribute::FreeText => subject.has(None, &predicate),
-                Attribute::Key(key) => subject.has(Some(key), &predicate),
-                Attribute::Pool => {
+            match term.key {
+                Some(Key::Pool) => {
                     subject.pool_labels(reading).iter().any(|label| predicate(label))
                 }
+                key => subject.has(key, &predicate),
             }
         })
     }
@@ -173,30 +160,29 @@ impl Target {
     /// Returns whether the selector could match any guest of the given node. If not, that node need
     /// not be queried.
     pub fn may_match_node(&self, name: &str, id: &str, tags: &[String]) -> bool {
-        self.0.iter().all(|term| match term.attribute {
-            Attribute::Key(Key::Node) => term.matches(name) || term.matches(id),
-            Attribute::Key(Key::NodeTag) => tags.iter().any(|tag| term.matches(tag)),
+        self.0.iter().all(|term| match term.key {
+            Some(Key::Node) => term.matches(name) || term.matches(id),
+            Some(Key::NodeTag) => tags.iter().any(|tag| term.matches(tag)),
             _ => true,
         })
     }
 
     /// Returns the nodes that the selector names without wildcards.
     pub fn named_nodes(&self) -> impl Iterator<Item = String> {
-        self.literal_values(Attribute::Key(Key::Node))
+        self.literal_values(Key::Node)
     }
 
     /// Returns the pools that the selector names without wildcards.
-    #[doc(hidden)]
     pub fn named_pools(&self) -> impl Iterator<Item = String> {
-        self.literal_values(Attribute::Pool)
+        self.literal_values(Key::Pool)
     }
 
     pub(crate) fn uses_pools(&self) -> bool {
-        self.0.iter().any(|term| term.attribute == Attribute::Pool)
+        self.0.iter().any(|term| term.key == Some(Key::Pool))
     }
 
-    fn literal_values(&self, attribute: Attribute) -> impl Iterator<Item = String> {
-        let terms = self.0.iter().filter(move |term| term.attribute == attribute);
+    fn literal_values(&self, key: Key) -> impl Iterator<Item = String> {
+        let terms = self.0.iter().filter(move |term| term.key == Some(key));
         let names = terms.flat_map(|term| &term.values).map(WildMatch::pattern);
         names.filter(|name| !name.contains(['*', '?']))
     }
@@ -204,12 +190,12 @@ impl Target {
     /// Returns whether the selector is non-empty and every term has a key. Mutating commands
     /// require this, because a substring matches more than users expect.
     pub fn is_explicit(&self) -> bool {
-        !self.0.is_empty() && self.0.iter().all(|term| term.attribute != Attribute::FreeText)
+        !self.0.is_empty() && self.0.iter().all(|term| term.key.is_some())
     }
 
     fn parse(
         text: &str,
-        keys: &[(&str, Attribute)],
+        keys: &[(&str, Key)],
         validate_value: impl Fn(Key, &str) -> Result<String, String>,
     ) -> Result<Self, String> {
         if text.len() > TEXT_BYTES_MAX {
@@ -224,23 +210,23 @@ impl Target {
             };
             let Some((name, values)) = word.split_once(':').filter(is_key) else {
                 let values = vec![WildMatch::new(&format!("*{word}*"))];
-                return Ok(Term { attribute: Attribute::FreeText, values });
+                return Ok(Term { key: None, values });
             };
-            let Some(&(_, attribute)) = keys.iter().find(|(known, _)| *known == name) else {
+            let Some(&(_, key)) = keys.iter().find(|(known, _)| *known == name) else {
                 let choices: Vec<&str> = keys.iter().map(|(known, _)| *known).collect();
                 return Err(format!(
                     "\"{name}\" is not a filter key; valid keys: {}",
                     choices.join(", ")
                 ));
             };
-            let value = |value: &str| match attribute {
-                _ if value.is_empty() => Err(format!("\"{word}\" needs a value")),
-                Attribute::Key(key) => {
-                    validate_value(key, value).map(|value| WildMatch::new(&value))
-                }
-                Attribute::FreeText | Attribute::Pool => Ok(WildMatch::new(value)),
+            let value = |value: &str| match value {
+                "" => Err(format!("\"{word}\" needs a value")),
+                _ => validate_value(key, value).map(|value| WildMatch::new(&value)),
             };
-            Ok(Term { attribute, values: values.split(',').map(value).collect::<Result<_, _>>()? })
+            Ok(Term {
+                key: Some(key),
+                values: values.split(',').map(value).collect::<Result<_, _>>()?,
+            })
         };
         text.to_lowercase().split_whitespace().map(term).collect::<Result<_, _>>().map(Self)
     }
@@ -255,10 +241,6 @@ impl Term {
             predicate(text)
         }
     }
-}
-
-fn attributes_of(keys: &[(&'static str, Key)]) -> Vec<(&'static str, Attribute)> {
-    keys.iter().map(|(name, key)| (*name, Attribute::Key(*key))).collect()
 }
 
 fn require_one_of(key: &str, value: &str, choices: &[&str]) -> Result<String, String> {

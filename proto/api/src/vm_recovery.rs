@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use peerage_guest::vm::TakeoverOptions as RecoverOptions;
+pub use peerage_guest::vm::TakeoverOptions;
 use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -118,7 +118,7 @@ pub struct RecoverVm {
     pub force: bool,
     /// How the VM is recovered.
     #[serde(default)]
-    pub options: RecoverOptions,
+    pub options: TakeoverOptions,
     /// Whether to only check it, and return the plan.
     #[serde(default)]
     pub dry_run: bool,

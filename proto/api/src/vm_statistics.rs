@@ -9,7 +9,7 @@ use super::vms::vm_resource;
 use super::{Listed, Method, Operation, Restricted};
 
 /// Lists the statistics of libvirt VMs, which their nodes read every 15 seconds. The VMs of a node
-/// that does not answer, or has version 0.3 or older, are left out.
+/// that does not answer are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListVmStatistics {

@@ -31,7 +31,7 @@ use relay::RELAY_BYTES_MAX;
 pub const ALPN_MEMBER: &[u8] = b"peerage/1";
 
 /// The ALPN protocol ID of a connection between members that carries one bulk transfer.
-pub const ALPN_BULK: &[u8] = b"peerage-bulk/1";
+pub const ALPN_BULK: &[u8] = b"peerage-bulk/2";
 
 /// The ALPN protocol ID for joining, and for the connection that the contacted member makes back to
 /// the joining node.
@@ -400,9 +400,9 @@ pub enum StreamKind {
     Challenge,
     /// Bidirectional: a `peerage_model::guests::GuestRpcRequest` about guests.
     Guests,
-    /// One message of the gossip about host resources. Version 0.1 refuses it.
+    /// One message of the gossip about host resources.
     Resources,
-    /// A request to keep or return the copy of a node's recent tasks. Version 0.1 refuses it.
+    /// A request to keep or return the copy of a node's recent tasks.
     Tasks,
 }
 

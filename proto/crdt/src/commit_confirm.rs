@@ -59,7 +59,6 @@ impl Replica {
     }
 
     /// Returns the trials that determine a field's value.
-    #[doc(hidden)]
     pub fn pending_trials(&self) -> Vec<SignedChange> {
         let paths: BTreeSet<&Path> = self.trials.deadlines.values().collect();
         let documents = paths.into_iter().filter_map(|path| self.document(path));

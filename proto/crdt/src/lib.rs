@@ -20,7 +20,6 @@ mod commit_tests;
 mod content_diff;
 pub mod document;
 mod document_copy;
-#[doc(hidden)]
 pub mod epoch;
 mod equivocation;
 #[cfg(test)]

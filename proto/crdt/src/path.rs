@@ -123,7 +123,6 @@ impl Path {
     }
 
     /// Returns the path of a member's record.
-    #[doc(hidden)]
     pub fn of_member(id: &NodeId) -> Self {
         format!("@member/{id}").parse().expect("an id in hex is a well-formed part of a path")
     }

@@ -103,7 +103,6 @@ pub enum ProviderDataError {
 
 impl ProviderDataError {
     /// Returns the variable to correct, or the first of the alternatives.
-    #[doc(hidden)]
     pub fn variable(&self) -> &str {
         match self {
             Self::Missing { variables, .. } => {

@@ -81,7 +81,6 @@ impl HybridClock {
 
     /// Starts over, as a restart does, if the wall clock was far ahead and has been corrected.
     /// Otherwise every later timestamp would be in the future, and would win every conflict.
-    #[doc(hidden)]
     pub fn reset_if_in_future(&mut self, now: Now) {
         if is_in_future(self.last.wall_ms(), now.wall_ms) {
             self.last = Hlc::ZERO;

@@ -20,7 +20,6 @@ pub struct WebRequest {
 
 impl WebRequest {
     /// Creates a POST request with a body of the given media type.
-    #[doc(hidden)]
     pub fn post(url: String, media_type: &str, body: String) -> Self {
         let headers = vec![("content-type".to_owned(), media_type.to_owned())];
         Self { method: "POST".into(), url, headers, body, is_compressed: false, is_verified: true }

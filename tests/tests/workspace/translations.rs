@@ -154,10 +154,12 @@ mod system {
             }
         }
         let release = binary::LATEST_RELEASE;
-        let released = BTreeMap::from_iter(catalog_paths().iter().flat_map(|path| {
+        // What the release kept for still older ones is not among its own messages.
+        let own = catalog_paths().into_iter().filter(|path| !path.ends_with("released.po"));
+        let released = BTreeMap::from_iter(own.flat_map(|path| {
             let object = format!("{release}:{}", path.display());
             let output = Command::new("git").args(["show", &object]).current_dir(root).output();
-            parse_catalog(&String::from_utf8(output.unwrap().stdout).unwrap(), path)
+            parse_catalog(&String::from_utf8(output.unwrap().stdout).unwrap(), &path)
         }));
         assert!(!released.is_empty(), "the git history lacks {release}");
         let is_lost = |(message, translation): &(&String, &Option<String>)| {

@@ -27,7 +27,6 @@ impl HelperClient {
     ///
     /// # Errors
     /// [`GuestError::NotAllowed`], or any error of the engine.
-    #[doc(hidden)]
     pub async fn perform(
         &self,
         operation: &GuestOperation,
@@ -46,7 +45,6 @@ impl HelperClient {
     ///
     /// # Errors
     /// The helper refuses it. An error of the engine arrives on the socket instead.
-    #[doc(hidden)]
     pub async fn open_console(
         &self,
         target: ConsoleTarget,
@@ -60,7 +58,6 @@ impl HelperClient {
     ///
     /// # Errors
     /// The helper refuses.
-    #[doc(hidden)]
     pub async fn start_address_observer(&self) -> Result<UnixStream, GuestError> {
         self.request_socket(&GuestRequest::ObserveAddresses, "vms").await
     }

@@ -37,7 +37,6 @@ impl HelperClient {
     ///
     /// # Errors
     /// The helper refuses. An error of the request arrives as an event instead.
-    #[doc(hidden)]
     pub async fn start_vm_worker(
         &self,
         request: VmRequest,

@@ -78,14 +78,6 @@ pub(super) fn reconcile(
     Ok(report)
 }
 
-/// Applies a plan and saves it at once, for an agent of 8b12463e.
-pub(super) fn apply_and_confirm(plan: Plan, state_dir: &Path) -> Result<Problems, String> {
-    let request = NetworkRequest { plan, members: BTreeSet::new(), action: NetworkAction::Apply };
-    let report = reconcile(&request, state_dir)?;
-    reconcile(&NetworkRequest { action: NetworkAction::Confirm, ..request }, state_dir)?;
-    Ok(problems_and_refusals(report))
-}
-
 /// Applies the plan that was confirmed last.
 pub(super) fn restore(state_dir: &Path) -> Result<Problems, String> {
     let _lock = lock(state_dir)?;

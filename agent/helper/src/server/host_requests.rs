@@ -37,7 +37,6 @@ impl HelperServer {
             allowlist.storage.as_ref().filter(|storage| storage.allows_type(type_name))
         };
         match request {
-            HostRequest::CheckNetwork if allowlist.network.is_some() => Ok(HostResponse::Allowed),
             HostRequest::CheckStorageType(name) if storage_of(&name).is_some() => {
                 Ok(HostResponse::Allowed)
             }
@@ -62,7 +61,8 @@ impl HelperServer {
                 let editor = AllowlistEditor::open(&self.allowlist_path)
                     .map_err(|error| error.to_string())?;
                 Ok(HostResponse::Capabilities(
-                    Capability::all()
+                    Capability::ALL
+                        .into_iter()
                         .map(|capability| {
                             (capability.name().to_owned(), editor.status(capability).allowed)
                         })
@@ -98,15 +98,6 @@ impl HelperServer {
             HostRequest::CheckDisksWithCounters if allowlist.disks.is_some() => {
                 let _lock = self.lock_resource("disks".to_owned()).await;
                 HostTask::CheckDisks.run().await
-            }
-            HostRequest::ApplyNetwork(plan) if allowlist.network.is_some() => {
-                let _lock = self.lock_resource("network".to_owned()).await;
-                if has_hung_up(stream) {
-                    return Err("network: the requesting agent has disconnected".to_owned());
-                }
-                HostTask::Network { plan, state_dir: network::state_dir(&self.allowlist_path) }
-                    .run()
-                    .await
             }
             HostRequest::ReconcileNetwork(request) if allowlist.network.is_some() => {
                 let _lock = self.lock_resource("network".to_owned()).await;

@@ -30,17 +30,17 @@ fn deny(host: &TestHelper, capabilities: &[Capability]) -> String {
 async fn allow_and_deny_are_idempotent_and_keep_comments() {
     let shipped = include_str!("../../../../deploy/helper.toml");
     let host = TestHelper::with_allowlist(shipped);
-    let allowed = allow(&host, &Vec::from_iter(Capability::all()));
+    let allowed = allow(&host, &Vec::from_iter(Capability::ALL.into_iter()));
     assert!(allowed.starts_with(shipped), "{allowed}");
-    for status in Capability::all().map(|capability| open(&host).status(capability)) {
+    for status in Capability::ALL.into_iter().map(|capability| open(&host).status(capability)) {
         assert!(status.allowed && !status.limited, "{status:?}");
     }
     assert_eq!(open(&host).status(Capability::Storage).types.len(), 11);
-    assert_eq!(allow(&host, &Vec::from_iter(Capability::all())), allowed);
-    let denied = deny(&host, &Vec::from_iter(Capability::all()));
+    assert_eq!(allow(&host, &Vec::from_iter(Capability::ALL.into_iter())), allowed);
+    let denied = deny(&host, &Vec::from_iter(Capability::ALL.into_iter()));
     assert!(denied.parse::<toml::Table>().unwrap().is_empty(), "{denied}");
-    assert_eq!(deny(&host, &Vec::from_iter(Capability::all())), denied);
-    assert_eq!(allow(&host, &Vec::from_iter(Capability::all())), allowed);
+    assert_eq!(deny(&host, &Vec::from_iter(Capability::ALL.into_iter())), denied);
+    assert_eq!(allow(&host, &Vec::from_iter(Capability::ALL.into_iter())), allowed);
 }
 
 #[tokio::test]

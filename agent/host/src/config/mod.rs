@@ -483,7 +483,6 @@ impl Config {
     ///
     /// # Errors
     /// It is no longer valid.
-    #[doc(hidden)]
     pub fn pending_keys(&self) -> Result<Vec<&'static str>, ConfigError> {
         Ok(self.keys_needing_restart(&Self::load(&self.sources.0, &self.sources.1)?))
     }
@@ -522,7 +521,6 @@ impl Config {
     }
 
     /// Returns the directory of xterm.js and noVNC.
-    #[doc(hidden)]
     pub fn web_libraries(&self) -> &Path {
         &self.web_libraries
     }

@@ -183,7 +183,6 @@ impl Router {
     }
 
     /// Registers a queue of size `capacity` for bulk connections.
-    #[doc(hidden)]
     pub fn bulk_connections(&mut self, capacity: usize) -> mpsc::Receiver<BulkConnection> {
         let (sender, receiver) = mpsc::channel(capacity);
         self.bulk = Some(sender);

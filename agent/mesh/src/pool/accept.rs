@@ -21,7 +21,7 @@ use crate::wire::endpoint::{
     AcceptConfig, RECEIVE_WINDOW_BYTES, SESSIONS_PER_PEER_MAX, STREAMS_IN_PER_PEER_MAX,
 };
 use crate::wire::hello::{HELLO_TIMEOUT, HelloError, accept_hello};
-use crate::wire::tls::{self, ALPN_BULK_TCP};
+use crate::wire::tls;
 
 /// Maximum total number of connections, including non-members.
 const CONNECTIONS_MAX: usize = 8192;
@@ -95,7 +95,7 @@ async fn complete_inbound_handshake(
         return connection.close(CloseCode::Protocol.number().into(), b"no key was shown");
     };
     match tls::negotiated_alpn(&connection).as_deref() {
-        Some(ALPN_MEMBER | ALPN_BULK | ALPN_BULK_TCP) => {
+        Some(ALPN_MEMBER | ALPN_BULK) => {
             accept_member(&pool, connection, peer, permit, &guard).await
         }
         Some(ALPN_JOIN) => {
@@ -138,7 +138,7 @@ async fn accept_member(
         guard.mark_authenticated();
     }
     let alpn = tls::negotiated_alpn(&connection);
-    let is_bulk = matches!(alpn.as_deref(), Some(ALPN_BULK | ALPN_BULK_TCP));
+    let is_bulk = alpn.as_deref() == Some(ALPN_BULK);
     match hello_result {
         Ok(_) if is_bulk => match pool.bulk_connection(peer, connection) {
             Ok(bulk) => pool.router.enqueue_bulk(bulk),

@@ -27,10 +27,6 @@ use rustls::{
     PeerIncompatible, SignatureScheme,
 };
 
-/// The ALPN protocol ID of a bulk connection whose data streams begin with the negotiation of TCP.
-/// It is otherwise [`ALPN_BULK`], to which either end falls back.
-pub(crate) const ALPN_BULK_TCP: &[u8] = b"peerage-bulk/2";
-
 /// DER prefix of an Ed25519 SubjectPublicKeyInfo (RFC 8410).
 const SPKI_PREFIX: [u8; 12] =
     [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -81,8 +77,7 @@ impl Identity {
     pub(crate) fn server_config(&self) -> Result<QuicServerConfig, Error> {
         let mut config = self.tcp_server_config()?;
         // The server's order decides.
-        config.alpn_protocols =
-            [ALPN_MEMBER, ALPN_JOIN, ALPN_BULK_TCP, ALPN_BULK].map(<[u8]>::to_vec).to_vec();
+        config.alpn_protocols = [ALPN_MEMBER, ALPN_JOIN, ALPN_BULK].map(<[u8]>::to_vec).to_vec();
         QuicServerConfig::try_from(config).map_err(|e| Error::General(e.to_string()))
     }
 
@@ -108,9 +103,6 @@ impl Identity {
         let key_mismatch = Arc::new(OnceLock::new());
         let mut config = self.pinned_client_config(expected, key_mismatch.clone())?;
         config.alpn_protocols = vec![alpn.to_vec()];
-        if alpn == ALPN_BULK {
-            config.alpn_protocols.push(ALPN_BULK_TCP.to_vec());
-        }
         let config =
             QuicClientConfig::try_from(config).map_err(|e| Error::General(e.to_string()))?;
         Ok((config, key_mismatch))

@@ -25,18 +25,6 @@ pub struct ClusterRestorePlan {
 }
 
 impl Backup {
-    /// Returns the backup's settings and permissions as edits for a new cluster whose only member
-    /// is this node. This node inherits the permissions of the old member with the same id, or else
-    /// with the same name.
-    pub fn restore_plan(
-        &self,
-        me: NodeId,
-        name: &str,
-        audit_stamp: &AuditStamp,
-    ) -> ClusterRestorePlan {
-        self.plan(me, name, audit_stamp, ResealedSecrets::default())
-    }
-
     /// Returns whether a restore keeps the losing edits of conflicts. It does for format 0, where a
     /// restore is the only way to upgrade.
     pub(super) fn restores_conflicts(&self) -> bool {
@@ -74,7 +62,7 @@ impl Backup {
             }
         }
         let resealed = |path: &_, field: &_| secrets.value(path, field).cloned();
-        edits.extend(approval::export_resealed_approval_records(&self.replica, resealed));
+        edits.extend(approval::export_approval_records(&self.replica, resealed));
         edits.extend(secrets.records);
         let conflicts = self.replica.conflicts().filter(|_| !self.restores_conflicts());
         let lost = conflicts.map(|(path, conflicts)| {

@@ -74,7 +74,6 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError`].
-    #[doc(hidden)]
     pub async fn back_up_encrypted_with_report(
         &self,
         actor: &Actor,

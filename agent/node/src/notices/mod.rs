@@ -65,7 +65,6 @@ impl Notices {
     /// Like [`Notices::set`], with a message and its hint, for a topic that several sources raise.
     /// The notice shows the first
     /// source by name, and lasts while any has a problem. The start of each problem is an event.
-    #[doc(hidden)]
     pub fn set_part(&self, topic: NoticeTopic, source: &'static str, state: Option<(&str, &str)>) {
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         let first =

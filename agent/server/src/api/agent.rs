@@ -154,7 +154,6 @@ impl Agent {
     }
 
     /// Adds the configuration with which the agent has started.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_config(self, config: Config) -> Self {
         let config = Some(Arc::new(config));
@@ -167,13 +166,11 @@ impl Agent {
     }
 
     /// Returns the service for this node's VMs and images.
-    #[doc(hidden)]
     pub fn vms(&self) -> &Vms {
         &self.vms
     }
 
     /// Returns the node's job service.
-    #[doc(hidden)]
     pub fn jobs(&self) -> &Jobs {
         self.guests.jobs()
     }

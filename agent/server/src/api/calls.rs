@@ -289,7 +289,7 @@ fn explain_missing_route(error: ApiError, name: &str) -> ApiError {
 }
 
 fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> ApiError {
-    ApiError::new(code, format!("the answer of {name} cannot be read: {error}")).into()
+    ApiError::new(code, format!("the answer of {name} cannot be read: {error}"))
 }
 
 fn just_joined_error() -> ApiError {
@@ -361,7 +361,6 @@ impl IncomingCall {
     }
 
     /// Declines the call by resetting the stream with the code `why`.
-    #[doc(hidden)]
     pub fn decline(self, why: StreamCode) {
         let Session { mut send, mut recv, .. } = self.0;
         let code = why.number();

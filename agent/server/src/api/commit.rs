@@ -62,7 +62,7 @@ pub(super) async fn commit_boxed(
     if wait.needed(member_count) > member_count.max(1) {
         let message =
             format!("the cluster has {member_count} nodes, so a write cannot wait for {wait}");
-        return Err(ApiError::new(ErrorCode::BadRequest, message).into());
+        return Err(ApiError::new(ErrorCode::BadRequest, message));
     }
     let actor = visibility.caller.actor();
     let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
@@ -78,9 +78,7 @@ pub(super) async fn commit_boxed(
     let ((), AcknowledgedWrite { mut written, receipts }) =
         transacted.map_err(|error| match error {
             TransactionError::Decided(error) => error,
-            TransactionError::Failed(failure) => {
-                ApiError::from(visibility.redacted_write_error(failure))
-            }
+            TransactionError::Failed(failure) => visibility.redacted_write_error(failure),
         })?;
     let has_changes = written.iter().any(|written| written.change.is_some());
     written.retain(|written| !written.path.is_reserved());

@@ -73,7 +73,6 @@ impl Serve<OpenNodeShell> for Agent {
 
 impl Agent {
     /// Returns the directory in which the web UI first looks for xterm.js and noVNC.
-    #[doc(hidden)]
     pub fn console_library_dir(&self) -> &Path {
         self.config.as_ref().map_or(Path::new(WEB_LIBRARIES), |config| config.web_libraries())
     }

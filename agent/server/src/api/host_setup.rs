@@ -69,7 +69,6 @@ impl Serve<RegisterHost> for Agent {
 impl Agent {
     /// Registers the chosen parts whenever the node enters a cluster, and merges concurrent
     /// registrations. Runs as long as the agent.
-    #[doc(hidden)]
     pub async fn run_host_registration(self) {
         match self.read_choice().await {
             Ok(choice) => drop(self.host_choice.send_replace(choice)),

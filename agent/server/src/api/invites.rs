@@ -63,13 +63,11 @@ async fn create_invite(
     let roster = membership.roster();
     if let Some(why) = members::local_unaccepted_reason(&membership.me, &roster) {
         let message = format!("this node may not admit other nodes yet: {why}");
-        return Err(ApiError::new(ErrorCode::Refused, message)
-            .hint(format!(
-                "create the Join Information on another member, or accept this node there with \
+        return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
+            "create the Join Information on another member, or accept this node there with \
                  `peerage node accept {}`",
-                node.name()
-            ))
-            .into());
+            node.name()
+        )));
     }
     let now_ms = node.now().wall_ms;
     let secret = Secret::new(rand::random());

@@ -50,5 +50,5 @@ pub(super) fn check_network(
     if is_visible && written.contains_key(&conflict.document) {
         return Err(ApiError { field: conflict.field, ..error });
     }
-    Err(error.into())
+    Err(error)
 }

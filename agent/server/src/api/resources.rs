@@ -158,7 +158,6 @@ impl Serve<GetGuestHistory> for Agent {
 
 impl Agent {
     /// Returns the cluster's usage in steps of seconds, while its last hour is almost empty.
-    #[doc(hidden)]
     pub fn young_cluster_history(&self) -> Option<UsageHistory> {
         self.resources.young_cluster_history()
     }

@@ -34,7 +34,7 @@ impl Serve<ListSections> for Agent {
 }
 
 /// Describes a section. The description of each type and field without effect ends in
-/// "(stored only)". The released API types have no flag for that, so programs find the marks in
+/// "(stored only)". Programs find the marks in
 /// the JSON Schema, as the annotation `x-stored-only`: the names of the `types`, and of the `fields`
 /// for each type, or for `""` in a section without types.
 pub fn describe_section(section: &'static Section) -> SectionInfo {

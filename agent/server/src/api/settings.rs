@@ -246,7 +246,7 @@ async fn set_fields(
         Ok(with_network_records(edits, replica, views, &underlay))
     };
     let outcome = commit_boxed(node, visibility, wait, timeout, Box::new(decide)).await?;
-    Ok(single_write_outcome(outcome)?)
+    single_write_outcome(outcome)
 }
 
 impl Agent {
@@ -277,8 +277,7 @@ async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica
         return Err(ApiError::new(
             ErrorCode::BadRequest,
             "specify at least one field to set or unset",
-        )
-        .into());
+        ));
     }
     let until_ms = try_for
         .map(parse_trial_duration)
@@ -290,7 +289,7 @@ async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica
         let field = Field::named(&name).map_err(|e| bad_name_error(&e))?;
         if edit.set.contains_key(&field) {
             let message = format!("{field} cannot be both set and unset");
-            return Err(ApiError::new(ErrorCode::BadRequest, message).into());
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
         edit.unset.insert(field);
     }

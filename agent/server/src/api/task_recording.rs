@@ -63,7 +63,6 @@ impl Agent {
     ///
     /// # Errors
     /// Any error of the authorization or of the operation.
-    #[doc(hidden)]
     pub async fn serve_form<O>(&self, caller: &Caller, request: O) -> ApiResult<Reply<O>>
     where
         O: Operation<Answer: ReplyShape>,

@@ -80,7 +80,7 @@ pub(super) fn prepare_edits(
             let is_hidden =
                 options.revert == RevertScope::Whole && !visibility.can_read(path.as_str());
             return Err(if is_hidden {
-                hidden_document_error().into()
+                hidden_document_error()
             } else {
                 validation_error(path, &violations)
             });
@@ -92,14 +92,14 @@ pub(super) fn prepare_edits(
             && !before.is_empty()
             && let Some(left) = referrers.get(path.as_str())
         {
-            return Err(still_referenced_error(path, left, visibility).into());
+            return Err(still_referenced_error(path, left, visibility));
         }
     }
     if options.revert != RevertScope::Whole {
         check_network(replica, &after, visibility)?;
         check_custom_schemas(replica, &edits, options.all_secret)?;
     }
-    Ok(secrets::encrypt_secrets(replica, edits, options)?)
+    secrets::encrypt_secrets(replica, edits, options)
 }
 
 /// Returns all documents that refer to `path`, directly or transitively.
@@ -217,9 +217,7 @@ fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Ap
                     "{path}: a schema cannot be secret, because the nodes \
                      validate documents with it"
                 );
-                return Err(ApiError::new(ErrorCode::BadRequest, message)
-                    .hint("omit `--secret`")
-                    .into());
+                return Err(ApiError::new(ErrorCode::BadRequest, message).hint("omit `--secret`"));
             }
             let violations = settings::schema_violations(schema);
             if !violations.is_empty() {

@@ -28,16 +28,12 @@ mod web;
 mod write_timeout;
 
 pub use connections::serve;
-#[doc(hidden)]
 pub use file::file_download_response;
 pub use forward::serve_calls;
-#[doc(hidden)]
 pub use identify::{cookie_value, expired_session_cookie, session_cookie};
-#[doc(hidden)]
 pub use json::error_response;
-#[doc(hidden)]
 pub use request::require_caller;
 pub use router::router;
 pub use security_headers::{ConsolePage, with_security_layers};
 pub use socket::{BindError, Socket};
-pub use web::{Web, bind_web, serve_web, serve_web_with_proxy_networks};
+pub use web::{Web, bind_web, serve_web};

@@ -115,7 +115,7 @@ impl RouterState {
         let operation = decode_and_authorize::<O>(fields, requester)?;
         let ready = O::Answer::acquire_permit::<O>(&self.limits, requester.limiter_key).await?;
         let reply = self.agent.serve_and_record(&requester.caller, operation).await?;
-        Ok(O::Answer::build_response::<O>(&self.limits, requester, ready, reply).await?)
+        O::Answer::build_response::<O>(&self.limits, requester, ready, reply).await
     }
 }
 

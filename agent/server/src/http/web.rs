@@ -84,13 +84,8 @@ pub struct Web {
 }
 
 /// Serves the router over HTTPS until `shutdown`, then gives in-flight requests up to five seconds
-/// to finish.
-pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
-    serve_web_with_proxy_networks(web, Vec::new(), router, shutdown).await;
-}
-
-/// Like [`serve_web`], and also trusts each address in `networks` as a proxy.
-pub async fn serve_web_with_proxy_networks(
+/// to finish. Each address in `networks` is trusted as a proxy.
+pub async fn serve_web(
     web: Web,
     networks: Vec<IpNet>,
     router: Router,

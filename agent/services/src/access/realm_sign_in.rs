@@ -137,7 +137,6 @@ impl SignIn {
     ///
     /// # Errors
     /// [`SignInError`].
-    #[doc(hidden)]
     pub async fn authorization_url(&self, flow: &Flow) -> Result<String, SignInError> {
         let realm = self.oidc_realm(&flow.realm)?;
         let state = self.realms().state(&realm);
@@ -154,7 +153,6 @@ impl SignIn {
     ///
     /// # Errors
     /// [`SignInError`].
-    #[doc(hidden)]
     pub async fn by_callback(
         &self,
         flow: &Flow,

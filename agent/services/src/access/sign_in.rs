@@ -120,7 +120,6 @@ impl SignIn {
     }
 
     /// Returns the service that talks to the providers of realms.
-    #[doc(hidden)]
     pub fn realms(&self) -> &RealmService {
         &self.0.realms
     }
@@ -237,7 +236,6 @@ impl SignIn {
     }
 
     /// Counts a request for a link, and returns whether it is within the caller's rate limit.
-    #[doc(hidden)]
     pub fn admit_link_request(&self, caller: &Caller) -> bool {
         let Caller::Process(process) = caller else { return true };
         lock_ignoring_poison(&self.0.links).admit(process.uid, self.0.node.now().mono)

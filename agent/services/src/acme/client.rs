@@ -77,7 +77,6 @@ impl Client {
     }
 
     /// Like [`open`](Self::open), but distinguishes a server that is not trusted.
-    #[doc(hidden)]
     pub async fn connect(session: Session, url: &str, key: AccountKey) -> Result<Self, OpenError> {
         let directory = Directory::default();
         let mut client = Self { directory, key, account: None, session, nonce: None };

@@ -188,7 +188,6 @@ impl Programs {
 
     /// Connects to the server of each notification target that `is_wanted`, and sends nothing. Returns
     /// those that fail, with the reason.
-    #[doc(hidden)]
     pub async fn unreachable_targets(
         &self,
         is_wanted: impl Fn(&Path) -> bool,
@@ -245,7 +244,6 @@ impl Programs {
     }
 
     /// Returns the names of the devices that the network settings create or use on this host.
-    #[doc(hidden)]
     pub fn network_devices(&self) -> BTreeSet<String> {
         self.network(NetworkConsumer::devices).unwrap_or_default()
     }

@@ -64,7 +64,7 @@ pub(super) async fn apply_section(
         let unfit = "the document is invalid for its section, so the host was not changed";
         return if last.is_some() { Err(unfit.to_owned()) } else { Ok(ConsumerStatus::Off(None)) };
     }
-    let texts = kind.render_files_keeping_v0_1(&documents, &members, &legacy);
+    let texts = kind.render_files(&documents, &members, &legacy);
     let Some(texts) = texts.filter(|texts| last.is_some() || !texts.is_empty()) else {
         return Ok(ConsumerStatus::Off(None));
     };

@@ -43,15 +43,6 @@ pub(crate) struct RefusedRecipient {
 }
 
 impl Egress {
-    /// Sends a mail through an SMTP server.
-    ///
-    /// # Errors
-    /// The server is unreachable or untrusted, or rejects the user or the mail. The error includes
-    /// the server's reply. It is no error if the server accepts only some of the recipients.
-    pub async fn send_mail(&self, to: &Smtp, mail: &Message) -> Result<(), String> {
-        self.deliver_mail(to, mail).await.map(drop).map_err(|error| error.why)
-    }
-
     /// Like [`send_mail`](Self::send_mail), and returns the recipients that did not get the mail.
     pub(crate) async fn deliver_mail(
         &self,

@@ -188,7 +188,6 @@ impl Drains {
     }
 
     /// Like [`drain`](Self::drain), but in the background and not as part of a rollout.
-    #[doc(hidden)]
     pub fn start_drain(
         self: &Arc<Self>,
         drain: Drain,
@@ -341,7 +340,6 @@ impl Drains {
     }
 
     /// Like [`resume`](Self::resume), but in the background and not as part of a rollout.
-    #[doc(hidden)]
     pub fn start_resume(
         self: &Arc<Self>,
         drain: Drain,

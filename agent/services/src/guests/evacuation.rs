@@ -82,7 +82,6 @@ impl Departure {
 
 impl Guests {
     /// Changes the plan of a drain so that it migrates VMs. Returns the keys of the VMs that move.
-    #[doc(hidden)]
     pub async fn plan_departures(
         &self,
         membership: &Membership,
@@ -96,7 +95,6 @@ impl Guests {
 
     /// Changes the plan of a drain to say which guests may migrate. Skips the migration checks,
     /// because they are slow.
-    #[doc(hidden)]
     pub fn mark_departures(&self, membership: &Membership, plan: &mut DrainReport) {
         let Some(evacuation) = self.drains.evacuation(self, membership) else { return };
         for step in &mut plan.steps {
@@ -112,7 +110,6 @@ impl Guests {
     }
 
     /// Returns the steps of a resume for the guests that the drain has migrated.
-    #[doc(hidden)]
     pub async fn plan_returns(&self, membership: &Membership, migrates: bool) -> Vec<DrainStep> {
         let Some(evacuation) = self.drains.evacuation(self, membership) else { return Vec::new() };
         evacuation.plan_returns(migrates).await

@@ -47,7 +47,6 @@ impl Guests {
     }
 
     /// Waits briefly for a guest that this node does not list yet.
-    #[doc(hidden)]
     pub async fn wait_until_listed(&self, key: &GuestKey) {
         let is_listed = |inventory: &Inventory| inventory.guest(key).is_some();
         if !is_listed(&self.local_guests.borrow().inventory) {

@@ -95,7 +95,6 @@ pub struct Guests {
     /// Drains and resumes this node.
     pub drains: Arc<Drains>,
     /// The addresses that this node's VMs show in their traffic.
-    #[doc(hidden)]
     pub observed_addresses: ObservedAddresses,
 }
 
@@ -184,7 +183,6 @@ impl Guests {
     }
 
     /// Returns the node's job service.
-    #[doc(hidden)]
     pub fn jobs(&self) -> &Jobs {
         &self.jobs
     }
@@ -315,7 +313,6 @@ impl Guests {
     }
 
     /// Returns the statistics of this node's libvirt VMs. Waits up to a second for new ones.
-    #[doc(hidden)]
     pub async fn fetch_vm_statistics(&self) -> Vec<VmStatistics> {
         if !self.inventory().guests.iter().any(|guest| guest.engine == Engine::Libvirt) {
             return Vec::new();

@@ -37,7 +37,6 @@ impl Guests {
     ///
     /// # Errors
     /// There is no such guest, or root does not allow consoles.
-    #[doc(hidden)]
     pub async fn list_consoles(&self, guest: &GuestKey) -> Result<Vec<GuestConsole>, ApiError> {
         let (guest, site) = self.find_local(guest).await?;
         if ConsoleKind::offered_by(guest.engine, guest.kind).is_empty() {
@@ -61,7 +60,6 @@ impl Guests {
     ///
     /// # Errors
     /// There is no such guest or console, or the guest does not run.
-    #[doc(hidden)]
     pub async fn find_console(
         &self,
         guest: &GuestKey,
@@ -94,7 +92,6 @@ impl Guests {
     ///
     /// # Errors
     /// There is no such guest.
-    #[doc(hidden)]
     pub async fn local_guest(&self, key: &GuestKey) -> Result<Guest, ApiError> {
         self.find_local(key).await.map(|(guest, _)| guest)
     }

@@ -217,7 +217,6 @@ impl Power {
     ///
     /// # Errors
     /// If the guest does not exist, the id was used for another action, or too many are running.
-    #[doc(hidden)]
     pub async fn start(
         self: &Arc<Self>,
         request: PowerRequest,

@@ -240,7 +240,6 @@ impl Resources {
     }
 
     /// Returns the latest statistics of this node's libvirt VMs.
-    #[doc(hidden)]
     pub fn vm_statistics(&self) -> Vec<VmStatistics> {
         self.0.guests.vm_statistics()
     }

@@ -119,7 +119,6 @@ impl Resources {
     }
 
     /// Returns the cluster's usage in steps of seconds, while its last hour is almost empty.
-    #[doc(hidden)]
     pub fn young_cluster_history(&self) -> Option<UsageHistory> {
         let cluster = self.0.node.membership()?.datacenter;
         let hour = self.history(Subject::Cluster(cluster), Range::Hour);

@@ -141,7 +141,6 @@ fn describe_pending(condition: &HostCondition) -> Option<String> {
 fn health_notices(membership: &Membership) -> Vec<String> {
     let notices = membership.notices.subscribe().borrow().clone();
     let topics = notices.active().map(|(topic, _)| topic);
-    // The baseline has kinds, because 0.3 may have recorded it before this step upgraded the node.
     topics
         .filter(|topic| HEALTH_NOTICES.contains(topic))
         .map(|topic| topic.kind().to_owned())

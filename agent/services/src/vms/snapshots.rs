@@ -28,20 +28,20 @@ impl Vms {
         let Guest { engine, name, .. } = guest;
         if !SNAPSHOT_ENGINES.contains(engine) {
             let message = format!("{engine} guests have no snapshots");
-            return Err(ApiError::new(ErrorCode::Refused, message).into());
+            return Err(ApiError::new(ErrorCode::Refused, message));
         }
 
         if let Some(id) = vm_id(guest) {
             let context = self.settings().await?.context();
             return match self.query(VmRequest::ListSnapshots(id), context).await? {
                 VmOutcome::Snapshots(list) => Ok(list),
-                _ => Err(unexpected_outcome().into()),
+                _ => Err(unexpected_outcome()),
             };
         }
 
         let outcome = self.0.guests.perform(&GuestOperation::ListSnapshots(guest.into())).await;
         let GuestOutcome::ListSnapshots(mut list) = outcome.map_err(engine_error)? else {
-            return Err(unexpected_outcome().into());
+            return Err(unexpected_outcome());
         };
         if guest.state.is_off() {
             list.memory_unavailable =

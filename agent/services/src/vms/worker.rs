@@ -181,7 +181,7 @@ impl Vms {
     /// # Errors
     /// The worker's error, or a timeout.
     pub async fn query_vm(&self, request: VmRequest, context: VmContext) -> ApiResult<VmDetails> {
-        Ok(into_vm(self.query(request, context).await?)?)
+        into_vm(self.query(request, context).await?)
     }
 
     /// Returns what root allows this kind of guest on this host.
@@ -195,7 +195,7 @@ impl Vms {
         };
         match self.query(request, context).await? {
             VmOutcome::Host(host) => Ok(host),
-            _ => Err(unexpected_outcome().into()),
+            _ => Err(unexpected_outcome()),
         }
     }
 
@@ -308,7 +308,7 @@ fn request_error(error: VmError) -> ApiError {
     }
     match error.field.clone() {
         Some(field) => vm_error(error).at(field),
-        None => vm_error(error).into(),
+        None => vm_error(error),
     }
 }
 

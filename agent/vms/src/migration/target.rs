@@ -63,7 +63,7 @@ pub(crate) fn receive(
     let host = TargetHost::new(worker, &offer)?;
     let mut arrival = plan_and_check(worker, &host, &offer);
     let lease_owner = check_failover(worker, &offer, &mut arrival);
-    let shared = shared_storages(&host, &offer.spec, &arrival);
+    let shared = shared_storages(&host, &offer.spec);
     let checks = arrival.checks.clone();
     link.send(&Message::Answer {
         newest_format: Some(NEWEST_FORMAT),
@@ -222,16 +222,11 @@ fn start_link(
 
 /// Returns the storages of a VM's disks and CD on which this host sees the source's probe, a
 /// marker that the source has just written to each of them.
-fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec, arrival: &Arrival) -> BTreeSet<String> {
+fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
     let disk_storages = spec.disks.iter().filter_map(|disk| disk.chain.volume.storage());
     let cd_storage = spec.cd_images().filter_map(|cd| cd.dir.storage.as_deref());
     let seen = disk_storages.chain(cd_storage).filter(|storage| host.sees_probe(storage));
-
-    // This host can know the storage of a disk that stays in place under another ID. A source of
-    // version 0.3 drops the disk's claim on its base unless it finds its own ID here.
-    let uncopied = spec.disks.iter().filter(|disk| !arrival.copied.contains(&disk.index));
-    let kept = uncopied.filter_map(|disk| disk.chain.volume.storage());
-    seen.chain(kept).map(str::to_owned).collect()
+    seen.map(str::to_owned).collect()
 }
 
 /// Checks that the VM's UUID, files and name are unused on this host, and that the host may have

@@ -55,7 +55,7 @@ const SOURCES: &[&str] = &[
 const ADVICE: &str = "A stored type has changed. Would an earlier release fail on a value, or lose \
     something by reading it and writing it back? If so, raise NEWEST_FORMAT in \
     proto/vm/src/format.rs, return the new number from `lowest_format` for those values only, and \
-    add a golden file. See docs/compatibility.md. In either case, then update \
+    add a golden file. See docs/formats.md. In either case, then update \
     agent/vms/src/tests/stored_types.txt.";
 
 #[test]

@@ -79,7 +79,7 @@ async fn run_remove_action(
         "remove-group" => view.call(RemoveGroup { group: id }).await.map(drop),
         "remove-role" => view.call(RemoveRole { role: id }).await.map(drop),
         "remove-realm" => view.call(RemoveRealm { realm: id }).await.map(drop),
-        _ => Err(unknown_form_error(action).into()),
+        _ => Err(unknown_form_error(action)),
     }
 }
 
@@ -113,7 +113,7 @@ async fn run_add_action(view: &View, action: &str, submitted: &SubmittedFields) 
             let rights = submitted.all_values_owned("rights");
             view.call(AddRole { name, comment, rights }).await.map(drop)
         }
-        _ => Err(unknown_form_error(action).into()),
+        _ => Err(unknown_form_error(action)),
     }
 }
 

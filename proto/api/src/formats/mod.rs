@@ -26,8 +26,11 @@ const METADATA_KEYS: &[&str] =
 /// A file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DocumentFileFormat {
+    /// JSON.
     Json,
+    /// TOML.
     Toml,
+    /// YAML.
     Yaml,
 }
 

@@ -62,7 +62,7 @@ impl Operation for PowerGuest {
 }
 
 /// Starts a power action in the background, and returns its task. The task's result is the response
-/// of `power`, which waits instead. Nodes of version 0.2 or older lack this route.
+/// of `power`, which waits instead.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StartPowerTask {
@@ -112,7 +112,7 @@ impl From<StartPowerTask> for PowerGuest {
 }
 
 /// Resets a running VM of libvirt or Proxmox VE, like the reset button of a computer. Unsaved data
-/// is lost, and pending changes stay pending. Nodes of version 0.3 or older lack this route.
+/// is lost, and pending changes stay pending.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResetGuest {

@@ -91,7 +91,6 @@ pub struct Guest {
 impl ListGuests {
     /// Returns a request whose result includes all guests that are
     /// [manageable](Guest::is_manageable).
-    #[doc(hidden)]
     pub fn of_manageable_engines() -> Self {
         Self { target: "engine:libvirt,incus".to_owned() }
     }
@@ -99,7 +98,6 @@ impl ListGuests {
 
 impl Guest {
     /// Returns whether it is a VM of libvirt, or a container that peerage has created.
-    #[doc(hidden)]
     pub fn is_manageable(&self) -> bool {
         self.engine.is_manageable(&self.key)
     }
@@ -146,7 +144,7 @@ impl Subject for Guest {
             Some(Key::Manager) => {
                 self.managed_by.as_ref().is_some_and(|manager| predicate(&manager.name))
             }
-            Some(Key::Version) => false,
+            Some(Key::Pool | Key::Version) => false,
             None => {
                 let keys = [Key::Name, Key::Address, Key::Image, Key::Tag];
                 keys.into_iter().any(|key| self.has(Some(key), predicate))

@@ -187,7 +187,7 @@ impl JobFilter {
             && run.selection == Some(job.selection_digest())
     }
 
-    /// Returns whether a filter has a term for pools, which version 0.3 cannot parse.
+    /// Returns whether a filter has a term for pools.
     pub fn uses_pools(&self) -> bool {
         self.target.uses_pools() || self.exclude.as_ref().is_some_and(Target::uses_pools)
     }

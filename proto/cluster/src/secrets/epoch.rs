@@ -112,7 +112,6 @@ impl<'r> Sealer<'r> {
     }
 
     /// Like [`Self::seal`], but the result never shows whether the value was stored before.
-    #[doc(hidden)]
     pub fn seal_with_current_key(
         &mut self,
         path: &Path,

@@ -87,7 +87,7 @@ pub struct VmBackup {
     pub origin: BackupOrigin,
     /// The size of its own files.
     pub size: ByteSize,
-    /// The size of each of its disks, by name. A node of version 0.3 reports none.
+    /// The size of each of its disks, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub disks: BTreeMap<String, ByteSize>,
     /// The paths in a container at which it had directories of its host, which the backup lacks.

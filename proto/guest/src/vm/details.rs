@@ -51,10 +51,10 @@ pub struct VmDetails {
     pub firmware: Firmware,
     /// Whether it has a TPM.
     pub tpm: bool,
-    /// Its hardware revision. Null if its node has version 0.3, whose VMs have revision 1.
+    /// Its hardware revision.
     #[serde(default)]
     pub hardware_revision: Option<u32>,
-    /// The other settings of its machine. A node of version 0.3 reports none.
+    /// The other settings of its machine.
     #[serde(default, deserialize_with = "HardwareSettings::deserialize_known")]
     pub hardware: HardwareSettings,
     /// Where SPICE listens, if root has adopted it with a port.
@@ -69,7 +69,7 @@ pub struct VmDetails {
     pub devices: Vec<DeviceDetails>,
     /// The image in its CD drive.
     pub iso: Option<String>,
-    /// Its CD drives, of which the first has `iso`. A node of version 0.3 reports none.
+    /// Its CD drives, of which the first has `iso`.
     #[serde(default)]
     pub cds: Vec<CdDetails>,
     /// The devices that it boots from, in order.
@@ -139,7 +139,7 @@ pub struct CdDetails {
     pub port: u8,
 }
 
-/// A disk of a VM. A node of version 0.3 reports nothing from `bus` on.
+/// A disk of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskDetails {
     /// Its name, such as `disk0`.
@@ -196,7 +196,7 @@ pub struct NicDetails {
     pub mac: String,
     /// The MTU that the card advertises to the guest.
     pub mtu: Option<u32>,
-    /// Its model. A node of version 0.3 reports nothing from here on.
+    /// Its model.
     #[serde(default)]
     pub model: Option<String>,
     /// The number of its queues.
@@ -278,7 +278,7 @@ pub struct VmHost {
     pub max_cores: u32,
     /// The CPU models that it can run.
     pub cpus: Vec<String>,
-    /// The machine types that it has. A node of version 0.3 reports none.
+    /// The machine types that it has.
     #[serde(default)]
     pub machines: Vec<String>,
     /// The storages that can hold disks.

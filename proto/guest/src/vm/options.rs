@@ -62,7 +62,7 @@ pub struct VmOptions {
     pub os: OsType,
     /// The firmware. The default is BIOS, or UEFI with Secure Boot for Windows.
     pub firmware: Option<Firmware>,
-    /// The hardware revision. The default is the newest. Nodes of version 0.3 can hold only 1.
+    /// The hardware revision. The default is the newest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hardware_revision: Option<u32>,
     /// The other settings of its machine.

@@ -163,13 +163,11 @@ impl Access {
     }
 
     /// Returns the realms, and the users' links to them.
-    #[doc(hidden)]
     pub fn realms(&self) -> &Realms {
         &self.realms
     }
 
     /// Returns the pools, and the guests in them.
-    #[doc(hidden)]
     pub fn pools(&self) -> &Pools {
         &self.pools
     }
@@ -226,7 +224,7 @@ impl Access {
                     record.map(|record| Group::from_record(id, record)),
                 );
             }
-            // The record of a built-in role is only for older nodes.
+            // Earlier releases stored a record for a built-in role.
             Subject::Role(id) if matches!(RoleRef::with_id(id), RoleRef::BuiltIn(_)) => {}
             Subject::Role(id) => {
                 insert_or_remove(
@@ -418,7 +416,6 @@ impl Access {
     }
 
     /// Whether a custom role from an earlier version has the name of this built-in role.
-    #[doc(hidden)]
     pub fn is_shadowed(&self, role: BuiltInRole) -> bool {
         self.role_named(role.name()) != Some(role.reference())
     }
@@ -448,7 +445,6 @@ impl Access {
     }
 
     /// Returns when a grant was created, in milliseconds since the Unix epoch.
-    #[doc(hidden)]
     pub fn grant_created_ms(replica: &Replica, id: GrantId) -> Option<u64> {
         read_record(replica, Subject::Grant(id))?.value(GRANT)?.get("at_ms")?.as_u64()
     }

@@ -434,7 +434,6 @@ impl Decision<'_> {
     }
 
     /// Whether a deny rule has refused the right, and not merely the lack of a grant.
-    #[doc(hidden)]
     pub fn is_by_deny_rule(&self) -> bool {
         matches!(self, Self::Refused(Refusal { cause: DenyReason::Forbidden(_), .. }))
     }

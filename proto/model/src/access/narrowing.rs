@@ -15,7 +15,6 @@ const LIST_FIELDS: [&str; 2] = ["in:", "may:"];
 
 impl Access {
     /// Returns whether `edits` can take access away. `self` is the state after them.
-    #[doc(hidden)]
     pub fn may_be_narrowed_by(&self, edits: &[(Path, Edit)]) -> bool {
         edits.iter().any(|(path, edit)| !self.only_widens(path, edit))
     }

@@ -58,7 +58,6 @@ pub struct PoolChange<'a> {
 
 impl Access {
     /// Returns the pools of a guest of `node`.
-    #[doc(hidden)]
     pub fn pools_of(&self, node: NodeId, engine: Engine, key: &str) -> GuestPools {
         let mut choices = BTreeSet::new();
         for entry in self.pool_entries_of(node, engine, key) {
@@ -73,7 +72,6 @@ impl Access {
 
     /// Returns the edits that put a guest into a pool, or into none. They overwrite each entry that
     /// it has, so that they conflict with any concurrent move, even one on another of its hosts.
-    #[doc(hidden)]
     pub fn move_guest_edits(
         &self,
         node: NodeId,
@@ -85,7 +83,6 @@ impl Access {
 
     /// Returns the edits that take a removed guest out of its pool. The pool's deny rules keep
     /// applying, because they still hide the guest's tasks and backups.
-    #[doc(hidden)]
     pub fn removed_guest_edits(&self, node: NodeId, guest: &GuestKey) -> Vec<(Path, Edit)> {
         let mut choices = BTreeSet::from([None]);
         for pool in self.pools_of(node, guest.engine, &guest.key).maybe {
@@ -98,7 +95,6 @@ impl Access {
 
     /// Returns the edits after which the deny rules of these pools apply to a guest, and their grants
     /// do not.
-    #[doc(hidden)]
     pub fn deny_through_pool_edits(
         &self,
         node: NodeId,
@@ -115,14 +111,12 @@ impl Access {
     }
 
     /// Returns whether a deny rule applies to the guests of a pool because they are in it.
-    #[doc(hidden)]
     pub fn has_deny_rule_through(&self, pool: PoolId) -> bool {
         self.grants().any(|rule| rule.forbid && rule.place.reaches_pool(pool, rule.propagate))
     }
 
     /// Compares the rules on a guest with those that it would have in `pool`, or in none. A suspended
     /// rule counts, because it is going to return.
-    #[doc(hidden)]
     pub fn pool_change(
         &self,
         before: &GuestPools,

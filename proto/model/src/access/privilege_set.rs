@@ -17,13 +17,11 @@ impl PrivilegeSet {
     pub const ALL: Self = Self((1 << Privilege::COUNT) - 1);
 
     /// Returns the set of these privileges.
-    #[doc(hidden)]
     pub fn of(privileges: impl IntoIterator<Item = Privilege>) -> Self {
         Self(privileges.into_iter().fold(0, |bits, privilege| bits | bit_mask(privilege)))
     }
 
     /// Whether the set has this privilege.
-    #[doc(hidden)]
     pub fn contains(self, privilege: Privilege) -> bool {
         self.0 & bit_mask(privilege) != 0
     }
@@ -34,7 +32,6 @@ impl PrivilegeSet {
     }
 
     /// Iterates over the privileges, in the order of their table.
-    #[doc(hidden)]
     pub fn members(self) -> impl Iterator<Item = Privilege> {
         Privilege::all().filter(move |privilege| self.contains(*privilege))
     }

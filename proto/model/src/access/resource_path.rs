@@ -130,7 +130,6 @@ impl ResourcePath {
     }
 
     /// Returns the node in the path, if any.
-    #[doc(hidden)]
     pub fn node(&self) -> Option<NodeId> {
         match self.id {
             Some(Id::Node(id)) => Some(id),
@@ -139,7 +138,6 @@ impl ResourcePath {
     }
 
     /// Returns the pool, if this is the path of one.
-    #[doc(hidden)]
     pub fn pool(&self) -> Option<PoolId> {
         match self.id {
             Some(Id::Pool(id)) => Some(id),
@@ -148,7 +146,6 @@ impl ResourcePath {
     }
 
     /// Whether this is `/pools`, or the path of one pool.
-    #[doc(hidden)]
     pub fn is_of_pools(&self) -> bool {
         self.pool().is_some() || &*self.text == POOLS_PATH
     }
@@ -162,7 +159,6 @@ impl ResourcePath {
     }
 
     /// Returns the engine and the key, if this is the path of one guest.
-    #[doc(hidden)]
     pub fn guest(&self) -> Option<(Engine, &str)> {
         let segments: Vec<&str> = self.text.split('/').collect();
         let ["", "nodes", _, "guests", name, key] = segments[..] else { return None };
@@ -172,7 +168,6 @@ impl ResourcePath {
 
     /// Returns the UUID, if this is the path of one libvirt VM, or of a container that peerage has
     /// created.
-    #[doc(hidden)]
     pub fn vm_uuid(&self) -> Option<&str> {
         let (engine, key) = self.guest()?;
         engine.is_manageable(key).then_some(key)

@@ -139,13 +139,8 @@ fn approved_prefix_bindings(replica: &Replica, path: &Path) -> BTreeMap<Binding,
 
 /// Returns approval records for all approved documents, so that they stay approved when the
 /// settings are copied to another replica.
-pub fn export_approval_records(replica: &Replica) -> Vec<(Path, Edit)> {
-    export_resealed_approval_records(replica, |_, _| None)
-}
-
-/// Like [`export_approval_records`], for a copy in which secrets are encrypted again. `resealed`
-/// returns the new ciphertext of a field's current value, if it has one.
-pub fn export_resealed_approval_records(
+/// `resealed` returns the new ciphertext of a field's current value, if the copy encrypts it again.
+pub fn export_approval_records(
     replica: &Replica,
     resealed: impl Fn(&Path, &Field) -> Option<Value>,
 ) -> Vec<(Path, Edit)> {

@@ -277,12 +277,17 @@ fn approval_replicates_and_ends_with_the_document() {
         json!(pending.destination),
         json!({"port": 6, "server": "rogue", "type": "influxdb"})
     );
-    assert!(export_approval_records(&pair.replicas[0]).is_empty(), "a copy must not approve it");
+    assert!(
+        export_approval_records(&pair.replicas[0], |_, _| None).is_empty(),
+        "a copy must not approve it"
+    );
 
     assert!(pair.commit_edits(0, User::Admin, vec![pending.approval_edit(5).unwrap()]));
     assert_eq!(approved_document_path(&pair.unsent[0][0]), Some(target_path()));
     pair.sync_replicas();
-    assert!(pair.is_approved(1) && export_approval_records(&pair.replicas[1]).len() == 1);
+    assert!(
+        pair.is_approved(1) && export_approval_records(&pair.replicas[1], |_, _| None).len() == 1
+    );
 
     assert!(pair.write_as_user(1, User::Editor, Edit { remove: true, ..Edit::default() }));
     assert!(!approval_record(&pair.replicas[1], &target_path()).unwrap().exists());

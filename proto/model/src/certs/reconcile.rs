@@ -171,7 +171,6 @@ impl<'f> CertCase<'f> {
     }
 
     /// Like [`Self::source`], with the field of the problem.
-    #[doc(hidden)]
     pub fn checked_source(&self) -> Result<Source, FieldProblem> {
         let catalog = &self.fleet.catalog;
         let names = self.names.as_ref().map_err(|why| FieldProblem::at("names", why))?;

@@ -27,14 +27,12 @@ pub fn is_container_uuid(text: &str) -> bool {
 
 impl Engine {
     /// Returns the engine that runs the VM or the container with this UUID.
-    #[doc(hidden)]
     pub fn of_uuid(uuid: &str) -> Self {
         if is_container_uuid(uuid) { Self::Incus } else { Self::Libvirt }
     }
 
     /// Returns whether peerage can manage this engine's guest with this key: any VM of libvirt, or
     /// a container that peerage has created.
-    #[doc(hidden)]
     pub fn is_manageable(self, key: &str) -> bool {
         self == Self::Libvirt || (self == Self::Incus && is_container_uuid(key))
     }
@@ -42,16 +40,13 @@ impl Engine {
 
 impl Guest {
     /// Returns whether it is a VM of libvirt, or a container that peerage has created.
-    #[doc(hidden)]
     pub fn is_manageable(&self) -> bool {
         self.engine.is_manageable(&self.id)
     }
 }
 
-/// Encodes the guests of an inventory so that every release keys them alike.
-///
-/// Up to 0.3, a node keys each container of Incus by its name. So the UUID and the name of a created
-/// container trade places on the wire.
+/// Encodes the guests of an inventory as the protocol has them: the UUID and the name of a created
+/// container trade places.
 pub(super) mod keyed_by_name {
     use std::borrow::Cow;
     use std::mem::swap;

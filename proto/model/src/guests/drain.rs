@@ -21,7 +21,6 @@ pub const UNFINISHED_MIGRATION: &str =
 
 impl Guest {
     /// Returns whether a migration of it is running or in doubt.
-    #[doc(hidden)]
     pub fn is_migrating(&self) -> bool {
         self.is_manageable() && [MIGRATING_STATUS, IN_DOUBT_STATUS].contains(&self.word.as_str())
     }

@@ -242,7 +242,6 @@ impl Maintenance {
     }
 
     /// Returns whether a node that has been offline for this long should have been back.
-    #[doc(hidden)]
     pub fn is_overdue(&self, offline_ms: u64) -> bool {
         offline_ms >= OFFLINE_MS_MAX && self.reason != Self::SHUT_DOWN
     }

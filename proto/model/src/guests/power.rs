@@ -275,7 +275,6 @@ impl PowerOrder {
     }
 
     /// Returns whether a container's own stop timeout applies, which only its engine or unit knows.
-    #[doc(hidden)]
     pub fn uses_timeout_of_guest(&self) -> bool {
         self.timeout_s.is_none()
             && matches!(self.action, Action::Stop | Action::Restart)
@@ -283,7 +282,6 @@ impl PowerOrder {
     }
 
     /// Returns how long to wait for the engine's response.
-    #[doc(hidden)]
     pub fn response_timeout(&self) -> Duration {
         match self.uses_timeout_of_guest() {
             true => DEADLINE_MAX + 2 * self.grace_period(),

@@ -81,7 +81,6 @@ impl PveHosts {
     }
 
     /// Returns the hosts of libvirt VMs.
-    #[doc(hidden)]
     pub fn vms(&self) -> &VmHosts {
         &self.1
     }

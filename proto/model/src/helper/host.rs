@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::storage::Storage;
 use super::volume::{Usage, Volume};
 use crate::logs::{GuestLogQuery, LogPage, LogQuery};
-use crate::network::{NetworkReport, NetworkRequest, Plan};
+use crate::network::{NetworkReport, NetworkRequest};
 use crate::resources::disks::{DiskCheck, DiskReport};
 use crate::updates::{JobStatus, UpdateReport};
 
@@ -18,15 +18,11 @@ use crate::updates::{JobStatus, UpdateReport};
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum HostRequest {
-    /// Report whether network changes are allowed.
-    CheckNetwork,
     /// Reports the health of the host's disks and ZFS pools, with their counters.
-    #[doc(hidden)]
     CheckDisksWithCounters,
     /// Lists which capabilities the allowlist enables.
     ListCapabilities,
     /// Checks the parts of a setting against the allowlist, and changes nothing.
-    #[doc(hidden)]
     CheckAllowlist {
         /// The type of a storage.
         storage_type: Option<String>,
@@ -50,7 +46,6 @@ pub enum HostRequest {
         command: String,
     },
     /// Like [`StartJob`](Self::StartJob), but an upgrade may remove packages.
-    #[doc(hidden)]
     StartJobWithRemovals {
         /// The ID under which the job is asked for.
         id: String,
@@ -60,7 +55,6 @@ pub enum HostRequest {
     /// Reports on the job with this ID.
     CheckJob(String),
     /// Stores the backup that follows the request. It keeps every backup younger than this many seconds.
-    #[doc(hidden)]
     StoreBackupKeeping(BackupUpload, u64),
     /// Reads the journal of the agent's own unit.
     ReadAgentLog(LogQuery),
@@ -71,10 +65,7 @@ pub enum HostRequest {
         /// The engine's socket or directory, if the agent's configuration names one.
         place: Option<PathBuf>,
     },
-    /// Make the host's network match the plan, and restore it at boot.
-    ApplyNetwork(Plan),
     /// Check, apply or confirm a plan.
-    #[doc(hidden)]
     ReconcileNetwork(NetworkRequest),
     /// Report whether storages of this type are allowed.
     CheckStorageType(String),
@@ -99,7 +90,6 @@ pub enum HostRequest {
         is_active: bool,
     },
     /// Report the status of an `rbd` storage, and let VMs reach it.
-    #[doc(hidden)]
     ActivateRbd {
         /// The storage's name.
         id: String,
@@ -137,7 +127,6 @@ pub enum HostResponse {
     /// The disks and pools.
     Disks(DiskReport),
     /// The disks and pools, with their counters.
-    #[doc(hidden)]
     DiskCheck(DiskCheck),
     /// Whether each capability is enabled, by its name.
     Capabilities(BTreeMap<String, bool>),
@@ -149,15 +138,11 @@ pub enum HostResponse {
     Stored(String),
     /// Lines of a log.
     Log(LogPage),
-    /// The plan was applied, except for these problems, by document ID.
-    Network(BTreeMap<String, String>),
     /// How the host's network compares with a plan.
-    #[doc(hidden)]
     NetworkReport(NetworkReport),
     /// The storage is active.
     Active(Usage),
     /// The storage is active, with a limitation that the text describes.
-    #[doc(hidden)]
     Limited(Usage, String),
     /// The request failed, for the given reason.
     Failed(String),

@@ -54,17 +54,10 @@ impl HostConfigKind {
 
     /// Renders the host's files from the section's documents that apply to the host. An empty list
     /// makes the helper remove the files written earlier. `None` leaves them unchanged.
+    ///
+    /// The documents in `written_by_v0_1` are rendered as that version did, so that an upgrade alone
+    /// does not change the host.
     pub fn render_files(
-        self,
-        documents: &BTreeMap<String, Fields>,
-        roster: &Roster,
-    ) -> Option<Vec<Text>> {
-        self.render_files_keeping_v0_1(documents, roster, &BTreeSet::new())
-    }
-
-    /// Like [`render_files`](Self::render_files), but renders the documents in `written_by_v0_1` as
-    /// that version did, so that an upgrade alone does not change the host.
-    pub fn render_files_keeping_v0_1(
         self,
         documents: &BTreeMap<String, Fields>,
         roster: &Roster,
@@ -257,7 +250,7 @@ mod tests {
     fn render(kind: HostConfigKind, path: &str, fields: Value, is_legacy: bool) -> Vec<Text> {
         let documents = [(path.to_owned(), serde_json::from_value(fields).unwrap())].into();
         let legacy = BTreeSet::from_iter(is_legacy.then(|| path.to_owned()));
-        kind.render_files_keeping_v0_1(&documents, &Roster::default(), &legacy).unwrap()
+        kind.render_files(&documents, &Roster::default(), &legacy).unwrap()
     }
 
     #[test]

@@ -143,7 +143,6 @@ impl MountUnit {
     }
 
     /// Compares the unit with the text of the unit with which the storage was mounted.
-    #[doc(hidden)]
     pub fn compare_with_active(&self, active_text: &str) -> MountMatch {
         let wanted = mount_settings(&self.text);
         let active = mount_settings(active_text);
@@ -221,13 +220,11 @@ impl Storage {
     }
 
     /// Returns whether its options ask for a read-only mount.
-    #[doc(hidden)]
     pub fn is_read_only(&self) -> bool {
         self.options.split(',').any(|option| option.trim() == "ro")
     }
 
     /// Returns whether it holds content that must be written.
-    #[doc(hidden)]
     pub fn needs_writes(&self) -> bool {
         !self.is_read_only()
             && self.content.iter().any(|content| WRITTEN_CONTENT.contains(&content.as_str()))
@@ -235,7 +232,6 @@ impl Storage {
 
     /// Makes QEMU's user the owner of an SMB share whose files QEMU opens, unless the options name an
     /// owner.
-    #[doc(hidden)]
     pub fn give_share_to_qemu(&mut self, uid: u32) {
         let is_smb = matches!(self.source, Source::Cifs { .. });
         let is_for_qemu = self.content.iter().any(|kind| QEMU_CONTENT.contains(&kind.as_str()));

@@ -40,15 +40,6 @@ impl Usage {
         Some(Self::new(used.saturating_add(available), used))
     }
 
-    /// Parses `ceph df --format json`. Sizes are those of the data, before replication.
-    pub fn from_ceph_df(output: &str, pool: &str) -> Option<Self> {
-        let report: Value = serde_json::from_str(output).ok()?;
-        let stats =
-            &report["pools"].as_array()?.iter().find(|entry| entry["name"] == pool)?["stats"];
-        let used = stats["stored"].as_u64().or(stats["bytes_used"].as_u64())?;
-        Some(Self::new(used.saturating_add(stats["max_avail"].as_u64()?), used))
-    }
-
     /// Parses `proxmox-backup-client status --output-format json`.
     pub fn from_pbs_status(output: &str) -> Option<Self> {
         let report: Value = serde_json::from_str(output).ok()?;
@@ -197,11 +188,6 @@ mod tests {
         assert_eq!(Usage::from_lvs("  2000 12.50\n"), usage(2000, 250));
         assert_eq!(Usage::from_lvs("  2000       \n"), None);
         assert_eq!(Usage::from_zfs("30\t70\n"), usage(100, 30));
-        let df = r#"{"stats": {}, "pools": [
-            {"name": ".mgr", "id": 1, "stats": {"stored": 1, "bytes_used": 3, "max_avail": 90}},
-            {"name": "vms", "id": 2, "stats": {"stored": 10, "bytes_used": 30, "max_avail": 90}}]}"#;
-        assert_eq!(Usage::from_ceph_df(df, "vms"), usage(100, 10));
-        assert_eq!(Usage::from_ceph_df(df, "rbd"), None);
         assert_eq!(Usage::from_pbs_status(r#"{"avail":5,"total":9,"used":3}"#), usage(9, 3));
         assert_eq!(Usage::from_pbs_status(r#"{"total":0,"used":0}"#), Some(Usage::default()));
     }

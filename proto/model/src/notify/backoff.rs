@@ -37,7 +37,7 @@ pub enum FailureKind {
 }
 
 /// A sender's request that all members pause delivery to a target, sent on a [`StreamKind::Notify`]
-/// stream. Version 0.1 reads it as an empty [`Dispatch`](super::Dispatch).
+/// stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Pause {

@@ -98,7 +98,6 @@ pub struct DiskCheck {
 
 impl Health {
     /// Returns the worse of two states. Only a problem is worse than not knowing.
-    #[doc(hidden)]
     #[must_use]
     pub fn or_worse(self, other: Self) -> Self {
         let order = [Self::Failed, Self::Warning, Self::Unknown];
@@ -108,7 +107,6 @@ impl Health {
 
 impl Pool {
     /// Records a problem, and lowers the health to at least `health`.
-    #[doc(hidden)]
     pub fn add_problem(&mut self, health: Health, problem: String) {
         self.health = self.health.or_worse(health);
         self.problems.push(problem);

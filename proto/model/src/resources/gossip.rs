@@ -217,11 +217,6 @@ impl RecordTable {
         })
     }
 
-    /// Returns the member with this prefix.
-    pub fn node_with(&self, prefix: u64) -> Option<NodeId> {
-        self.entries.get(&prefix).map(|entry| entry.node)
-    }
-
     /// Returns the latest record of a member.
     pub fn record_of(&self, node: &NodeId) -> Option<&SignedRecord> {
         self.entries.get(&node_prefix(node)).filter(|entry| entry.node == *node)?.record.as_ref()

@@ -157,19 +157,16 @@ impl History {
     }
 
     /// Deletes the series of a subject.
-    #[doc(hidden)]
     pub fn remove(&mut self, subject: &str) {
         self.0.remove(subject);
     }
 
     /// Encodes the series of one subject, for another node.
-    #[doc(hidden)]
     pub fn export(&self, subject: &str) -> Option<Vec<u8>> {
         Some(Self([(subject.to_owned(), self.0.get(subject)?.clone())].into()).encode())
     }
 
     /// Replaces the series of a subject with an exported one, if that is valid and there is room.
-    #[doc(hidden)]
     pub fn import(&mut self, subject: &str, bytes: &[u8], width: usize) {
         let series = Self::decode(bytes).ok().and_then(|mut history| history.0.remove(subject));
         let fits = self.0.len() < SUBJECTS_MAX || self.0.contains_key(subject);

@@ -43,13 +43,6 @@ const LIFE_LEFT_NAMES: [&str; 9] = [
 /// With this ID, WD and SanDisk count `Media_Wearout_Indicator` up from 0.
 const RISING_WEAR_ID: u64 = 230;
 
-impl Disk {
-    /// Reads the output of `smartctl --json --nocheck=standby --info --health --attributes`.
-    pub fn from_smartctl(device: &str, output: &Value) -> Self {
-        parse_smartctl(device, output).0
-    }
-}
-
 /// Like [`Disk::from_smartctl`], and also returns the disk's counters.
 pub fn parse_smartctl(device: &str, output: &Value) -> (Disk, Counters) {
     let mut messages =
@@ -144,7 +137,7 @@ mod tests {
             json!({"id": id, "name": name, "value": value, "raw": {"value": 1u64 << 40, "string": shown}})
         }));
         let output = json!({"smart_status": {"passed": true}, "rotation_rate": 0, "ata_smart_attributes": {"table": table}});
-        Disk::from_smartctl("/dev/sda", &output)
+        parse_smartctl("/dev/sda", &output).0
     }
 
     #[test]
@@ -182,7 +175,7 @@ mod tests {
         let health = |errors: u64| {
             let log = json!({"read": {"total_uncorrected_errors": errors}});
             let output = json!({"smartctl": {"exit_status": 4}, "smart_status": {"passed": true}, "scsi_error_counter_log": log});
-            Disk::from_smartctl("/dev/sda", &output).health
+            parse_smartctl("/dev/sda", &output).0.health
         };
         assert_eq!([health(0), health(3)], [Health::Ok, Health::Warning]);
     }
@@ -196,7 +189,7 @@ mod tests {
             ("Smartctl open device: /dev/sda [SAT] failed: No such device", false),
         ] {
             let output = json!({"smartctl": {"exit_status": 2, "messages": [{"string": message}]}});
-            let disk = Disk::from_smartctl("/dev/sda", &output);
+            let disk = parse_smartctl("/dev/sda", &output).0;
             assert_eq!((disk.health, disk.asleep), (Health::Unknown, is_asleep), "{message}");
         }
     }
@@ -206,7 +199,7 @@ mod tests {
     fn endurance_that_the_disk_reports_is_preferred_and_can_exceed_its_rating() {
         let output =
             json!({"smart_status": {"passed": false}, "endurance_used": {"current_percent": 130}});
-        let disk = Disk::from_smartctl("/dev/nvme0n1", &output);
+        let disk = parse_smartctl("/dev/nvme0n1", &output).0;
         assert_eq!((disk.health, disk.wear, disk.problems.len()), (Health::Failed, Some(130), 2));
     }
 }

@@ -15,7 +15,7 @@ pub struct Form {
     /// An example of a valid string.
     pub example: &'static str,
     validator: fn(&str) -> bool,
-    /// Rewrites other spellings to one that [`fits`](Self::fits). Version 0.1 accepts the result.
+    /// Rewrites other spellings to one that [`fits`](Self::fits).
     pub(super) normalize: fn(&str) -> String,
     /// A stricter check for new writes. Returns what is wrong, as a clause without a subject.
     pub(super) check_usable: fn(&str) -> Result<(), String>,

@@ -1,7 +1,7 @@
 //! Converts what a user writes to the form that is stored.
 //!
 //! Every way of writing a document passes through here, so the CLI, the API, forms and files accept
-//! the same spellings. The stored form is one that version 0.1 accepts. What is not recognized is
+//! the same spellings. What is not recognized is
 //! left for validation to reject.
 
 use std::collections::{BTreeMap, BTreeSet};

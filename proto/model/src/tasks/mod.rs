@@ -130,7 +130,6 @@ impl TaskRecord {
     }
 
     /// Returns the privilege that is needed to see this task of `node`.
-    #[doc(hidden)]
     pub fn requirement<'t>(&'t self, node: &'t str) -> Requirement<'t> {
         let (kind, name) = self.subject.split_once('/').unwrap_or((&self.subject, ""));
         match (kind, name.split_once('/')) {

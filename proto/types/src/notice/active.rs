@@ -161,7 +161,6 @@ impl ActiveNotices {
     }
 
     /// Iterates over the active notices, most severe first.
-    #[doc(hidden)]
     pub fn active(&self) -> impl Iterator<Item = (NoticeTopic, &Notice)> {
         self.0.iter().map(|(topic, notice)| (*topic, notice))
     }

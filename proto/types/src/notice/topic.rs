@@ -122,7 +122,7 @@ impl NoticeTopic {
     }
 
     /// Returns the `kind` in events, matchers, metrics and JSON. It is the topic's name, except for
-    /// the three topics that 0.3 reports under another.
+    /// three topics that share the kind of another.
     pub const fn kind(self) -> &'static str {
         match self {
             Self::Migration | Self::VmRecovery => Self::Engines.as_str(),

@@ -65,7 +65,6 @@ impl SealingKey {
 
     /// Decrypts an epoch key (one generation of the cluster's encryption key) that was wrapped for
     /// this node. Returns `None` if it belongs to another epoch or was wrapped for another node.
-    #[doc(hidden)]
     pub fn unwrap_epoch_key(
         &self,
         datacenter: DataCenterId,
@@ -98,7 +97,6 @@ impl fmt::Debug for SealingKey {
 
 impl EpochKey {
     /// Wraps this key for a node. Returns `None` if the node's published key is invalid.
-    #[doc(hidden)]
     pub fn wrap_for_node(
         &self,
         datacenter: DataCenterId,
@@ -151,7 +149,6 @@ impl Keyring {
 
     /// Returns whether this node can decrypt the wrapped key `wrap`. The callback attempts the
     /// decryption, and is skipped if the same key succeeded before.
-    #[doc(hidden)]
     pub fn is_valid_wrap(
         &self,
         epoch: &EpochId,
@@ -168,7 +165,6 @@ impl Keyring {
     }
 
     /// Returns the cached key of an epoch, or obtains it from `open` and caches it.
-    #[doc(hidden)]
     pub fn key(
         &self,
         epoch: &EpochId,

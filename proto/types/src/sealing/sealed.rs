@@ -73,7 +73,6 @@ pub struct EpochKey(pub(super) Zeroizing<[u8; 32]>);
 
 impl EpochKey {
     /// Generates a random key.
-    #[doc(hidden)]
     pub fn random(rng: &mut impl CryptoRng) -> Self {
         let mut key = Zeroizing::new([0; 32]);
         rng.fill_bytes(&mut *key);

@@ -12,7 +12,6 @@ use super::disks::DiskContent;
 use super::draft::{Draft, Plan};
 use super::host::{PlanHost, host_facts};
 use crate::domain::Domain;
-use crate::format::{HARDWARE_FORMAT, Stored as _};
 use crate::spec::{CDROM, CdDrive, Disk, Nic, VmSpec};
 use crate::{Result, fail, fail_at};
 
@@ -84,13 +83,6 @@ pub fn plan_change(
         draft.warnings.push(
             "the VM does not start at boot, so its order applies only to the shutdown: add \
              --onboot true"
-                .to_owned(),
-        );
-    }
-    if draft.spec.lowest_format() >= HARDWARE_FORMAT && spec.lowest_format() < HARDWARE_FORMAT {
-        draft.warnings.push(
-            "after this change, nodes of version 0.3 can neither run the VM nor restore its new \
-             backups"
                 .to_owned(),
         );
     }

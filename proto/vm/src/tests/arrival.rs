@@ -10,7 +10,6 @@ use super::fixtures::TestHost;
 use super::hardware::first_revision;
 use crate::Result;
 use crate::capabilities::Processor;
-use crate::format::{FIRST_FORMAT, HARDWARE_FORMAT};
 use crate::migration::{
     Arrival, ArrivalHost, Capacity, Offer, SnapshotOffer, localize_snapshot, plan_arrival,
 };
@@ -326,14 +325,11 @@ fn target_must_have_each_flag_and_device_and_opens_no_port() {
 }
 
 #[test]
-fn disk_with_a_pending_bus_arrives_on_its_old_one_and_not_at_release_0_3() {
+fn disk_with_a_pending_bus_arrives_on_its_old_one() {
     let host = TestHost::new();
     let old = first_revision(&host, "linux");
     let change = json!({"set_disks": [{"disk": "disk0", "to": {"bus": "sata"}}]});
     let new = host.change(&old, true, change).unwrap().spec;
-    assert_eq!(Offer::format_of(&new, Some(&new)), FIRST_FORMAT);
-    assert_eq!(Offer::format_of(&new, Some(&old)), HARDWARE_FORMAT);
-
     let offer = Offer { spec: new, running: Some(old.clone()), ..stopped(json!({})) };
     let arrived = Target::shared().accept(&offer).running.unwrap();
     assert_eq!(arrived.disks[0].bus, old.disks[0].bus);

@@ -96,7 +96,7 @@ fn emulated_scsi_controller_is_pending_and_is_read_back() {
 }
 
 #[test]
-fn format_is_new_exactly_if_release_0_3_would_lose_something() {
+fn format_is_new_exactly_if_the_first_cannot_hold_the_hardware() {
     let host = TestHost::new();
     let old = first_revision(&host, "linux");
     for (_, change) in single_changes() {
@@ -105,7 +105,6 @@ fn format_is_new_exactly_if_release_0_3_would_lose_something() {
         let new_keys = ["revision", "settings", "cd_port", "further_cds", "queues"];
         let has_new_key = new_keys.iter().any(|key| stored.contains(&format!("\"{key}\"")));
         assert_eq!(plan.spec.lowest_format() == HARDWARE_FORMAT, has_new_key, "{change}");
-        assert_eq!(plan.warnings.concat().contains("version 0.3"), has_new_key, "{change}");
         assert_eq!(serde_json::from_str::<VmSpec>(&stored).unwrap(), plan.spec);
     }
 }

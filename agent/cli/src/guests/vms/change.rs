@@ -42,7 +42,7 @@ pub struct SetArgs {
     no_hotplug: bool,
     #[command(flatten)]
     hardware: HardwareFlags<VmChanges>,
-    /// Give a VM of version 0.3, or an adopted one, the tuning and the devices of a new VM
+    /// Give a VM of hardware revision 1 the tuning and the devices of a new VM
     #[arg(long)]
     upgrade_hardware: bool,
     /// Add a disk, as STORAGE:SIZE, SIZE or STORAGE, followed by any ,KEY=VALUE of --set-disk

@@ -7,7 +7,7 @@ use clap::Args;
 use peerage_api::guests::{Engine, ListGuests};
 use peerage_api::node::GetStatus;
 use peerage_api::vm_recovery::{
-    ListRecoverableVms, OwnerState, RecoverOptions, RecoverVm, RecoverableVm, RecoverableVms,
+    ListRecoverableVms, OwnerState, RecoverVm, RecoverableVm, RecoverableVms, TakeoverOptions,
 };
 use peerage_api::vms::{VmId, VmName};
 use peerage_api::{ApiError, ErrorCode};
@@ -92,7 +92,7 @@ pub(super) async fn recover_vm(
         owner: owner.to_owned(),
         owner_is_off: args.owner_is_off,
         force: args.force,
-        options: RecoverOptions {
+        options: TakeoverOptions {
             name: args.name,
             skip_missing: args.skip_missing,
             start: args.start,

@@ -146,9 +146,7 @@ impl Agent {
             };
             if let Some(id) = access.grants().find(is_same).and_then(|same| same.id) {
                 let message = format!("the permission {} already grants this", id.short());
-                return Err(ApiError::new(ErrorCode::Refused, message)
-                    .hint("no change is needed")
-                    .into());
+                return Err(ApiError::new(ErrorCode::Refused, message).hint("no change is needed"));
             }
             let definition = match role {
                 RoleRef::BuiltIn(role) => role.record_edit(tx.audit_stamp),
@@ -163,7 +161,7 @@ impl Agent {
         let grant = policy.access.grant_named(&id.to_string());
         grant
             .map(|grant| grant_to_api(grant, &policy))
-            .ok_or_else(|| not_found_error("grant", &id.short()).into())
+            .ok_or_else(|| not_found_error("grant", &id.short()))
     }
 }
 
@@ -184,9 +182,9 @@ impl Serve<RemoveGrant> for Agent {
             if let Some(rank) = request.id.strip_prefix(DEFAULT_ID_PREFIX) {
                 if until_ms.is_some() {
                     let message = "a default permission cannot be suspended temporarily";
-                    return Err(ApiError::new(ErrorCode::BadRequest, message)
-                        .hint("remove it permanently, or add the permission that replaces it first")
-                        .into());
+                    return Err(ApiError::new(ErrorCode::BadRequest, message).hint(
+                        "remove it permanently, or add the permission that replaces it first",
+                    ));
                 }
                 let mut defaults = tx.access.defaults_of(policy.me);
                 let is_it = |grant: &&Grant| matches!(grant.to, Grantee::Local(one, _) if one.as_str() == rank);

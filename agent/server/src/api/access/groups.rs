@@ -65,7 +65,7 @@ impl Serve<AddGroup> for Agent {
             check_nesting(tx, id, &edits)?;
             Ok((id, edits))
         };
-        Ok(updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)?)
+        updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
@@ -95,7 +95,7 @@ impl Serve<SetGroup> for Agent {
             }
             Ok((id, edits))
         };
-        Ok(updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)?)
+        updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
@@ -201,7 +201,7 @@ impl Serve<AddRole> for Agent {
             let edit = tx.audit_stamp.stamp_creation(edit);
             Ok((id, vec![(Subject::Role(id).path(), edit)]))
         };
-        Ok(updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)?)
+        updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
@@ -249,7 +249,7 @@ impl Serve<SetRole> for Agent {
             );
             Ok((role.id, vec![(Subject::Role(role.id).path(), edit)]))
         };
-        Ok(updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)?)
+        updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 

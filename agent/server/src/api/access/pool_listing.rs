@@ -35,7 +35,6 @@ impl Serve<GetPool> for Agent {
 
 impl Agent {
     /// Returns the pools at once, with what `tree` says of their guests.
-    #[doc(hidden)]
     pub fn pools_of_tree(&self, caller: &Caller, tree: &[Branch]) -> Vec<api::Pool> {
         let guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
         self.visibility_filter(caller).visible_pools(&guests)

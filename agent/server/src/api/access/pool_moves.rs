@@ -81,10 +81,7 @@ impl Agent {
             let (pool, edits) = request.plan(tx.policy)?;
             Ok(((pool, !edits.is_empty()), edits))
         };
-        let commit = async {
-            let committed = commit_access_edits_unchecked(self, &caller, decide).await;
-            committed
-        };
+        let commit = async { commit_access_edits_unchecked(self, &caller, decide).await };
         let outcome = self.compare_selections(&caller, &node, commit).await?;
         let ((pool, changed), policy) = outcome.result;
 

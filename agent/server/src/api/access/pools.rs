@@ -29,7 +29,7 @@ impl Serve<AddPool> for Agent {
             let pools = tx.access.pools();
             if pools.all().count() >= POOLS_MAX {
                 let message = format!("the cluster has reached its limit of {POOLS_MAX} pools");
-                return Err(ApiError::new(ErrorCode::Refused, message).into());
+                return Err(ApiError::new(ErrorCode::Refused, message));
             }
             let taken = pools.all().map(|pool| pool.name.shown.as_str());
             let name = validate_new_name(&name, "pool", taken).at_field("name")?;
@@ -57,7 +57,7 @@ impl Serve<SetPool> for Agent {
             Ok((pool.id, Vec::from_iter(edit)))
         };
         let (id, _) = commit_access_edits(self, caller, request, decide).await?;
-        Ok(self.serve(caller, GetPool { pool: id.to_string() }).await?)
+        self.serve(caller, GetPool { pool: id.to_string() }).await
     }
 }
 

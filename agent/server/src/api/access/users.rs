@@ -71,7 +71,7 @@ impl Agent {
             ApiError::new(ErrorCode::BadRequest, weak.to_string()).at("password")
         })?;
         let hashed = self.sign_in.hash(password).await;
-        hashed.map_err(|crowded| ApiError::new(ErrorCode::Busy, crowded.to_string()).into())
+        hashed.map_err(|crowded| ApiError::new(ErrorCode::Busy, crowded.to_string()))
     }
 }
 
@@ -103,7 +103,7 @@ impl Serve<AddUser> for Agent {
             };
             Ok((id, vec![(Subject::User(id).path(), update.create_edit(tx.audit_stamp))]))
         };
-        Ok(updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)?)
+        updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
@@ -141,7 +141,7 @@ impl Serve<SetUser> for Agent {
             check_groups_are_local(tx.access, account, &update)?;
             Ok((id, vec![user_edit(tx, id, &update)]))
         };
-        Ok(updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)?)
+        updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
 }
 
@@ -245,7 +245,7 @@ impl Agent {
         let current = current.ok_or_else(|| refused("the current password is required"))?;
         self.sign_in.confirm_password(account, current).await.map_err(|why| match why {
             SignInError::Wrong => refused("the current password is wrong"),
-            why => ApiError::new(ErrorCode::Busy, why.to_string()).into(),
+            why => ApiError::new(ErrorCode::Busy, why.to_string()),
         })?;
         Ok(name)
     }

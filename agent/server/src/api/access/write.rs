@@ -76,7 +76,7 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
     });
     let ((answer, is_revocation), write) = transacted.await.map_err(|error| match error {
         TransactionError::Decided(error) => error,
-        TransactionError::Failed(failure) => ApiError::from(write_error_to_api(failure)),
+        TransactionError::Failed(failure) => write_error_to_api(failure),
     })?;
     if is_revocation {
         wait_for_second_node(&membership, &write).await?;

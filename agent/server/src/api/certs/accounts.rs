@@ -81,8 +81,7 @@ impl Serve<AddAccount> for Agent {
         if let (Some(terms), false, None) = (&meta.terms_of_service, request.agree, &before.terms) {
             let message = format!("the CA requires you to agree to its terms: {terms}");
             return Err(ApiError::new(ErrorCode::NeedsForce, message)
-                .hint("read them, and pass --agree-tos")
-                .into());
+                .hint("read them, and pass --agree-tos"));
         }
         if meta.external_account_required && request.eab_kid.is_none() && before.eab_kid.is_none() {
             return Err(refused_error("this CA requires an external account binding (EAB)")
@@ -118,9 +117,9 @@ impl Serve<AddAccount> for Agent {
             Ok(()) => Ok(self.account_to_api(caller, &name).await?),
             Err(OrderError::Ca(error)) if !error.is_transient() && before.directory.is_empty() => {
                 self.remove_document(caller, ACCOUNTS, name).await?;
-                Err(failed_error(error).into())
+                Err(failed_error(error))
             }
-            Err(error) => Err(failed_error(error).hint(RETRY_HINT).into()),
+            Err(error) => Err(failed_error(error).hint(RETRY_HINT)),
         }
     }
 }

@@ -189,7 +189,7 @@ impl Agent {
             let is_same = now.authority().ok().map(Authority::generation) == expected;
             is_same
                 .then_some(edits)
-                .ok_or_else(|| refused_error("the CA was just changed by someone else").into())
+                .ok_or_else(|| refused_error("the CA was just changed by someone else"))
         });
         stored.await?;
         self.serve(caller, GetCa {}).await

@@ -66,7 +66,7 @@ impl Serve<SetCert> for Agent {
             ])
         });
         stored.await?;
-        Ok(self.cert_to_api(&name).await?)
+        self.cert_to_api(&name).await
     }
 }
 
@@ -94,7 +94,7 @@ impl Serve<PlanCert> for Agent {
         let spec = draft?.spec;
         let plan = spawn_blocking(move || fleet.plan(&name, &spec, count)).await;
         let plan = plan.map_err(|error| failed_error(error.to_string()))?;
-        Ok(plan.map_err(refused_error)?)
+        plan.map_err(refused_error)
     }
 }
 

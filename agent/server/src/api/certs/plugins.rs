@@ -44,7 +44,7 @@ impl Serve<SetPlugin> for Agent {
         stored.await?;
         let shown =
             self.list_acme_plugins(caller).await?.into_iter().find(|plugin| plugin.name == name);
-        shown.ok_or_else(|| not_found_error(PLUGINS, &name).into())
+        shown.ok_or_else(|| not_found_error(PLUGINS, &name))
     }
 }
 

@@ -276,6 +276,5 @@ impl Agent {
             caller,
             DrainReport { node: name, maintenance, steps, ..DrainReport::default() },
         )
-        .map(DrainReport::from)
     }
 }

@@ -252,7 +252,7 @@ fn not_found_error(image: &ImageRef, silent: &[&str], unavailable: &[&str]) -> A
     let hint =
         format!("these nodes may have it, but did not list their images: {}", unknown.join(", "));
     let error = ApiError::new(ErrorCode::NotFound, message).hint(hint);
-    if silent.is_empty() { error.caused_by(ErrorCause::ImageOnNoNode) } else { error.into() }
+    if silent.is_empty() { error.caused_by(ErrorCause::ImageOnNoNode) } else { error }
 }
 
 fn connection_lost_error(node: &str) -> ApiError {

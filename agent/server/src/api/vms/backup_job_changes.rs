@@ -76,7 +76,7 @@ pub(super) fn check_and_apply_change(
         }
         JobChange::Run => {
             if let Some(why) = job.storage_problem(id, replica, roster) {
-                return Err(ApiError::new(ErrorCode::Refused, why).into());
+                return Err(ApiError::new(ErrorCode::Refused, why));
             }
             // Each request gets a later time than the last, whatever the clock says.
             job.requested_ms = now_ms.max(job.requested_ms.saturating_add(1));
@@ -117,7 +117,7 @@ fn check_can_add(jobs: &BTreeMap<String, BackupJob>, id: &str) -> ApiResult<()> 
     }
     if jobs.len() >= JOBS_MAX {
         let message = format!("the cluster has reached its limit of {JOBS_MAX} backup jobs");
-        return Err(ApiError::new(ErrorCode::Refused, message).into());
+        return Err(ApiError::new(ErrorCode::Refused, message));
     }
     Ok(())
 }

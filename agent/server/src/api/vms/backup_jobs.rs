@@ -94,9 +94,7 @@ impl Agent {
         let visibility = self.visibility_filter(caller);
         let wait_timeout = None;
         commit_boxed(&self.node, &visibility, Wait::Local, wait_timeout, Box::new(decide)).await?;
-        receiver
-            .try_recv()
-            .map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()).into())
+        receiver.try_recv().map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
     }
 }
 

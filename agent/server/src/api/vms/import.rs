@@ -143,7 +143,7 @@ impl Agent {
         let VmOutcome::Source(vm) =
             self.vms.query_import(inspection, planner.context.clone(), head).await?
         else {
-            return Err(unexpected_outcome().into());
+            return Err(unexpected_outcome());
         };
         authorize(vm.kind())?;
         planner.set_kind(vm.kind());
@@ -162,7 +162,7 @@ impl Agent {
         let VmOutcome::Vm(mut plan) =
             self.vms.query_import(creation, context.clone(), head).await?
         else {
-            return Err(unexpected_outcome().into());
+            return Err(unexpected_outcome());
         };
         self.check_vm_name(caller, &plan.name).await?;
         // The worker sees only this node's backups, of which the agent's difference also speaks.

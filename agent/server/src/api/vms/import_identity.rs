@@ -221,8 +221,7 @@ impl Claim<'_> {
             return Err(ApiError::new(
                 ErrorCode::Refused,
                 format!("the VM is running on {node}: shut it down first"),
-            )
-            .into());
+            ));
         }
         let effect =
             format!("the original is running on {node}, so the copy lacks its latest data");

@@ -114,7 +114,6 @@ impl VisibilityFilter {
 
 impl Agent {
     /// Returns the sorted names of the pools in which the caller may create some guest on `node`.
-    #[doc(hidden)]
     pub fn pool_names_for_new_vms(&self, caller: &Caller, node: &str) -> Vec<String> {
         let visibility = self.visibility_filter(caller);
         let pools = KINDS.into_iter().flat_map(|kind| visibility.pools_for_new_vms(node, kind));

@@ -31,7 +31,7 @@ impl Serve<ListHostDevices> for Agent {
         let VmOutcome::Devices(mut devices) =
             self.vms.query(VmRequest::ListDevices, context).await?
         else {
-            return Err(unexpected_outcome().into());
+            return Err(unexpected_outcome());
         };
         if !may_see_hardware {
             devices.pci.clear();

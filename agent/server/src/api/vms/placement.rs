@@ -73,8 +73,7 @@ impl Agent {
         };
         timeout(SEARCH_TIMEOUT, search).await.unwrap_or_else(|_| {
             Err(ApiError::new(ErrorCode::Failed, "no node for this VM was found in time")
-                .hint("name its node, as in NODE/NAME")
-                .into())
+                .hint("name its node, as in NODE/NAME"))
         })
     }
 
@@ -232,7 +231,6 @@ async fn with_timeout<T>(
     request: impl Future<Output = ApiResult<T>>,
 ) -> ApiResult<T> {
     timeout(NODE_TIMEOUT, request).await.unwrap_or_else(|_| {
-        Err(ApiError::new(ErrorCode::NodeUnreachable, format!("{} does not answer", member.name))
-            .into())
+        Err(ApiError::new(ErrorCode::NodeUnreachable, format!("{} does not answer", member.name)))
     })
 }

@@ -211,7 +211,7 @@ impl<'a> Planner<'a> {
             let message = format!(
                 "{image} is a disk image, and a CD drive needs an ISO: see `peerage image list`"
             );
-            return Err(ApiError::new(ErrorCode::BadRequest, message).into());
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
         self.check_storage(image.storage(), StorageUse::of(&image.name()))
     }
@@ -314,7 +314,7 @@ impl<'a> Planner<'a> {
     /// knows libvirt's own networks.
     pub(super) async fn check_inherited_network(&self, nic: &NicDetails) -> ApiResult<()> {
         if nic.libvirt_network {
-            return Ok(self.visibility.authorize_use(&network_path(&nic.network))?);
+            return self.visibility.authorize_use(&network_path(&nic.network));
         }
         self.resolve_network(&nic.network).await.map(drop)
     }

@@ -116,7 +116,7 @@ impl Agent {
     fn check_owner_is_gone(&self, candidate: &Candidate, request: &RecoverVm) -> ApiResult<()> {
         let name = &candidate.listed.name;
         let owner = &candidate.listed.owner;
-        let refuse = |message: String| Err(ApiError::new(ErrorCode::Refused, message).into());
+        let refuse = |message: String| Err(ApiError::new(ErrorCode::Refused, message));
         if let Some(holder) = &candidate.holder {
             return refuse(format!(
                 "{holder} is online and has {name}: move it with `peerage guest migrate \
@@ -136,7 +136,7 @@ impl Agent {
             )),
             OwnerState::Suspect => {
                 let message = format!("{owner} has not been declared down yet: try again shortly");
-                Err(ApiError::new(ErrorCode::Busy, message).into())
+                Err(ApiError::new(ErrorCode::Busy, message))
             }
             _ if request.owner_is_off || request.dry_run => Ok(()),
             _ => {
@@ -198,5 +198,5 @@ async fn check_devices(planner: &Planner<'_>, plan: &VmDetails) -> ApiResult<()>
     for image in plan.cd_images().filter_map(|iso| iso.parse::<ImageRef>().ok()) {
         planner.check_image(&image)?;
     }
-    Ok(planner.check_new_networks(plan, None).await?)
+    planner.check_new_networks(plan, None).await
 }

@@ -45,7 +45,7 @@ impl Rejections {
             summary.code = first.code;
             summary.hint.clone_from(&first.hint);
         }
-        summary.into()
+        summary
     }
 }
 

@@ -50,7 +50,7 @@ impl Serve<GetVmSetup> for Agent {
         let host = match self.describe_host_cached(&settings, &bridges).await {
             Ok(host) => Planner::new(self, caller, &[]).await?.restrict(host).await,
             // That all workers are taken says nothing about the host.
-            Err(error) if error.code == ErrorCode::Busy => return Err(error.into()),
+            Err(error) if error.code == ErrorCode::Busy => return Err(error),
             Err(error) => {
                 setup.problem = Some(error.message);
                 return Ok(setup);
@@ -72,7 +72,6 @@ impl Serve<GetVmSetup> for Agent {
 
 impl Agent {
     /// Returns whether this agent is a node of `peerage demo`, which never has a helper.
-    #[doc(hidden)]
     pub fn is_demo(&self) -> bool {
         self.guests.helper().is_demo()
     }

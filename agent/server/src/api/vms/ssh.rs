@@ -37,7 +37,7 @@ impl Serve<GetVmSsh> for Agent {
             let node = self.node.name();
             let message = format!("no guest {key} is known on {node}");
             let error = ApiError::new(ErrorCode::NotFound, message);
-            return Err(error.hint("`peerage guest list` lists the guests").into());
+            return Err(error.hint("`peerage guest list` lists the guests"));
         };
 
         // What the guest answers for now goes before what its guest agent has once said.

@@ -20,7 +20,6 @@ impl Power {
     ///
     /// # Errors
     /// If the guest does not exist, is not a running VM, or its engine has no reset.
-    #[doc(hidden)]
     pub async fn reset(self: &Arc<Self>, key: &GuestKey, by: &str) -> Result<String, ApiError> {
         let guest = self.find_guest(key).await?;
         let name = self.history.qualified_name(&guest);

@@ -72,7 +72,7 @@ impl Vms {
         let request = VmRequest::Failover(FailoverRequest::DescribeHost);
         match self.query(request, context.clone()).await? {
             VmOutcome::FailoverHost(host) => Ok(host),
-            _ => Err(unexpected_outcome().into()),
+            _ => Err(unexpected_outcome()),
         }
     }
 

@@ -54,7 +54,7 @@ pub(super) async fn add_further_errors(
             Some(field) if first.about(field).is_none() => faulty.clone_from(field),
             _ => return,
         }
-        first.others.push(next);
+        first.others = std::mem::take(&mut first.others).into_iter().chain([next]).collect();
     }
 }
 

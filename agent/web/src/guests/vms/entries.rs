@@ -23,7 +23,7 @@ pub(super) struct EntryError {
     pub(super) field: Option<String>,
     pub(super) error: ApiError,
     /// Errors in other fields of the same submission.
-    pub(super) others: Vec<EntryError>,
+    pub(super) others: Box<[EntryError]>,
 }
 
 impl EntryError {
@@ -31,7 +31,7 @@ impl EntryError {
         Self {
             field: Some(field.to_owned()),
             error: ApiError::new(ErrorCode::BadRequest, message.to_string()),
-            others: Vec::new(),
+            others: Box::default(),
         }
     }
 
@@ -59,7 +59,7 @@ impl From<ApiError> for EntryError {
         let field = error.field.take();
         let renamed = FORM_NAMES.iter().find(|(name, _)| field.as_deref() == Some(*name));
         let field = renamed.map(|(_, form_name)| (*form_name).to_owned()).or(field);
-        Self { field, error, others: Vec::new() }
+        Self { field, error, others: Box::default() }
     }
 }
 

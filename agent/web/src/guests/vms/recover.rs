@@ -9,7 +9,7 @@ use peerage_api::guests::Guest;
 use peerage_api::members::MemberState;
 use peerage_api::text::url_encoded;
 use peerage_api::vm_recovery::{
-    ListRecoverableVms, OwnerState, RecoverOptions, RecoverVm, RecoverableVm, RecoverableVms,
+    ListRecoverableVms, OwnerState, RecoverVm, RecoverableVm, RecoverableVms, TakeoverOptions,
 };
 use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::Engine;
@@ -86,7 +86,7 @@ async fn submit(view: &View, entries: &Entries) -> Result<Response, EntryError> 
         owner: entries.raw("owner").to_owned(),
         owner_is_off: entries.is_on("owner_is_off"),
         force: entries.is_on("force"),
-        options: RecoverOptions {
+        options: TakeoverOptions {
             name: entries.parse("name")?,
             skip_missing: entries.is_on("skip_missing"),
             start: entries.is_on("start"),

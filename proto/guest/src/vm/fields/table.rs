@@ -177,17 +177,14 @@ pub static VM_FIELDS: &[VmField] = &[
         value_name: "N",
         control: Control {
             label: translated("Hardware revision", "硬體修訂版"),
-            help: Some(translated(
-                "Nodes of version 0.3 can hold only VMs of revision 1.",
-                "0.3 版的節點只能容納修訂版 1 的虛擬機。",
-            )),
+            help: None,
             input: Input::Text,
             blank: Blank::Default(translated("the newest", "最新版")),
             placement: Placement::Rare,
             usual: None,
         },
         create: Setter {
-            help: "The hardware revision; nodes of version 0.3 can hold only 1 [default: the newest]",
+            help: "The hardware revision [default: the newest]",
             set: |options, text| store(&mut options.hardware_revision, text),
         },
         change: None,

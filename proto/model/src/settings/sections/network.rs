@@ -90,8 +90,8 @@ const MTU: Kind = Kind::Whole(1280, 65_520);
 const LEGACY: Rule = Rule::new(
     "legacy",
     Kind::Switch,
-    "Keep the behaviour of version 0.2; on if unset and that version created it",
-    "保留 0.2 版的行為；未設定且由該版本建立時為開啟",
+    "Keep the legacy routing, NAT, MTU and DNS; on if unset and the network was created with them",
+    "保留舊式的路由、NAT、MTU 與 DNS；未設定且網路以舊式建立時為開啟",
 );
 
 const SIMPLE: &[Rule] =

@@ -24,7 +24,6 @@ pub(super) fn check_host_cpu(
     source: &Processor,
     target: &Processor,
 ) -> MigrationCheck {
-    // Release 0.3 describes neither its processor, nor what host-model has become.
     let is_source_known = !source.flags.is_empty() && !source.signature.is_empty();
     if !is_source_known || *cpu != CpuModel::Host {
         let check = CheckKind::Cpu.failed(

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Result;
 use crate::capabilities::Processor;
-use crate::format::{HARDWARE_FORMAT, Stored as _, lowest_format_of};
+use crate::format::{Stored as _, lowest_format_of};
 use crate::plan::PlanHost;
-use crate::spec::{Chain, Disk, VmSpec, Volume};
+use crate::spec::{Chain, VmSpec, Volume};
 
 /// A snapshot, with the hardware that a rollback returns to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub struct Offer {
     pub qemu_user: u32,
     /// The version of the source's QEMU: major, minor and micro, with three digits each.
     pub qemu_version: u64,
-    /// The format of the specs. Release 0.3 sends neither this nor the following fields.
+    /// The format of the specs.
     #[serde(default)]
     pub format: u32,
     /// The generation in which the source got the VM.
@@ -96,18 +96,6 @@ impl Offer {
 
     /// Returns the format that a target must know to take a VM with these specs.
     pub fn format_of(spec: &VmSpec, running: Option<&VmSpec>) -> u32 {
-        // Release 0.3 would start the running VM's disks where they will be after its next start.
-        let is_in_place = |running: &Disk| {
-            let mut disks = spec.disks.iter();
-            disks.any(|disk| {
-                disk.index == running.index
-                    && disk.bus == running.bus
-                    && (disk.address.is_none() || disk.address == running.address)
-            })
-        };
-        if running.is_some_and(|running| !running.attached_disks().all(is_in_place)) {
-            return spec.lowest_format().max(HARDWARE_FORMAT);
-        }
         spec.lowest_format().max(lowest_format_of(running))
     }
 

@@ -56,11 +56,10 @@ impl Serve<LinkUser> for Agent {
                 return Err(ApiError::new(
                     ErrorCode::Refused,
                     "the realm was changed in the meantime: try again",
-                )
-                .into());
+                ));
             }
             with_users(tx, &realm, |users| users.link(&name, &identity, request.replace))
-                .map_err(|error| ApiError::new(ErrorCode::Refused, error.to_string()).into())
+                .map_err(|error| ApiError::new(ErrorCode::Refused, error.to_string()))
         };
         let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
         Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
@@ -83,8 +82,7 @@ impl Serve<UnlinkUser> for Agent {
             if !is_linked {
                 let message = format!("{} is not linked to this realm", account.name.shown);
                 return Err(ApiError::new(ErrorCode::NotFound, message)
-                    .hint("`peerage user list` shows the realm of each user")
-                    .into());
+                    .hint("`peerage user list` shows the realm of each user"));
             }
 
             // The realm may have been removed.

@@ -31,8 +31,7 @@ impl Serve<AddRealm> for Agent {
                 return Err(ApiError::new(
                     ErrorCode::Refused,
                     format!("a cluster can have at most {REALMS_MAX} realms"),
-                )
-                .into());
+                ));
             }
 
             // The first realm approves the CAs that are under `trust/` now. From then on, the

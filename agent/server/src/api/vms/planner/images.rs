@@ -175,7 +175,7 @@ impl Planner<'_> {
         }
         let Some(image) = targets.into_iter().next() else {
             if let Some(error) = first_error {
-                return Err(error.into());
+                return Err(error);
             }
             let message = format!("{node} has no active storage for images that you may use");
             let error = ApiError::new(ErrorCode::Refused, message).hint(format!(
