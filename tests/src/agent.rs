@@ -458,9 +458,8 @@ impl Agent {
             .arg(self.socket())
             .args(["--name", &self.name])
             // Point the agent at its own helper socket, so that tests never use the host's real
-            // privileged helper. The variable has its old name, because the mixed-version tests
-            // also start older agents.
-            .env("PEERAGE_HANDS", self.temp_file_path("helper.sock"))
+            // privileged helper.
+            .env("PEERAGE_HELPER", self.temp_file_path("helper.sock"))
             .args(&self.args)
             .envs(self.envs.iter().map(|(name, value)| (name, value)));
         // Turn off guest discovery, so that tests do not see the host's real VMs and containers.

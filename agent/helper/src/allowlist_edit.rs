@@ -17,7 +17,7 @@ use wildmatch::WildMatch;
 
 use super::allowlist::Allowlist;
 use super::capability::{Capability, CapabilityStatus};
-use super::former_allowlist::read_converted;
+use super::former_allowlist::{check_converted, read_converted};
 use super::host_config::install_if_changed;
 use super::nofollow::resolve_configured_path;
 use super::toml_text;
@@ -122,6 +122,7 @@ impl EditedFile {
 
     /// Replaces the file atomically, unless someone else has changed it since it was read.
     fn install(&self) -> io::Result<()> {
+        check_converted(&self.path)?;
         let path = resolve_configured_path(&self.path)?;
         let folder = path.parent().unwrap_or(&path);
         fs::create_dir_all(folder)?;

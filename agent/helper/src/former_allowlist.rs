@@ -35,7 +35,8 @@ pub(super) fn read_converted(path: &Path) -> Result<String, String> {
         }
         _ => return read_root_owned_file(path),
     };
-    lock.lock().map_err(|error| format!("{} cannot be read: {error}", former_path.display()))?;
+    // Any user who may read the file can hold this lock, so nothing waits for it.
+    let is_locked = lock.try_lock().is_ok();
     let former = read_root_owned_file(&former_path)?;
     let current = read_root_owned_file(path)?;
 
@@ -51,7 +52,9 @@ pub(super) fn read_converted(path: &Path) -> Result<String, String> {
 
     // The first of these that means the same keeps the comments, and with them what `deny` has disabled.
     let former: String = former.lines().map(|line| format!("{line}\n")).collect();
-    let texts = [format!("{current}\n{former}"), format!("{former}\n{current}"), current.clone()];
+    // An earlier conversion may have written the file, and failed to rename the former one.
+    let former = if current.contains(&former) { String::new() } else { former };
+    let texts = [join(&current, &former), join(&former, &current), current.clone()];
     let text =
         texts.into_iter().find(|text| text.parse::<Table>().is_ok_and(|table| table == merged));
     let text = text.unwrap_or_else(|| {
@@ -59,11 +62,30 @@ pub(super) fn read_converted(path: &Path) -> Result<String, String> {
         let comments: Vec<&str> = old_lines.filter(|line| line.starts_with('#')).collect();
         format!("{merged}\n{}\n", comments.join("\n"))
     });
+    if !is_locked {
+        return Ok(text);
+    }
     match save(&text, path, &former_path, has_entries) {
         Ok(()) => info!("converted {} into {}", former_path.display(), path.display()),
         Err(error) => debug!(%error, "the former allowlist is not converted yet"),
     }
     Ok(text)
+}
+
+/// Fails while a former file beside `path` would allow again what an edit of `path` withdraws.
+pub(super) fn check_converted(path: &Path) -> io::Result<()> {
+    let Ok(former) = fs::canonicalize(path.with_file_name(FORMER)) else { return Ok(()) };
+    if !path.ends_with(CURRENT) || fs::canonicalize(path).is_ok_and(|current| current == former) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "{} cannot be converted: move its entries into {CURRENT}, and delete it",
+        former.display()
+    )))
+}
+
+fn join(first: &str, second: &str) -> String {
+    if second.is_empty() { first.to_owned() } else { format!("{first}\n{second}") }
 }
 
 fn parse(text: &str, path: &Path) -> Result<Table, String> {

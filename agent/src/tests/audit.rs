@@ -79,13 +79,13 @@ async fn revert_requires_write_permission_on_each_document() {
     honest.run_cli_ok("grant add --to user:eddy --role SettingsEditor --path /settings/evil").await;
     let eddy = honest.create_bearer_header("t", "eddy", "SettingsEditor@/settings/evil").await;
     let revert =
-        async |body: &str| honest.request_with_auth("POST /api/v1/audit/pve-2", &eddy, body).await;
+        async |body: &str| honest.request_with_auth("POST /api/v1/deeds/pve-2", &eddy, body).await;
     let refused = revert(r#"{"since": "1h"}"#).await;
     assert!(refused.status == 403 && !refused.body.contains("dns/lan"), "{refused:?}");
     let done = revert(r#"{"since": "1h", "path": "evil"}"#).await;
     assert_eq!(done.status, 200, "{done:?}");
     assert_eq!(field_values(&done.json()["documents"], "path"), ["evil/plan"]);
-    let seen = honest.request_with_auth("GET /api/v1/audit/pve-2", &eddy, "").await.json();
+    let seen = honest.request_with_auth("GET /api/v1/deeds/pve-2", &eddy, "").await.json();
     assert_eq!(field_values(&seen, "path"), ["evil/plan"], "nothing else is shown");
 }
 

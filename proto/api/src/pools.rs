@@ -1,6 +1,6 @@
 //! Pools: named sets of guests, which share permissions and backup jobs.
 //!
-//! The released `Resource` has no variant for a pool, so the handlers check the pool's path.
+//! The handlers check the pool's path.
 
 use peerage_model::access::{Access, GuestPools, Privilege, Requirement, Resource};
 pub use peerage_model::access::{POOLS_PATH, pool_path};

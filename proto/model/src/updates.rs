@@ -20,6 +20,8 @@ pub const SHUTDOWN: &str = "shutdown";
 
 /// The command that installs all updates.
 pub const UPGRADE: &str = "upgrade";
+/// The command that upgrades only peerage.
+pub const UPGRADE_PEERAGE: &str = "upgrade-peerage";
 
 /// What the helper reports about a host's packages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

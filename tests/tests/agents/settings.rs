@@ -120,7 +120,7 @@ fn shell_completion_offers_paths_fields_and_nodes() {
     assert!(offered(&["peerage", "settings", "get", "shop/web", ""]).contains("port"));
     let offered_fields = offered(&["peerage", "settings", "set", "storage/x1", "type=nfs", "exp"]);
     assert!(offered_fields.contains("export="), "{offered_fields}");
-    assert!(offered(&["peerage", "remove", ""]).contains(node.name()));
+    assert!(offered(&["peerage", "node", "remove", ""]).contains(node.name()));
     for line in
         ["user add ada", "group add ops", "storage add nas1 type=dir path=/srv disable=true"]
     {

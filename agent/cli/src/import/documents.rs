@@ -416,11 +416,33 @@ fn redact_error(mut error: ApiError, path: &str, fields: &Fields) -> ApiError {
     if error.code != ErrorCode::BadRequest {
         return error;
     }
-    if let Some(first) = UNQUOTED_FIELDS.into_iter().find(|field| fields.contains_key(*field)) {
-        let field = error.field.as_deref().unwrap_or(first);
-        error.message = format!("peerage does not accept the value of {field}");
-    } else if let Some(message) = error.message.strip_prefix(&format!("{path}: ")) {
-        error.message = message.to_owned();
+    let mut problems = error.message.strip_prefix(&format!("{path}: ")).unwrap_or(&error.message);
+    if UNQUOTED_FIELDS.iter().any(|field| fields.contains_key(*field)) {
+        // The error names the field of only its first problem.
+        problems = problems.split("; ").next().unwrap_or_default();
     }
+    error.message = match error.field.as_deref() {
+        Some(field) if UNQUOTED_FIELDS.contains(&field) => {
+            format!("peerage does not accept the value of {field}")
+        }
+        _ => problems.to_owned(),
+    };
     error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_keeps_its_reason_unless_that_may_quote_a_credential() {
+        let fields = Fields::from_iter([("url".to_owned(), "htp://a/hunter2".into())]);
+        for (field, message, shown) in [
+            ("method", "notify/a: method is wrong; url htp://a/hunter2 is too", "method is wrong"),
+            ("url", "notify/a: url htp://a/hunter2", "peerage does not accept the value of url"),
+        ] {
+            let error = ApiError::new(ErrorCode::BadRequest, message).at(field);
+            assert_eq!(redact_error(error, "notify/a", &fields).message, shown);
+        }
+    }
 }

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use super::{TestHelper, assert_refused};
 use crate::allowlist::Allowlist;
+use crate::allowlist_edit::AllowlistEditor;
+use crate::capability::Capability;
 
 const LEGACY: &str = "[[folder]]\npath = '/etc/a'\n[command.a]\nrun = ['true']\n";
 
@@ -67,4 +69,19 @@ async fn conversion_keeps_comments_and_the_narrower_mode() {
     }
     assert!(host.read_file("helper.toml").ends_with("# old\n# new\n"));
     assert_eq!(fs::metadata(host.path("helper.toml")).unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[tokio::test]
+async fn locked_legacy_file_is_read_at_once_and_no_edit_is_lost_to_it() {
+    let host = TestHelper::with_allowlist("");
+    host.write_file("hands.toml", "[storage]\nfolders = ['/srv']\n");
+    let lock = fs::File::open(host.path("hands.toml")).unwrap();
+    lock.lock().unwrap();
+    let path = host.path("helper.toml");
+    assert!(Allowlist::read(&path).unwrap().storage.is_some());
+
+    let mut editor = AllowlistEditor::open(&path).unwrap();
+    editor.deny(Capability::Storage).unwrap();
+    let error = editor.save().unwrap_err().to_string();
+    assert!(error.contains("hands.toml cannot be converted"), "{error}");
 }

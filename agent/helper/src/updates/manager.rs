@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerage_base::process::{RunError, Runner};
-use peerage_model::updates::{Transaction, UPGRADE, parse_apt_simulation, parse_dnf_check_update};
+use peerage_model::updates::{
+    Transaction, UPGRADE, UPGRADE_PEERAGE, parse_apt_simulation, parse_dnf_check_update,
+};
 
 use crate::program::clean_command;
 
@@ -45,7 +47,7 @@ impl DefaultCommand {
     pub(crate) const ALL: [Self; 3] = [Self::Refresh, Self::Upgrade, Self::UpgradePeerage];
 
     pub(crate) fn name(self) -> &'static str {
-        ["refresh", UPGRADE, "upgrade-peerage"][self as usize]
+        ["refresh", UPGRADE, UPGRADE_PEERAGE][self as usize]
     }
 
     /// Recognizes a default command that root has not edited.

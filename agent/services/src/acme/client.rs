@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{AccountKey, AcmeError, OpenError};
+use super::{AccountKey, AcmeError};
 use crate::egress::http::retry_after;
 use crate::egress::{ConnectionError, Session};
 
@@ -70,23 +70,13 @@ pub(super) struct AcmeResponse(pub(super) Response<Bytes>);
 impl Client {
     /// Creates a client by fetching the directory at `url`.
     pub async fn open(session: Session, url: &str, key: AccountKey) -> Result<Self, AcmeError> {
-        match Self::connect(session, url, key).await {
-            Ok(client) => Ok(client),
-            Err(OpenError::UnknownIssuer(error) | OpenError::Other(error)) => Err(error),
-        }
-    }
-
-    /// Like [`open`](Self::open), but distinguishes a server that is not trusted.
-    pub async fn connect(session: Session, url: &str, key: AccountKey) -> Result<Self, OpenError> {
         let directory = Directory::default();
         let mut client = Self { directory, key, account: None, session, nonce: None };
         let response = client.exchange("GET", url, None).await;
-        let is_untrusted = matches!(response, Err(ConnectionError::UnknownIssuer(_)));
-        client.directory = match client.check_response(response) {
-            Ok(reply) => reply.parse_json().map_err(OpenError::Other)?,
-            Err(error) if is_untrusted => return Err(OpenError::UnknownIssuer(error)),
-            Err(error) => return Err(OpenError::Other(error)),
-        };
+        if let Err(error @ ConnectionError::UnknownIssuer(_)) = response {
+            return Err(AcmeError::Untrusted(error.to_string()));
+        }
+        client.directory = client.check_response(response)?.parse_json()?;
         Ok(client)
     }
 

@@ -18,6 +18,9 @@ pub enum AcmeError {
     /// No usable response arrived. It is unknown whether the CA executed the request.
     #[error("no answer from the CA: {0}")]
     Unanswered(String),
+    /// No trusted CA has issued the server's certificate.
+    #[error("no answer from the CA: {0}")]
+    Untrusted(String),
     /// The CA returned an error.
     #[error("the CA responded with {status}{}", .problem.iter().map(|problem| format!(": {problem}")).collect::<String>())]
     Refused {
@@ -91,15 +94,4 @@ impl fmt::Display for Problem {
         f.write_str(&message.replace(char::is_control, " "))?;
         self.subproblems.iter().take(4).try_for_each(|problem| write!(f, "; {problem}"))
     }
-}
-
-/// Why a CA's directory cannot be read. The released [`AcmeError`] cannot gain a variant.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// No trusted CA has issued the server's certificate.
-    #[error(transparent)]
-    UnknownIssuer(AcmeError),
-    /// Any other failure.
-    #[error(transparent)]
-    Other(AcmeError),
 }

@@ -12,6 +12,6 @@ mod orders;
 
 pub use accounts::ExternalAccountBinding;
 pub use client::{Client, Directory, Meta};
-pub use error::{AcmeError, OpenError, Problem};
+pub use error::{AcmeError, Problem};
 pub use key::AccountKey;
 pub use orders::{Authorization, OfferedChallenge, Order, Status};

@@ -43,7 +43,7 @@ pub(crate) struct RefusedRecipient {
 }
 
 impl Egress {
-    /// Like [`send_mail`](Self::send_mail), and returns the recipients that did not get the mail.
+    /// Sends a mail through an SMTP server, and returns the recipients that did not get it.
     pub(crate) async fn deliver_mail(
         &self,
         to: &Smtp,

@@ -116,7 +116,7 @@ pub(super) fn describe_losses(
     let mut warnings = Vec::new();
     if record.generation == 0 {
         warnings.push(
-            "version 0.3 wrote the VM's record, so it may lack the last change of the hardware, \
+            "the VM's record has no generation, so it may lack the last change of the hardware, \
              and lists no snapshots; those remain inside the disks",
         );
     }

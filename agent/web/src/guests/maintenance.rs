@@ -163,7 +163,7 @@ fn render_options(view: &View, kind: PlanKind, details: &ApiResult<DrainReport>)
     let may_migrate = view.denial_reason(Privilege::GuestMigrate.on(Resource::Root)).is_none();
     let is_preview = view.query_value("migrate").is_some();
     let has_migrated = details.as_ref().is_ok_and(|details| !details.migrated.is_empty());
-    let has_vms = details.as_ref().is_ok_and(|details| has_migratable_guests(details));
+    let has_vms = details.as_ref().is_ok_and(has_migratable_guests);
     let has_no_plan = details.is_err();
     let reason_input = html! { input #reason name="reason" maxlength="200"; };
     html! {

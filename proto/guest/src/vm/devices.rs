@@ -42,13 +42,6 @@ pub struct DiskOptions {
     pub backup: Option<bool>,
 }
 
-impl DiskOptions {
-    /// Returns whether it has more than a storage and a size.
-    pub fn has_settings(&self) -> bool {
-        *self != Self { storage: self.storage.clone(), size: self.size, ..Self::default() }
-    }
-}
-
 /// The new settings of a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -103,13 +96,6 @@ pub struct NicOptions {
     /// The PCI address, such as `00:12.0`, from which Linux derives the name of the interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<PciLocation>,
-}
-
-impl NicOptions {
-    /// Returns whether it has more than a network, a tag and a MAC address.
-    pub fn has_settings(&self) -> bool {
-        self.model.is_some() || self.queues.is_some() || self.address.is_some()
-    }
 }
 
 /// The new settings of a network card.

@@ -71,8 +71,6 @@ pub struct VmContext {
     pub record_keys: RecordKeys,
 }
 
-impl VmContext {}
-
 /// An image that is not on this node yet. Its sizes are zero if they are unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpectedImage {

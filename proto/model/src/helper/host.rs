@@ -9,7 +9,7 @@ use super::storage::Storage;
 use super::volume::{Usage, Volume};
 use crate::logs::{GuestLogQuery, LogPage, LogQuery};
 use crate::network::{NetworkReport, NetworkRequest};
-use crate::resources::disks::{DiskCheck, DiskReport};
+use crate::resources::disks::DiskCheck;
 use crate::updates::{JobStatus, UpdateReport};
 
 /// A request to the helper. It shares the socket with [`Request`](super::Request), and is answered
@@ -124,8 +124,6 @@ pub enum HostResponse {
     Allowed,
     /// The allowlist does not permit it. Nothing was changed.
     NotAllowed,
-    /// The disks and pools.
-    Disks(DiskReport),
     /// The disks and pools, with their counters.
     DiskCheck(DiskCheck),
     /// Whether each capability is enabled, by its name.

@@ -10,7 +10,7 @@ use peerage_model::access::Caller;
 use peerage_model::certs::{
     ACCOUNTS, Account, DIRECTORIES, KeyType, check_ca_is_open, open_directories,
 };
-use peerage_services::acme::{AccountKey, Client, ExternalAccountBinding, OpenError};
+use peerage_services::acme::{AccountKey, AcmeError, Client, ExternalAccountBinding};
 use peerage_services::certs::{OrderError, x509};
 use serde_json::{Value, json};
 
@@ -67,14 +67,13 @@ impl Serve<AddAccount> for Agent {
         let key = x509::generate(KeyType::P256).map_err(failed_error)?;
         let session = context.outside.session(request.ca.as_deref().or(before.ca.as_deref()));
         let client =
-            Client::connect(session, &directory, AccountKey::read(&key).map_err(failed_error)?)
-                .await;
+            Client::open(session, &directory, AccountKey::read(&key).map_err(failed_error)?).await;
         let meta = match client {
             Ok(client) => client.directory.meta,
-            Err(OpenError::UnknownIssuer(error)) => {
+            Err(error @ AcmeError::Untrusted(_)) => {
                 return Err(failed_error(format!("{directory}: {error}")).at("ca"));
             }
-            Err(OpenError::Other(error)) => {
+            Err(error) => {
                 return Err(failed_error(format!("{directory}: {error}")).at("directory"));
             }
         };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerage_api::members::Member;
+use peerage_api::members::{Member, MemberState};
 use peerage_api::rollout::{RolloutStatus, StartRollout};
 use peerage_api::target::Target;
 use peerage_api::updates::NodeUpdates;
@@ -12,7 +12,7 @@ use peerage_cluster::roster::Roster;
 use peerage_crdt::{Actor, Replica};
 use peerage_model::access::{Caller, Privilege};
 use peerage_model::rollout::{Control, Plan, Rollout, RolloutRecords, RolloutState};
-use peerage_model::updates::{REBOOT, SHUTDOWN, UPGRADE};
+use peerage_model::updates::{REBOOT, SHUTDOWN, UPGRADE, UPGRADE_PEERAGE};
 use peerage_node::membership::Membership;
 use peerage_node::replica::{TransactionError, Views};
 use peerage_types::features::{UPGRADE_PATH, is_unsupported_version};
@@ -47,14 +47,16 @@ impl Serve<StartRollout> for Agent {
         let roster = membership.roster();
         let alive = membership.members.alive();
         let members = list_members(&self.node);
-        if request.command == UPGRADE && !request.force {
-            check_versions(&members)?;
-        }
+        let versions = check_versions(
+            &request,
+            members.iter().map(|member| (&*member.name, member.version.as_deref(), &member.state)),
+        );
         let members = select_members(members, &request.on)?;
         let nodes = Vec::from_iter(members.iter().filter_map(|member| member.id.parse().ok()));
         self.visibility_filter(caller).authorize_on_nodes(Privilege::NodeRollout, &nodes).map_err(
             |error| error.hint("select only the nodes on which you may run rollouts, with --on"),
         )?;
+        versions?;
         if request.command == SHUTDOWN && (members.len() > 1 || request.reboot) {
             return Err(ApiError::new(
                 ErrorCode::BadRequest,
@@ -210,11 +212,17 @@ fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> 
 }
 
 /// Fails if a member is too old to work beside an upgraded node.
-fn check_versions(members: &[Member]) -> ApiResult<()> {
+fn check_versions<'a>(
+    request: &StartRollout,
+    members: impl IntoIterator<Item = (&'a str, Option<&'a str>, &'a MemberState)>,
+) -> ApiResult<()> {
+    if request.force || ![UPGRADE, UPGRADE_PEERAGE].contains(&request.command.as_str()) {
+        return Ok(());
+    }
     let mut old = Vec::new();
-    for member in members.iter().filter(|member| !member.state.is_gone()) {
-        if member.version.as_deref().is_some_and(is_unsupported_version) {
-            old.push(member.name.clone());
+    for (name, version, state) in members {
+        if !state.is_gone() && version.is_some_and(is_unsupported_version) {
+            old.push(name.to_owned());
         }
     }
     if old.is_empty() {
@@ -281,4 +289,26 @@ fn check_commands(nodes: &[NodeUpdates], request: &StartRollout) -> ApiResult<()
 fn another_rollout_error() -> ApiError {
     ApiError::new(ErrorCode::Refused, "another rollout is in progress")
         .hint("wait for it to finish, or cancel it; `peerage rollout status` shows it")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_upgrade_is_refused_beside_an_unsupported_member() {
+        let members = [("0.3.0", "old"), ("0.4.0", "new")]
+            .map(|(version, name)| (name, Some(version), &MemberState::Down));
+        for (request, is_refused) in [
+            (json!({"command": "upgrade"}), true),
+            (json!({"command": "upgrade-peerage"}), true),
+            (json!({"command": "upgrade-peerage", "force": true}), false),
+            (json!({"command": "reboot"}), false),
+        ] {
+            let outcome = check_versions(&serde_json::from_value(request).unwrap(), members);
+            assert_eq!(outcome.is_err_and(|error| error.message.ends_with(": old")), is_refused);
+        }
+    }
 }
