@@ -47,7 +47,7 @@ fn size_is_enforced_and_an_older_container_moves_in(engine: Engine) {
     // A subvolume would not count towards the size.
     run(
         host,
-        "peerage guest exec back -- busybox rm /srv/data; peerage guest set back --resize disk0=400M
+        "peerage guest exec back -- busybox rm /srv/data; peerage guest set back --grow-disk disk0=400M
          files=\"/usr/bin/btrfs $(ldd /usr/bin/btrfs | grep -o '/[^ ]*')\"
          tar ch $files | peerage guest exec back -- busybox tar x -C /",
     );
