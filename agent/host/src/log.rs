@@ -189,12 +189,8 @@ mod tests {
         for (filter, target, is_enabled) in [
             ("info,peerage::mesh=debug", "peerage_mesh::pool", true),
             ("info,peerage::mesh=debug", "peerage_node::membership", false),
-            ("info,peerage::hands::serving=debug", "peerage_helper::server", true),
             ("info,peerage::helper::server=debug", "peerage_helper::server", true),
-            ("info,peerage::door=debug", "peerage_node::peer_auth::seed", true),
-            ("info,peerage::membership::forgetting=debug", "peerage_node::membership::gc", true),
             ("peerage::mesh=debug,peerage::mesh::pool=warn", "peerage_mesh::pool::replace", false),
-            ("info,peerage::hands::serving=debug", "peerage_helper::dns", false),
             ("info,peerage::node=debug", "peerage_node::node::disk", true),
             ("info,peerage::node=debug", "peerage_node::replica", false),
             ("info,peerage::daemon=debug", "peerage::daemon::signals", true),

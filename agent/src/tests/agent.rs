@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use peerage_api::Operation;
 use peerage_cli::Terminal;
-use peerage_cluster::wire::StreamCode;
 use peerage_crdt::{Actor, Edit, Field, Limits, Path, Replica};
 use peerage_engines::EnginePaths;
 use peerage_helper::HelperClient;
@@ -22,7 +21,7 @@ use peerage_model::access::{Caller, Process};
 use peerage_model::guests::Engine;
 use peerage_node::membership::node_meta::host::Sample;
 use peerage_node::node::{KeyLocation, Node, OwnName};
-use peerage_server::api::{self, Calls, ReplyShape, Serve, WebStatus};
+use peerage_server::api::{self, ReplyShape, Serve, WebStatus};
 use peerage_server::http::{self, Socket};
 use peerage_services::access::{Rights, SignIn};
 use peerage_services::apply::Programs;
@@ -51,9 +50,6 @@ pub(super) const LAYER: &str = "/etc/peerage/peerage.toml";
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Variant {
     Plain,
-    /// An agent that acts like an older version, which does not accept API calls forwarded by other
-    /// nodes.
-    Older,
     /// An agent whose host has a stopped LXC container named `web`.
     WithGuest,
 }
@@ -117,12 +113,6 @@ impl Agent {
     /// as alive.
     pub(super) async fn add_member(&self, name: &str) -> Self {
         self.start_and_admit(name, Variant::Plain).await
-    }
-
-    /// Adds a member like [`add_member`](Self::add_member), but the new agent does not accept
-    /// forwarded API calls.
-    pub(super) async fn add_older_member(&self, name: &str) -> Self {
-        self.start_and_admit(name, Variant::Older).await
     }
 
     /// Adds a member like [`add_member`](Self::add_member), but the new agent has a stopped
@@ -190,11 +180,7 @@ impl Agent {
         let whole_life = CancellationToken::new();
         let pages = peerage_web::pages(served.clone());
         let router = http::router(served.clone(), pages, whole_life.clone());
-        if variant != Variant::Older {
-            tokio::spawn(http::serve_calls(calls, router.clone(), whole_life.clone()));
-        } else {
-            tokio::spawn(decline_calls(calls));
-        }
+        tokio::spawn(http::serve_calls(calls, router.clone(), whole_life.clone()));
         let proxies = [].into();
         let listening = http::Web { listener, certificate, proxies };
         let guarded =
@@ -382,14 +368,6 @@ impl Drop for Agent {
     fn drop(&mut self) {
         self.shutdown.cancel();
         self.lifetime.cancel();
-    }
-}
-
-/// Declines every forwarded API call, as an older agent that does not know this kind of stream
-/// would.
-async fn decline_calls(mut calls: Calls) {
-    while let Some(call) = calls.next().await {
-        call.decline(StreamCode::UnknownKind);
     }
 }
 

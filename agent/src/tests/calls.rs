@@ -49,16 +49,6 @@ async fn target_errors_are_relayed_and_calls_are_forwarded_only_once() {
 }
 
 #[tokio::test]
-async fn older_node_without_forwarding_is_reported() {
-    let first = Agent::start_with_cluster().await;
-    let _second = first.add_older_member("pve-2").await;
-    let output = first.run_cli("--node pve-2 status").await;
-    assert_eq!(output.exit, Exit::Refused, "{output:?}");
-    assert!(output.err.contains("pve-2 runs an older version"), "{output:?}");
-    assert!(output.err.contains("upgrade peerage on pve-2"), "{output:?}");
-}
-
-#[tokio::test]
 async fn call_to_a_down_node_fails_fast_with_last_seen_time() {
     let first = Agent::start_with_cluster_in_virtual_time().await;
     let second = first.add_member("pve-2").await;

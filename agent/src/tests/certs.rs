@@ -118,7 +118,7 @@ async fn plugin_secret_is_hidden_and_survives_an_edit() {
         Exit::Done
     );
     let who = agent.sign_in_as_root().await;
-    let form = "name=dns&type=rfc2136&field=key&was=&value=&field=server-port&was=&value=5353";
+    let form = "_id=dns&_type=rfc2136&_do=save&key=&server-port=5353";
     assert_eq!(agent.post_form("/acme/edit-plugin", &who, form).await.status, 303);
     let page = agent.get_page("/acme/edit-plugin?name=dns", &who).await.body;
     for shown in [page, agent.run_cli_ok("acme plugin list").await.out] {
@@ -268,8 +268,13 @@ async fn cert_list_is_paginated_and_names_are_unique() {
         let page = agent.get_page(&format!("/certs?{query}"), &who).await.body;
         assert_eq!(page.matches("data-key=\"site-").count(), rows, "{query}");
     }
-    let again =
-        agent.post_form("/edit-cert", &who, "new=true&type=internal&name=site-1&button=seen").await;
+    let again = agent
+        .post_form(
+            "/edit-cert",
+            &who,
+            "_new=true&_type=internal&_id=site-1&names=a.internal&_do=save",
+        )
+        .await;
     assert!(again.body.contains("site-1 already exists"), "{again:?}");
 }
 

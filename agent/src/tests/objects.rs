@@ -102,7 +102,6 @@ async fn node_commands_list_show_rename_and_remove() {
 async fn verb_in_place_of_an_argument_and_misspelt_section_get_a_hint() {
     let agent = Agent::start_with_cluster().await;
     for (line, hint) in [
-        ("guests list", "`peerage guest list`"),
         ("updates list", "`peerage updates`"),
         ("links show", "`peerage links`"),
         ("rollout list --dry-run", "`peerage rollout status`"),

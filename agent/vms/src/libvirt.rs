@@ -12,6 +12,7 @@ use std::path::Path;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
+use peerage_base::transient_unit::installed_binary;
 use peerage_engines::{
     DomainState, EngineError, EngineSite, LibvirtAdmin, MigrationParameters, RunState,
 };
@@ -28,7 +29,7 @@ use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
-use crate::error::AtPath as _;
+use crate::error::{AtPath as _, run};
 use crate::hypervisor::{
     BACKUP_JOB_TIMEOUT, BackupJobs, Hypervisor, LiveChanges, LiveMigration, SNAPSHOT_TIMEOUT,
 };
@@ -289,9 +290,23 @@ impl Hypervisor for Libvirt {
     }
 }
 
+/// The first argument that selects the watcher of reboots.
+pub const REBOOT_WATCHER: &str = "@vm-reboot";
+
 impl LiveChanges for Libvirt {
     fn drop_disk_at_reboot(&self, id: &VmId, path: &str) -> Result<()> {
-        crate::reboot_watcher::spawn(id, path)
+        run(&[
+            "systemd-run",
+            "--collect",
+            "--quiet",
+            "--property=Restart=on-failure",
+            "--property=RestartSec=5",
+            &installed_binary().at("peerage")?.to_string_lossy(),
+            REBOOT_WATCHER,
+            id.as_str(),
+            &path.replace('$', "$$"),
+        ])
+        .map(drop)
     }
 
     fn attach_device(&self, id: &VmId, xml: &str) -> Result<()> {

@@ -6,35 +6,15 @@
 use std::io::{self, BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
-use peerage_base::transient_unit::installed_binary;
 use peerage_guest::vm::{VmErrorKind, VmId};
 use peerage_vm::domain::Domain;
 use peerage_vm::{Result, fail};
 use tracing::info;
 
-use crate::error::{AtPath as _, run};
+use crate::error::AtPath as _;
 use crate::hypervisor::Hypervisor as _;
 use crate::libvirt::Libvirt;
 use crate::log;
-
-/// The first argument that selects the watcher.
-pub const REBOOT_WATCHER: &str = "@vm-reboot";
-
-/// Starts the watcher of a running VM, for the disk at `path`.
-pub(crate) fn spawn(id: &VmId, path: &str) -> Result<()> {
-    run(&[
-        "systemd-run",
-        "--collect",
-        "--quiet",
-        "--property=Restart=on-failure",
-        "--property=RestartSec=5",
-        &installed_binary().at("peerage")?.to_string_lossy(),
-        REBOOT_WATCHER,
-        id.as_str(),
-        &path.replace('$', "$$"),
-    ])
-    .map(drop)
-}
 
 /// Runs the watcher with its arguments: the UUID, and the path of the disk.
 ///

@@ -77,7 +77,7 @@ fn example_config_links_are_valid() {
 #[test]
 fn log_filter_of_the_example_config_selects_the_mesh() {
     let example = fs::read_to_string(binary::workspace_root().join("deploy/peerage.toml")).unwrap();
-    let filter = "info,peerage_mesh=debug";
+    let filter = "info,peerage::mesh=debug";
     assert!(example.contains(filter));
     let first = Agent::new("pve-1").with_config(&format!("log = {filter:?}"));
     let fleet = Fleet::create_from_agents(vec![first, Agent::new("pve-2")]);

@@ -84,11 +84,11 @@ fn multi_use_token_is_kept_off_the_command_line() {
         let output = fleet[0].run_cli(&["invite", "--uses", uses, "--json"]).assert_exit(0).json();
         assert_eq!(output["command"], "peerage join");
     }
-    for command in ["join", "meet", "inspect"] {
+    for command in [&["join"][..], &["reconnect"], &["invite", "inspect"]] {
         // Without a token argument the command must fail, because there is no terminal on which to
         // prompt for one.
         fleet[1]
-            .run_cli(&[command])
+            .run_cli(command)
             .assert_exit(2)
             .assert_stderr_contains(&["Join Information", "stdin"]);
     }

@@ -35,9 +35,14 @@ pub(crate) fn assert_has_fields(current: &Value, released: &Value) {
 
 fn has_fields(current: &Value, released: &Value) -> bool {
     match (current, released) {
-        (Value::Object(current), Value::Object(released)) => released
-            .iter()
-            .all(|(key, old)| current.get(key).is_some_and(|new| has_fields(new, old))),
+        // The wording of a message may change.
+        (Value::Object(current), Value::Object(released)) => released.iter().all(|(key, old)| {
+            current.get(key).is_some_and(|new| {
+                has_fields(new, old)
+                    || (key == "warnings"
+                        && new.as_array().map(Vec::len) == old.as_array().map(Vec::len))
+            })
+        }),
         (Value::Array(current), Value::Array(released)) => {
             current.len() == released.len()
                 && current.iter().zip(released).all(|(new, old)| has_fields(new, old))

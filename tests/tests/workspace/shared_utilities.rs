@@ -46,6 +46,8 @@ fn processes_are_run_only_by_the_runner() {
         "agent/helper/src/job.rs",
         // Its input is a stream that lasts as long as an import.
         "agent/vms/src/storage/rbd/writer.rs",
+        // It reads the events of a VM for as long as that has a restored disk.
+        "agent/vms/src/reboot_watcher.rs",
         // These run for as long as the demo does.
         "agent/src/demo/node.rs",
         "agent/src/demo/temp_dir.rs",
@@ -87,6 +89,7 @@ fn decisions_read_neither_messages_nor_versions() {
         // These read the messages of other programs.
         "agent/engines/src/libvirt.rs",
         "agent/helper/src/mount_errors.rs",
+        "agent/services/src/apply/storage.rs",
         "agent/services/src/dns_providers/porkbun.rs",
         "agent/vms/src/container/engine.rs",
         "agent/vms/src/failover/guard.rs",

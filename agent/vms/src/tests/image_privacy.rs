@@ -14,7 +14,7 @@ fn add_image(host: &TestHost, name: &str) -> String {
     let (sender, frames) = mpsc::channel();
     sender.send(vec![0xf4; 1 << 16]).unwrap();
     sender.send(Vec::new()).unwrap();
-    let request = json!({"add_image": {"image": format!("dir/{name}"), "size": 1 << 16}});
+    let request = json!({"import_image": {"storage": "dir", "name": name, "size": 1 << 16, "replaces": false, "is_verbatim": false}});
     dispatch(&host.worker, serde_json::from_value(request).unwrap(), frames).unwrap();
     host.machine.path(&format!("dir/import/{name}"))
 }

@@ -148,7 +148,7 @@ fn journal_whose_sync_fails_asks_for_a_recovery() {
     // With this file in place, the adoption's first write is one that a recovery must see.
     worker.state.write_file(&id, ORIGINAL_XML, b"").unwrap();
 
-    let upload = json!({"add_image": {"image": "dir/base.qcow2"}});
+    let upload = json!({"import_image": {"storage": "dir", "name": "base.qcow2", "replaces": false, "is_verbatim": false}});
     let (errors, _) = host.machine.inject(Fault::Always("sync_dir"), || {
         [
             host.request(&upload).unwrap_err(),

@@ -294,7 +294,7 @@ fn record_of_0_3_is_recovered_and_says_what_it_lacks() {
     return_to_0_3(&owner, &target, "pve-1");
     take_over(&target).unwrap();
     let output = target.take_output();
-    for text in ["version 0.3", "UEFI variables", "empty TPM"] {
+    for text in ["no generation", "UEFI variables", "empty TPM"] {
         assert!(output.contains(text), "{output}");
     }
     assert_eq!(target.read_as_guest("web"), ["web 0"]);

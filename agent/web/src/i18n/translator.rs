@@ -367,9 +367,8 @@ mod tests {
     #[test]
     fn earlier_and_current_wording_are_both_translated() {
         for message in [
-            "pve-2 alive: heard of for the first time",
+            "its agent is too old: upgrade it",
             "pve-2 is online",
-            "nothing is tried in app/web now",
             "app/web has no trial in progress",
             "item 1 of contact names ada twice",
         ] {

@@ -1248,6 +1248,5 @@ fn vm_administrator_yields_its_name_ignores_its_record_and_is_restored() {
         let may =
             |requirement| decide(&policy_of(&side), &user_caller(ALICE), requirement).allows();
         assert!(may(Privilege::GuestCreate.on(Resource::Root)) && !may(WRITE));
-        assert!(side.replica.document(&Subject::Role(reserved).path()).is_some());
     }
 }

@@ -32,7 +32,7 @@ fn populated_cluster() -> Fleet {
         fleet[0].run_cli(&words.split(' ').collect::<Vec<_>>()).assert_exit(0);
     }
     fleet[0].run_cli(&["user", "set", "ada", "--comment", HOSTILE]).assert_exit(0);
-    let hostile = ["--role", "Auditor", "--path", "/settings", "--reason", HOSTILE];
+    let hostile = ["--role", "Auditor", "--path", "/settings", "--comment", HOSTILE];
     fleet[0]
         .run_cli(&[&["grant", "add", "--to", "user:ada"][..], &hostile].concat())
         .assert_exit(0);

@@ -61,11 +61,9 @@ fn order_from_ui_is_finished_by_another_node(site: &mut AcmeSite) {
         &cert_dns_name("shop"),
         AcmeFault::HoldRequest,
     );
-    let fields =
-        ["names=shop.example.test", "shape=shared", "account=ca", "plugin=usual", "takeover=1"];
-    let rows = fields.map(|field| format!("&field={}", field.replace('=', "&value="))).concat();
+    let fields = "names=shop.example.test&shape=shared&account=ca&plugin=usual&takeover=1";
     let request =
-        form_request("/edit-cert", &format!("new=1&name=shop&type=acme&button=seen{rows}"));
+        form_request("/edit-cert", &format!("_new=1&_id=shop&_type=acme&_do=save&{fields}"));
 
     let reply = send_signed_in_request(site, 0, request);
     assert_eq!(reply.header("location"), Some("/certs/shop"), "{reply:?}");
