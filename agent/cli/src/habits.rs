@@ -24,11 +24,13 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
 const READING_VERBS: [&str; 3] = ["list", "ls", "show"];
 
 /// Words that are not commands, and what to run instead.
-const POINTERS: [(&[&str], &str); 24] = [
+const POINTERS: [(&[&str], &str); 26] = [
     (&["add", "addnode"], "run `peerage invite` on a member, then `peerage join` on the new host"),
     (&["nodes"], "run `peerage node list`, which shows the members"),
     (&["guests"], "run `peerage guest list`"),
     (&["tasks"], "run `peerage task list`"),
+    (&["meet"], "run `peerage reconnect`"),
+    (&["hands"], "run `peerage helper`"),
     (&["inspect"], "run `peerage invite inspect`"),
     (&["rename", "reachability", "inventory"], "run `peerage node --help`"),
     (&["delnode", "remove"], "run `peerage node remove NODE`"),
@@ -175,6 +177,7 @@ mod tests {
     #[test]
     fn commands_of_pvecm_point_to_ours_at_the_top_level_only() {
         for (line, pointer) in [
+            ("peerage meet", "`peerage reconnect`"),
             ("peerage add 10.0.0.1", "`peerage join`"),
             ("peerage --json nodes", "`peerage node list`"),
             ("peerage delnode pve-2", "`peerage node remove NODE`"),

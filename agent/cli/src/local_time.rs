@@ -1,5 +1,6 @@
 //! Time arguments, in which a timestamp without a zone is local time.
 
+use std::env;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -39,6 +40,11 @@ impl TimeArg {
             (Since::At(ms), false) => ms,
             (since, _) => return Ok(Self { since, local_offset_s: None }),
         };
+        if zone.is_unknown() {
+            return Err("TZ names no time zone: correct it, or add the time's offset, such as \
+                        +01:00, or Z for UTC"
+                .to_owned());
+        }
         let local = Timestamp::from_millisecond(local_ms.cast_signed());
         let local = Offset::UTC.to_datetime(local.map_err(|error| error.to_string())?);
         let AmbiguousOffset::Unambiguous { offset } = zone.to_ambiguous_timestamp(local).offset()
@@ -57,7 +63,10 @@ impl FromStr for TimeArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::parse(text, &TimeZone::system())
+        // A host without /etc/localtime is on UTC.
+        let fallback =
+            if env::var_os("TZ").is_some() { TimeZone::unknown() } else { TimeZone::UTC };
+        Self::parse(text, &TimeZone::try_system().unwrap_or(fallback))
     }
 }
 
@@ -117,6 +126,12 @@ mod tests {
         assert_eq!(parse_in_cet("2026-07-01").unwrap(), "2026-06-30T22:00:00.000Z");
         assert_eq!(parse_in_cet("2026-10-25 03:00").unwrap(), "2026-10-25T02:00:00.000Z");
         assert_eq!(parse_in_cet("2026-07-01T10:00:00Z").unwrap(), "2026-07-01T10:00:00.000Z");
+    }
+
+    #[test]
+    fn unknown_zone_is_not_taken_for_utc() {
+        assert!(TimeArg::parse("2026-07-01", &TimeZone::unknown()).unwrap_err().contains("TZ"));
+        TimeArg::parse("2026-07-01T10:00:00Z", &TimeZone::unknown()).unwrap();
     }
 
     #[test]

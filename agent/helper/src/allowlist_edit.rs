@@ -17,7 +17,7 @@ use wildmatch::WildMatch;
 
 use super::allowlist::Allowlist;
 use super::capability::{Capability, CapabilityStatus};
-use super::former_allowlist::{check_converted, read_converted};
+use super::former_allowlist::{check_converted, current_path, read_converted};
 use super::host_config::install_if_changed;
 use super::nofollow::resolve_configured_path;
 use super::toml_text;
@@ -170,7 +170,8 @@ impl AllowlistEditor {
     pub fn open(path: &Path) -> Result<Self, AllowlistError> {
         let path = std::path::absolute(path)
             .map_err(|error| AllowlistError::Invalid(format!("{}: {error}", path.display())))?;
-        let editor = Self { current: EditedFile::read(path)?, host_root: "/".into() };
+        let editor =
+            Self { current: EditedFile::read(current_path(&path))?, host_root: "/".into() };
         editor.validate()?;
         Ok(editor)
     }

@@ -5,9 +5,10 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use peerage_base::atomic_file::{Replacement, rename_durably};
+use peerage_types::text::strip_bom;
 use toml::{Table, Value};
 use tracing::{debug, info};
 
@@ -19,20 +20,24 @@ const FORMER: &str = "hands.toml";
 /// The keys whose lists are combined if both files have them.
 const SET_KEYS: [&str; 5] = ["folder", "folders", "list", "power", "types"];
 
+/// Returns the file that a `--config` means, which may name a former file that was converted.
+pub(super) fn current_path(path: &Path) -> PathBuf {
+    if path.ends_with(FORMER) && matches!(path.try_exists(), Ok(false)) {
+        return path.with_file_name(CURRENT);
+    }
+    path.to_owned()
+}
+
 /// Returns the text of the allowlist at `path`, with all that a former file beside it allows. If this
 /// process cannot write the result, the former file stays for one that can.
 ///
 /// # Errors
 /// A file cannot be read or parsed, or the two contradict each other.
 pub(super) fn read_converted(path: &Path) -> Result<String, String> {
+    let path = &current_path(path);
     let former_path = path.with_file_name(FORMER);
-    let current_path = path.with_file_name(CURRENT);
     let lock = match File::open(&former_path) {
-        Ok(lock) if path == current_path => lock,
-        // A unit's `--config` may still name the former file.
-        Err(error) if error.kind() == io::ErrorKind::NotFound && path == former_path => {
-            return read_root_owned_file(&current_path);
-        }
+        Ok(lock) if path.ends_with(CURRENT) => lock,
         _ => return read_root_owned_file(path),
     };
     // Any user who may read the file can hold this lock, so nothing waits for it.
@@ -51,7 +56,8 @@ pub(super) fn read_converted(path: &Path) -> Result<String, String> {
     })?;
 
     // The first of these that means the same keeps the comments, and with them what `deny` has disabled.
-    let former: String = former.lines().map(|line| format!("{line}\n")).collect();
+    let current = strip_bom(&current).to_owned();
+    let former: String = strip_bom(&former).lines().map(|line| format!("{line}\n")).collect();
     // An earlier conversion may have written the file, and failed to rename the former one.
     let former = if current.contains(&former) { String::new() } else { former };
     let texts = [join(&current, &former), join(&former, &current), current.clone()];

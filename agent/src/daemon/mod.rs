@@ -187,7 +187,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     let (web_status, web) =
         listen::bind_web_socket(&config.web, config.listen, bound, certificate.clone()).await;
     let web_port = web.as_ref().and_then(|web| Some(web.listener.local_addr().ok()?.port()));
-    let helper = HelperClient::at(config.hands);
+    let helper = HelperClient::at(config.helper);
     let certs = certs::Certs::spawn(
         node.clone(),
         helper.clone(),

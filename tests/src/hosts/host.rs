@@ -171,6 +171,11 @@ impl Host {
         if self.has_engines {
             container
                 .env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", self.writable_kernel_files)
+                // LXC loads no seccomp filter for a container if its host already has one.
+                .env(
+                    "SYSTEMD_SECCOMP",
+                    if self.writable_kernel_files == "network" { "0" } else { "1" },
+                )
                 .args(ENGINE_OPTIONS);
             for folder in OVERLAY_DIRS {
                 let real = self.home.path().join(folder.replace('/', "-"));

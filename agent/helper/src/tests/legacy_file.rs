@@ -85,3 +85,16 @@ async fn locked_legacy_file_is_read_at_once_and_no_edit_is_lost_to_it() {
     let error = editor.save().unwrap_err().to_string();
     assert!(error.contains("hands.toml cannot be converted"), "{error}");
 }
+
+#[tokio::test]
+async fn converted_file_keeps_the_comments_after_a_bom_and_is_edited_by_its_former_path() {
+    let host = TestHelper::with_allowlist("\u{feff}# new\n");
+    host.write_file("hands.toml", "\u{feff}# old\n[storage]\nfolders = ['/srv']\n");
+    Allowlist::read(&host.path("helper.toml")).unwrap();
+    assert!(host.read_file("helper.toml").starts_with("# new\n\n# old\n"));
+
+    let mut editor = AllowlistEditor::open(&host.path("hands.toml")).unwrap();
+    editor.deny(Capability::Storage).unwrap();
+    editor.save().unwrap();
+    assert!(Allowlist::read(&host.path("hands.toml")).unwrap().storage.is_none());
+}

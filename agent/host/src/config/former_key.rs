@@ -9,13 +9,16 @@ use std::{fs, io};
 
 use figment::value::Dict;
 use peerage_base::atomic_file::Replacement;
+use peerage_types::text::strip_bom;
 
 const FORMER: &str = "hands";
 const CURRENT: &str = "helper";
 
+/// Leaves a value that contradicts the current key, so that it is reported.
 pub(super) fn convert_values(values: &mut Dict) {
-    if let Some(socket) = values.remove(FORMER) {
-        values.entry(CURRENT.to_owned()).or_insert(socket);
+    let Some(socket) = values.get(FORMER).cloned() else { return };
+    if *values.entry(CURRENT.to_owned()).or_insert(socket.clone()) == socket {
+        values.remove(FORMER);
     }
 }
 
@@ -27,7 +30,9 @@ pub fn convert_file(path: &Path) -> io::Result<()> {
     let Ok(text) = fs::read_to_string(path) else { return Ok(()) };
     let mut converted = String::new();
     for line in text.split_inclusive('\n') {
-        let is_former = line.split_once('=').is_some_and(|(key, _)| key.trim() == FORMER);
+        let is_former = line
+            .split_once('=')
+            .is_some_and(|(key, _)| strip_bom(key).trim().trim_matches(['"', '\'']) == FORMER);
         converted += &if is_former { line.replacen(FORMER, CURRENT, 1) } else { line.to_owned() };
     }
     if converted == text || converted.parse::<toml::Table>().is_err() {

@@ -120,7 +120,7 @@ pub struct Config {
     /// The socket from which systemd loads credentials for units; `None` if it is disabled.
     pub credentials: Option<PathBuf>,
     /// The socket of the privileged helper.
-    pub hands: PathBuf,
+    pub helper: PathBuf,
     /// Maximum number of members that this node keeps connections to.
     pub connections: usize,
     /// The socket or directory of each guest engine; `None` disables the engine. Unlisted engines
@@ -439,7 +439,7 @@ impl Config {
             web,
             mirror: raw.mirror.map(|folder| MirrorConfig { folder, secrets }),
             credentials: raw.credentials,
-            hands: raw.helper,
+            helper: raw.helper,
             connections: parse_connections(&raw.connections)
                 .map_err(|message| invalid("connections", message))?,
             guests: guests::parse_engine_sockets(raw.guests)

@@ -176,13 +176,16 @@ fn explicit_config_file_must_exist() {
 
 #[test]
 fn former_key_of_the_helper_is_converted() {
-    let (_directory, file) = write_config("# mine\nhands = '/run/hands.sock'\n");
-    for _ in 0..2 {
-        assert_eq!(load_config(file.clone(), &[]).unwrap().hands, Path::new("/run/hands.sock"));
-        super::former_key::convert_file(&file).unwrap();
+    for text in ["# mine\nhands = '/run/a'\n", "\u{feff}hands='/run/a'\r\n", "'hands' = '/run/a'"] {
+        let (_directory, file) = write_config(text);
+        for _ in 0..2 {
+            assert_eq!(load_config(file.clone(), &[]).unwrap().helper, Path::new("/run/a"));
+            super::former_key::convert_file(&file).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(file).unwrap(), text.replace("hands", "helper"));
     }
-    let text = std::fs::read_to_string(file).unwrap();
-    assert_eq!(text, "# mine\nhelper = '/run/hands.sock'\n");
+    let (_directory, file) = write_config("hands = '/run/a'\nhelper = '/run/b'\n");
+    assert!(load_config(file, &[]).unwrap_err().contains("hands"));
 }
 
 #[test]

@@ -80,10 +80,11 @@ pub(super) fn time_zone(text: &str) -> Verdict {
     if Zone::named(text).is_some() {
         return Ok(());
     }
-    let closest = TimeZoneDatabase::bundled()
-        .available()
-        .map(|zone| zone.to_string())
-        .min_by_key(|zone| strsim::levenshtein(text, zone));
+    let closest =
+        TimeZoneDatabase::bundled().available().map(|zone| zone.to_string()).min_by_key(|zone| {
+            let city = zone.rsplit('/').next().unwrap_or_default();
+            strsim::levenshtein(text, zone).min(strsim::levenshtein(text, city))
+        });
     Err(format!(
         "is not in the IANA time zone database; did you mean {}?",
         closest.as_deref().unwrap_or("UTC")
@@ -158,4 +159,12 @@ pub(super) fn request_url(text: &str) -> Verdict {
 fn authority_of(url: &str) -> &str {
     let (_, rest) = url.split_once("://").unwrap_or_default();
     rest.split(['/', '?', '#']).next().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn city_leads_to_its_time_zone() {
+        assert!(super::time_zone("Berlin").unwrap_err().contains("Europe/Berlin"));
+    }
 }

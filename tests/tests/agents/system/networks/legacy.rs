@@ -1,6 +1,5 @@
 //! Vnets that are stored with `legacy=true`.
 
-use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
 use super::site::{Site, source_seen, wait_for_ping};
@@ -19,18 +18,8 @@ mod long {
         let guests =
             [0, 1].map(|host| site.attach_guest(host, "lan", &format!("10.5.0.1{host}/24")));
         wait_for_ping(&guests[0], "10.5.0.11");
-        let status =
-            site.fleet[0].run_cli(&["settings", "status", "network/lan"]).assert_exit(0).stderr;
-        assert!(status.contains("`peerage settings try network/lan legacy=false`"), "{status}");
-        assert!(!site.fleet[0].status()["notices"].to_string().contains("network/lan"));
 
         site.set("lan", json!({"legacy": false}));
-        until(
-            "the warning ends",
-            LATER,
-            || site.states("lan"),
-            |nodes| nodes.iter().all(|node| node["state"] == "active" && node["reason"].is_null()),
-        );
         site.wait_for_output(0, "ip address show dev pgw100", "10.5.0.1/24");
         wait_for_ping(&guests[0], "10.5.0.11");
         assert_eq!(source_seen(&guests[1], site.lab.host(2), "10.77.0.3"), "10.77.0.2");

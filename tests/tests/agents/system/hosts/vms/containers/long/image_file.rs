@@ -70,7 +70,7 @@ fn size_is_enforced_and_an_older_container_moves_in(engine: Engine) {
              systemctl restart {daemon}"
         ),
     );
-    wait_for(host, "peerage guest start back", "");
+    wait_for(host, "peerage guest start back && echo succeeded", "succeeded");
     run(host, &inside("back", "echo moved >/srv/marker; sync"));
     prints(host, "losetup -nO BACK-INO -j /mnt/san/disk/peerage-btrfs.img | wc -l", "1");
 }

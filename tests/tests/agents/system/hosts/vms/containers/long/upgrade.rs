@@ -8,7 +8,7 @@ use peerage_tests::hosts::counter_guest_disk;
 use super::super::site::{Engine, TINY, container_site_with, inside};
 use crate::system::hosts::package::install_release;
 use crate::system::hosts::vms::migration_site::{copies, start_counter, wait_for_counter};
-use crate::system::hosts::vms::site::{console, prints, run};
+use crate::system::hosts::vms::site::{console, prints, run, wait_for};
 
 #[test]
 fn each_mixed_state_takes_a_write_a_migration_and_a_backup() {
@@ -31,6 +31,7 @@ fn each_mixed_state_takes_a_write_a_migration_and_a_backup() {
         host.wait_ready();
         site.wait_all_alive();
         prints(host, "peerage status --json", env!("CARGO_PKG_VERSION"));
+        wait_for(host, "peerage guest list name:dns", "running");
         assert_eq!(run(host, &observe), before);
 
         for (writer, author) in site.iter().enumerate() {
