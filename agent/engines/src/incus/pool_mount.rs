@@ -19,6 +19,9 @@ use crate::driver::EngineError;
 const POOL_DIRS: [(&str, &str); 2] =
     [("incus", "/var/lib/incus/storage-pools"), ("lxd", "/var/lib/lxd/storage-pools")];
 
+/// The inode number of each Btrfs subvolume.
+const SUBVOLUME_INODE: u64 = 256;
+
 /// Returns a message with the remedy if the engine has mounted something else than the directory
 /// `source` for a pool. It can block on a disk.
 pub fn find_stale_pool_mount(pool: &str, source: &str) -> Option<String> {
@@ -30,6 +33,14 @@ pub fn find_stale_pool_mount(pool: &str, source: &str) -> Option<String> {
 
     let is_stale = |(_, dir): &&(&str, &str)| is_stale(&Path::new(dir).join(pool), source_dir);
     let (unit, dir) = POOL_DIRS.iter().find(is_stale)?;
+    // A restart does not release a pool on Btrfs, and a copy of its files would lack the subvolumes.
+    if fs::metadata(Path::new(dir).join(pool)).is_ok_and(|root| root.ino() == SUBVOLUME_INODE) {
+        return Some(format!(
+            "{source} is not on the disk that Incus or LXD has open: mount that disk there again, \
+             or, if the new one has its current files, stop the containers, and run \
+             `umount {dir}/{pool}` and `systemctl restart {unit}` as root"
+        ));
+    }
     Some(format!(
         "{source} is not on the disk that Incus or LXD has open, so the current files of its \
          containers are in {dir}/{pool}: mount that disk there again, or stop the containers, \

@@ -65,7 +65,7 @@ fn size_is_enforced_and_an_older_container_moves_in(engine: Engine) {
     run(
         host,
         &format!(
-            "peerage guest stop new; peerage guest stop back; umount /mnt/local/peerage-btrfs
+            "peerage guest stop new; peerage guest stop back; umount --all-targets /mnt/local/peerage-btrfs
              cp -a /mnt/local /mnt/san/disk; mount --bind /mnt/san/disk /mnt/local
              systemctl restart {daemon}"
         ),
@@ -73,6 +73,26 @@ fn size_is_enforced_and_an_older_container_moves_in(engine: Engine) {
     wait_for(host, "peerage guest start back && echo succeeded", "succeeded");
     run(host, &inside("back", "echo moved >/srv/marker; sync"));
     prints(host, "losetup -nO BACK-INO -j /mnt/san/disk/peerage-btrfs.img | wc -l", "1");
+
+    // The way out of the refusal, for a disk that was swapped without those steps.
+    run(
+        host,
+        &format!(
+            "peerage guest stop back; sync; umount /mnt/local/peerage-btrfs
+             cp -a /mnt/local /mnt/san/third; mount --bind /mnt/san/third /mnt/local
+             systemctl restart {daemon}"
+        ),
+    );
+    wait_for(
+        host,
+        "peerage guest start back",
+        &format!("`umount /var/lib/{daemon}/storage-pools/"),
+    );
+    let pool =
+        format!("$(findmnt -nt btrfs -o TARGET --list | grep ^/var/lib/{daemon}/storage-pools/)");
+    run(host, &format!("umount {pool}; systemctl restart {daemon}"));
+    wait_for(host, "peerage guest start back && echo succeeded", "succeeded");
+    prints(host, &inside("back", "cat /srv/marker"), "moved");
 }
 
 #[test]
