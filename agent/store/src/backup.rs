@@ -412,22 +412,6 @@ pub fn backup_upload_dir(folder: &Path) -> PathBuf {
     folder.join(BACKUPS).join(RECEIVED)
 }
 
-/// Removes the node's metadata, above all its private keys and decrypted secrets, from the uploaded
-/// backup. A journal of format 0 has neither, and is left as it is.
-///
-/// # Errors
-/// [`StoreError`]; the upload is then unchanged.
-pub fn strip_received(folder: &Path) -> Result<(), StoreError> {
-    let journal_path = backup_upload_dir(folder).join(journal::NAME);
-    let temp_path = journal_path.with_file_name(journal::TEMP_NAME);
-    let file = open_for_reading(&journal_path)?;
-    if format_0::is_journal(&file) {
-        return Ok(());
-    }
-    copy_journal_filtered(&file, &temp_path, None, |name| name == CREATED_AT, &BTreeMap::new())?;
-    journal::rename_durably(&temp_path, &journal_path)
-}
-
 /// Moves the uploaded backup into the data directory's backups under `name`, and returns its
 /// directory.
 ///
@@ -650,20 +634,6 @@ mod tests {
 
         assert_eq!(DataDir::open(folder).unwrap().key.node_id(), node);
         assert_eq!(fs::read_dir(there.path().join(BACKUPS)).unwrap().count(), 0);
-    }
-
-    #[test]
-    fn uploaded_backup_is_kept_without_node_keys() {
-        let dir = tempfile::tempdir().unwrap();
-        let key = Keypair::from_seed([3; 32]);
-        receive(dir.path(), 0, &sample_backup_bytes(dir.path(), Some(&key))).unwrap();
-        strip_received(dir.path()).unwrap();
-        let kept = keep_received(dir.path(), "restored").unwrap();
-        let found = Backup::read(&kept).unwrap();
-        assert_eq!((found.damage, found.node), (None, Some(key.node_id())));
-        assert_eq!((found.image.changes.len(), found.made.as_deref()), (2, Some("now")));
-        assert!(found.key.is_none() && found.image.meta.is_empty());
-        assert_eq!(fs::read_dir(kept).unwrap().count(), 1);
     }
 
     #[test]

@@ -46,7 +46,6 @@ use peerage_types::id::NodeId;
 pub use archive::BACKUPS_MAX;
 pub use backup::{
     Backup, BackupReadError, Upload, backup_upload_dir, forget_received, keep_received, receive,
-    strip_received,
 };
 pub use data_dir::{ArchivedNodeData, DataDir};
 pub use error::{Failure, StoreError};
