@@ -39,7 +39,6 @@ const RANDOM_LEN: usize = 16;
 
 /// Why a passphrase cannot be used for a new file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum PassphraseError {
     /// It is empty, or only whitespace.
     #[error("the passphrase is empty")]
@@ -54,7 +53,6 @@ pub enum PassphraseError {
 
 /// Why a file cannot be decrypted.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DecryptError {
     /// The passphrase does not decrypt the file key.
     #[error("the passphrase is wrong")]

@@ -20,7 +20,6 @@ use rustix::io::Errno;
 
 /// What a [`Replacement`] syncs to disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Durability {
     /// The file and its directory.
     Full,

@@ -21,7 +21,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The reason why a process gave no result. An unsuccessful exit status is a result.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RunError {
     /// It could not be started.
     #[error(transparent)]
@@ -39,7 +38,6 @@ pub enum RunError {
 
 /// The exit status and the complete output of a process.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Output {
     /// The exit status.
     pub status: ExitStatus,

@@ -35,7 +35,6 @@ type WebSocket = WebSocketStream<Box<dyn Transport>>;
 
 /// Why a socket has ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SocketError {
     /// The peer has sent a close frame.
     #[error("the connection was closed")]

@@ -25,7 +25,6 @@ use super::write::FileDraft;
 
 /// Why the allowlist cannot be read or edited.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum AllowlistError {
     /// A file is unreadable or invalid. The message names it.
     #[error("{0}")]

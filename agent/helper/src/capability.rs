@@ -16,7 +16,6 @@ const LEGACY_STORAGE_TYPES: [&str; 3] = ["nfs", "cifs", "dir"];
 
 /// A table of the allowlist that has usable defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Capability {
     /// `[storage]`.
     Storage,
@@ -58,7 +57,6 @@ pub enum Capability {
 
 /// What the allowlist permits of one capability.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CapabilityStatus {
     /// The name of the capability.
     pub name: &'static str,

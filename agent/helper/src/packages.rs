@@ -79,7 +79,6 @@ const UNIT_DIRS: [&str; 2] = ["usr/lib/systemd/system", "lib/systemd/system"];
 
 /// Why packages cannot be installed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum InstallError {
     /// The host has neither apt nor dnf.
     #[error("this host has neither apt nor dnf, and lacks what Debian calls {0}")]

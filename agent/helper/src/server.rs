@@ -231,10 +231,6 @@ impl HelperServer {
         let (files, is_dry_run) = match request {
             FilesRequest::InstallFiles(files) => (files, false),
             FilesRequest::CompareFiles(files) => (files, true),
-            _ => {
-                return Err("the helper does not support this request: it may be an older version"
-                    .to_owned());
-            }
         };
         // Locks are taken in sorted order, so that two requests cannot deadlock.
         let folders =

@@ -82,7 +82,6 @@ pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
             )
             .map(PoolStatus::of)
         }
-        _ => return Err("the helper does not support this storage type".to_owned()),
     };
     status.ok_or_else(|| {
         format!("the usage report of this {} storage cannot be read", volume.type_name())

@@ -192,7 +192,6 @@ impl TaskCopies {
         let response = match CopyRequest::decode(&request).ok()? {
             CopyRequest::Keep(bytes) => self.keep(from, bytes).await.map(|()| Vec::new())?,
             CopyRequest::Recall(owner) => self.read(owner).await,
-            _ => return None,
         };
         write_response(&mut send, StreamKind::Tasks, &response).await.ok()
     }

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 /// The reason why the uplink cannot be moved onto a bridge safely.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum Obstacle {
     #[error("this host has no default route and no route to a member, so its uplink is unknown")]
@@ -58,7 +57,6 @@ impl Obstacle {
 
 /// A failure to inspect or change the host's network.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum UplinkError {
     #[error(

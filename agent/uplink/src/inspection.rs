@@ -17,7 +17,6 @@ use crate::{DEFAULT_BRIDGE, Interaction, Obstacle, Request, UplinkError, obstacl
 #[derive(Debug)]
 pub enum Finding {
     /// The host has a bridge to the LAN, or the one that the user named.
-    #[non_exhaustive]
     Existing {
         /// Its name.
         bridge: String,

@@ -54,7 +54,6 @@ impl Operation for MakeBackup {
 /// plaintext [`Restore`] accepts. Requires every privilege on `/`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct MakeEncryptedBackup {
     /// The passphrase: one line of at most 1,024 bytes.
     pub passphrase: String,

@@ -82,7 +82,6 @@ pub enum Control {
 
 /// A violation of the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProtocolError {
     /// A binary message has no data, or an unknown channel.
     #[error("a binary message must be the byte 0 or 1, followed by data")]

@@ -11,7 +11,6 @@ use super::{
 ///
 /// Null fields are left out, so an older agent, which rejects unknown fields, accepts a request
 /// that does not use a newer optional one.
-#[non_exhaustive]
 pub struct EncodedRequest {
     /// The method.
     pub method: Method,

@@ -25,7 +25,6 @@ impl Recording {
 
 /// The task of one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TaskSpec<'a> {
     /// What is done, such as `node.rename`.
     pub action: &'static str,

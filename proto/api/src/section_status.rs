@@ -62,7 +62,6 @@ pub struct DocumentOnNode {
 /// Whether a node has applied a document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum DocumentState {
     /// It is in effect.
     Active,

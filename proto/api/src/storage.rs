@@ -64,7 +64,6 @@ pub struct StorageOnNode {
 /// The state of a storage on one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum StorageState {
     /// It is in effect.
     Active,

@@ -35,7 +35,6 @@ impl Operation for GetVmSetup {
 /// empty unless `full` was set and the helper allows `vms`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VmSetup {
     /// Which of `backups`, `consoles`, `containers`, `logs`, `migration`, `network`, `storage` and
     /// `vms` the helper allows. Empty if the helper does not run.

@@ -32,7 +32,6 @@ pub enum ConsoleKind {
 /// Why a guest has no console of some kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum UnsupportedError {
     /// The engine has no consoles for this kind of guest.
     #[error("consoles are not available for VMs of {0}")]
@@ -146,7 +145,6 @@ pub struct ConsoleRequest {
 
 /// Why a [`ConsoleRequest`] is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ConsoleRequestError {
     /// The command is too long.
     #[error(

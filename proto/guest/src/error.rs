@@ -8,7 +8,6 @@ use super::host_access::HostAccess;
 /// The error of an operation on a guest, or of a console.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum GuestError {
     /// The name could be mistaken for an option or a path.
     #[error("{0:?} is not a valid guest name")]

@@ -27,7 +27,6 @@ const OVH_ENDPOINTS: [(&str, &str); 7] = [
 
 /// A DNS provider whose API the agent calls itself, without a hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DnsProvider {
     /// An acme-dns server.
     AcmeDns,
@@ -55,7 +54,6 @@ pub enum DnsProvider {
 
 /// A variable in a provider's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProviderVariable {
     /// The name, which is case-sensitive.
     pub name: &'static str,
@@ -71,7 +69,6 @@ pub struct ProviderVariable {
 
 /// Why a provider's data is invalid. The message never quotes a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProviderDataError {
     /// A required variable is missing or empty.
     #[error("{provider} needs more data: set {variables}")]

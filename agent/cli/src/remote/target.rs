@@ -14,7 +14,6 @@ use crate::https::{ApiToken, Origin, Server, ServerUrl, Trust, usage_error};
 use crate::{Client, Console};
 
 /// What a command knows about the machine and the user when it chooses where to connect.
-#[non_exhaustive]
 pub struct ClientEnvironment {
     variables: BTreeMap<String, String>,
     /// The local agent's socket.

@@ -17,7 +17,6 @@ const WATCHED_NODES_MAX: usize = 24;
 
 /// The identity and state of a node, which any privilege on that node reveals.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeOutline {
     /// The ID, in hexadecimal.
     pub id: String,

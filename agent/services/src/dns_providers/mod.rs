@@ -54,8 +54,6 @@ pub(crate) enum TxtChange {
 pub(crate) enum ProviderError {
     #[error(transparent)]
     Data(#[from] ProviderDataError),
-    #[error("{0} is not supported by this version: use a hook")]
-    Unsupported(&'static str),
     #[error("{0:?} cannot hold the record: use a name of letters, digits, `-` and `_`")]
     InvalidName(String),
     #[error("the request to {provider} failed: {reason}")]
@@ -110,6 +108,5 @@ pub(crate) async fn change_txt_record(
         DnsProvider::Porkbun => porkbun::apply(update, transport).await,
         DnsProvider::PowerDns => powerdns::apply(update, transport).await,
         DnsProvider::Route53 => route53::apply(update, transport).await,
-        _ => Err(ProviderError::Unsupported(provider.title())),
     }
 }

@@ -16,7 +16,6 @@ pub struct RealmError {
 
 /// The kinds of [`RealmError`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RealmErrorKind {
     /// This node has failed, and not the provider.
     Agent,

@@ -15,7 +15,6 @@ const NAMED_MAX: usize = 20;
 )]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "ImpactEffect")]
-#[non_exhaustive]
 pub enum Effect {
     /// The VM's node no longer has the storage.
     StorageUnavailable,

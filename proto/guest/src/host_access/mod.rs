@@ -14,7 +14,6 @@ use serde_json::Value;
 /// How a container reaches its host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum HostAccess {
     /// Its root is the host's root, with most capabilities.
     #[error("it is privileged")]

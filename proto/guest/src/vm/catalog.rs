@@ -8,7 +8,6 @@
 
 /// A cloud image that a vendor publishes.
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CatalogEntry {
     /// The name that users type.
     pub name: &'static str,

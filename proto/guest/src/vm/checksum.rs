@@ -22,7 +22,6 @@ pub struct Checksum(String);
 
 /// Why there is no usable checksum.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ChecksumError {
     /// The text is not a checksum.
     #[error(

@@ -28,7 +28,6 @@ const CLUSTER_ID_BYTES: usize = 8;
 
 /// Why a text is not a name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum NameError {
     /// An invalid [`VmId`].
     #[error("{0:?} is not the UUID of a VM")]

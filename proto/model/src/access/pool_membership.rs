@@ -24,7 +24,6 @@ pub(super) enum Reading {
 
 /// The pools of one guest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GuestPools {
     /// The pool whose grants apply. All concurrent writes agree on it, and it still exists.
     pub sure: Option<PoolId>,
@@ -48,7 +47,6 @@ impl GuestPools {
 
 /// What moving a guest does to the rules that apply to it.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct PoolChange<'a> {
     /// Whether a grant, a deny rule or a token's scope starts to apply, or a scope ends.
     pub changes_rules_of_guest: bool,

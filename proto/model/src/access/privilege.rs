@@ -15,7 +15,6 @@ macro_rules! privileges {
     )*) => {
         /// A privilege, such as `settings.modify`. Only its name is stored or sent.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Privilege {
             $($(#[$doc])* $variant,)*
         }
@@ -218,7 +217,6 @@ fn all_names() -> String {
 
 /// The subsystem that a privilege applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PrivilegeArea {
     /// The cluster as a whole.
     DataCenter,

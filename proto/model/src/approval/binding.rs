@@ -29,7 +29,6 @@ const LEGACY_STATES_MAX: usize = 32;
 
 /// A secret that is sent to the destination that a document's fields configure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Secret {
     /// An encrypted field of the document.
     Field(Field),

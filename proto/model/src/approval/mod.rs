@@ -53,12 +53,10 @@ type Fields = BTreeMap<Field, Value>;
     "its secrets are not sent until a user who can read them approves their destination: review \
      it with `peerage settings approve`"
 )]
-#[non_exhaustive]
 pub struct UnapprovedError;
 
 /// A document whose secrets are withheld until a user approves their destination.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct Pending {
     /// The document.
     pub path: Path,

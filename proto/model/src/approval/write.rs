@@ -31,7 +31,6 @@ pub struct Author<'a> {
 /// A write would redirect a secret that its author may not read and did not supply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("this write to {path} would send {secret} to a different destination")]
-#[non_exhaustive]
 pub struct DeniedError {
     /// The document that is written.
     pub path: Path,

@@ -8,7 +8,6 @@ use super::{Entry, Issued, Material, Record, Slot};
 
 /// A certificate that has been issued or imported, as a replica stores it.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct StoredCertificate {
     /// Identifies the certificate.
     pub slot: Slot,

@@ -48,7 +48,6 @@ pub struct Plugin {
 /// When a CNAME at `_acme-challenge` is taken as a delegation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum FollowCname {
     /// Unless it is the result of a wildcard record.
     #[default]

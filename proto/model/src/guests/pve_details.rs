@@ -10,7 +10,6 @@ use super::hash::stable_hash;
 /// The properties that only a Proxmox VE guest has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PveDetails {
     /// A hash that identifies the Proxmox VE cluster. `None` on a standalone host.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -9,7 +9,6 @@ use super::{CommandError, NewFile};
 /// [`HelperResponse::Failed`](super::HelperResponse::Failed).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum FilesRequest {
     /// Write all files and then run their checks. If a check fails, none of the files changes.
     InstallFiles(Vec<GeneratedFile>),

@@ -16,7 +16,6 @@ use crate::updates::{JobStatus, UpdateReport};
 /// with a [`HostResponse`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum HostRequest {
     /// Reports the health of the host's disks and ZFS pools, with their counters.
     CheckDisksWithCounters,
@@ -118,7 +117,6 @@ pub struct BackupUpload {
 /// The response to a [`HostRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum HostResponse {
     /// The allowlist permits it, or it is done and there is nothing to report.
     Allowed,

@@ -59,7 +59,6 @@ fn numbers(output: &str) -> Option<[u64; 2]> {
 /// A document under `storage/` whose type is not a directory, with its secrets decrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
-#[non_exhaustive]
 #[expect(missing_docs, reason = "the settings schema documents the fields")]
 pub enum Volume {
     Lvm {

@@ -192,7 +192,6 @@ impl Link {
 /// The type of a device, with its parameters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum LinkKind {
     /// A bridge.
     Bridge {

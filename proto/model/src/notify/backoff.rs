@@ -24,7 +24,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// The kind of a delivery failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FailureKind {
     /// This node got no answer.
     Unreachable,
@@ -39,7 +38,6 @@ pub enum FailureKind {
 /// A sender's request that all members pause delivery to a target, sent on a [`StreamKind::Notify`]
 /// stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Pause {
     /// The name of the target.
     pub target: String,

@@ -17,7 +17,6 @@ const DISCORD_NO_PREVIEWS: u32 = 1 << 2;
 /// A chat or push service, with its secrets decrypted.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase", rename_all_fields = "kebab-case")]
-#[non_exhaustive]
 pub enum ChatTarget {
     /// A topic on an ntfy server (ntfy documentation, "Publish as JSON").
     Ntfy {

@@ -10,7 +10,6 @@ use super::figures::FileSystem;
 /// The state of a disk or pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Health {
     /// It reports no problem.
     Ok,

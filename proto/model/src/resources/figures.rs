@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 /// A measured quantity. The order is part of the gossip and history formats: only append to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Figure {
     /// The share of CPU time that was not idle or waiting for IO, from 0 to 1.
     Cpu,

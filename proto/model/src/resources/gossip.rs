@@ -97,7 +97,6 @@ impl Message {
 
 /// Why a message was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum GossipError {
     /// The sender is not a member.
     #[error("the sending node is not a member")]

@@ -54,7 +54,6 @@ impl SharedUsage {
 
 /// What a node reports about its resources.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Record {
     /// When it was measured, in seconds since the Unix epoch.
     pub time_s: u32,

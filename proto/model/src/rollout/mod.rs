@@ -42,7 +42,6 @@ pub const REBOOT_MS: u64 = 30 * 60_000;
 /// The state of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum RolloutState {
     /// It has not been started: the result of a dry run.
     Planned,

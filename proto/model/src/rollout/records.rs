@@ -116,7 +116,6 @@ impl Rollout {
 /// Where a node is in a rollout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum StepPhase {
     /// It has not begun.
     #[default]

@@ -27,7 +27,6 @@ pub fn keepers_of(node: NodeId, members: &BTreeSet<NodeId>) -> impl Iterator<Ite
 /// A request to a node that keeps copies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum CopyRequest {
     /// Stores the sender's copy. The response is empty.
     Keep(#[serde(with = "serde_bytes")] Vec<u8>),

@@ -31,7 +31,6 @@ pub struct TaskEntry {
 /// The state of a job: a task that runs in the background.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct JobState {
     /// The number of lines that it has written. The task's output has the last of them.
     pub lines: u64,
@@ -52,7 +51,6 @@ pub struct JobState {
 /// How far a job is, in a unit of its own, such as guests or bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "JobProgress")]
-#[non_exhaustive]
 pub struct Progress {
     /// The amount that is done.
     pub done: u64,

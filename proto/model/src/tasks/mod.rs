@@ -24,7 +24,6 @@ pub const SYSTEM: &str = "system";
 /// The state of a task.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum TaskStatus {
     /// It has not ended.
     #[default]

@@ -3,7 +3,6 @@
 /// The topics of notices, most severe first. Their string forms are part of the wire format and of
 /// `--json` output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
 pub enum NoticeTopic {
     /// Another host has this node's key.
     Copy,

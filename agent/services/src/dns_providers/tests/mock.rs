@@ -258,7 +258,6 @@ impl Transport for Mock {
             DnsProvider::Porkbun => record_apis::porkbun(self, request),
             DnsProvider::PowerDns => rrset_apis::powerdns(self, request),
             DnsProvider::Route53 => rrset_apis::route53(self, request),
-            provider => panic!("{provider:?} has no mock"),
         };
         assert!(response.body().len() <= MAX_BODY);
         Ok(response)

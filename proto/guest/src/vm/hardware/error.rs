@@ -6,7 +6,6 @@ use crate::vm::size::ParseSizeError;
 
 /// Why a text is not a value of a field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ValueError {
     /// It is not a size.
     #[error(transparent)]

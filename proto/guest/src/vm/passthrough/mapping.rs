@@ -17,7 +17,6 @@ pub type DeviceMappings = BTreeMap<DeviceName, DeviceMapping>;
 
 /// Why a text does not describe a device.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ParseDeviceError {
     /// An invalid [`DeviceSelector`].
     #[error(

@@ -15,7 +15,6 @@ const FIELD: &str = "entry";
 
 /// The pool of a guest, as it is stored under one of the guest's hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PoolEntry {
     /// The node under which it is stored.
     pub node: NodeId,

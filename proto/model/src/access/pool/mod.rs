@@ -34,7 +34,6 @@ const COMMENT: &str = "comment";
 
 /// A pool of guests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Pool {
     /// Its ID, by which rules and backup jobs refer to it.
     pub id: PoolId,

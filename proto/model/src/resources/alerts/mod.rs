@@ -24,7 +24,6 @@ const LOST: &str = "lost";
 /// What an alert is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum AlertKind {
     /// The space of a file system.
     Space,
@@ -58,7 +57,6 @@ pub enum AlertKind {
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum AlertLevel {
     /// It works, but needs attention.
     Warning,
@@ -69,7 +67,6 @@ pub enum AlertLevel {
 /// The state of an alert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum AlertState {
     /// It has not lasted long enough to be announced, or another node announces it.
     Pending,
@@ -81,7 +78,6 @@ pub enum AlertState {
 
 /// An alert.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct Alert {
     /// Its ID, such as `space:/var`.
     pub id: String,

@@ -14,7 +14,6 @@ type Labels = [(&'static str, &'static [(&'static str, &'static str, &'static st
 
 /// The part of a form in which a field appears.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FieldGroup {
     /// Always visible.
     Essential,
@@ -37,7 +36,6 @@ impl FieldGroup {
 
 /// The control with which a field is edited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Widget {
     /// One line of text.
     Text,
