@@ -1,4 +1,4 @@
-//! Deterministic simulation of the sans-IO core in `peerage-proto`, with seeded fault injection.
+//! Deterministic simulation of the sans-IO core in `proto/`, with seeded fault injection.
 //!
 //! A [`Simulation`] is a few hosts with in-memory disks, clocks and links. Its seed determines every
 //! event: what operators write, which messages are lost, duplicated, delayed or reordered, and
