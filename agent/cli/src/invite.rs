@@ -58,6 +58,7 @@ enum InviteCommand {
     /// Show the contents of Join Information without using it
     Inspect(InspectArgs),
     /// Revoke an invitation
+    // The Ansible role of 0.4 runs `invite revoke`.
     #[command(name = "remove", alias = "revoke")]
     Revoke {
         /// The invitation's id or id prefix

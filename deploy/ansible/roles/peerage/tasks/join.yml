@@ -33,7 +33,7 @@
   always:
     - name: Revoke the unused invitation
       ansible.builtin.command:
-        argv: [peerage, invite, revoke, "{{ (peerage_invitation.stdout | from_json).id }}"]
+        argv: [peerage, invite, remove, "{{ (peerage_invitation.stdout | from_json).id }}"]
       delegate_to: "{{ peerage_seed | default(inventory_hostname) }}"
       changed_when: true
       when: peerage_needs_seed
