@@ -227,7 +227,7 @@ impl Member {
     }
 }
 
-/// Returns the default of `accepted`, for responses from older agents that do not send the field.
+/// Returns the default of `accepted`, which the OpenAPI document shows.
 fn default_true() -> bool {
     true
 }

@@ -115,7 +115,6 @@ pub struct Hello {
     #[serde(rename = "d", default)]
     pub carries: bool,
     /// A random number chosen at agent start, which distinguishes two hosts with the same key.
-    /// `None` from older versions.
     #[serde(rename = "i", default)]
     pub instance: Option<u64>,
     /// Identifies the sender's machine: a keyed hash of its machine ID, different in each cluster.
@@ -134,11 +133,10 @@ pub struct Hello {
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub word: Option<DuplicateIdentityProof>,
     /// The digest of the sender's replica, at most [`DIGEST_BYTES_MAX`]. Nodes with equal digests
-    /// need not sync. `None` from older versions.
+    /// need not sync.
     #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// The sender's agent version, for display. At most [`VERSION_BYTES_MAX`]. `None` from older
-    /// versions.
+    /// The sender's agent version, for display. At most [`VERSION_BYTES_MAX`].
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
 }

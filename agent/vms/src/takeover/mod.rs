@@ -4,8 +4,8 @@
 //!
 //! 1. Check the record, and wait until no disk is in use.
 //! 2. Create the next generation's record. Of two hosts that try this, one wins.
-//! 3. Blocklist the former RBD clients. Rename the volumes, so that not even a host on 0.3 can
-//!    start its old definition.
+//! 3. Blocklist the former RBD clients. Rename the volumes, so that the former owner cannot start
+//!    its old definition.
 //! 4. Write the local files, and last the VM's record in the state directory. This is the commit.
 //! 5. Define the domain, and update the records.
 //!

@@ -99,9 +99,10 @@ async function upload(data) {
   const [file] = /** @type {FileList} */ (input('file').files);
   const checksum = input('sha256')?.value.trim() ?? '';
   const query = new URLSearchParams({ node: data.node, size: String(file.size) });
-  // An older node knows only the parameter for a SHA-256.
-  if (/^[0-9a-f]{64}$/i.test(checksum)) query.set('sha256', checksum);
-  else if (checksum) Object.entries({ checksum, file_name: file.name }).forEach(([key, value]) => query.set(key, value));
+  if (checksum) {
+    query.set('checksum', checksum);
+    query.set('file_name', file.name);
+  }
   if (document.querySelector('#upload [name=upload-replace]:checked')) query.set('replace', 'true');
   const url = `${data.url}/${encodeURIComponent(input('name')?.value.trim() || file.name)}/upload?${query}`;
   const cancellation = new AbortController();

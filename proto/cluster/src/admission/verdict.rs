@@ -60,8 +60,7 @@ pub struct JoinRequest {
     /// Whether to take over the name of a member that is gone, as after reinstalling a host.
     #[serde(default)]
     pub replace: bool,
-    /// Whether this is a dry run. It is safe even with an older member that ignores this field,
-    /// because a member admits a node only after
+    /// Whether this is a dry run. A member admits a node only after
     /// [`JoinerFrame::Ready`](super::exchange::JoinerFrame::Ready), which a dry run never sends.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_looks: bool,

@@ -7,8 +7,7 @@
 //! ```
 //!
 //! All fields have a fixed size. Newer versions append their additions, such as the [`FeedRequest`]
-//! after an announcement, and older ones skip them. The first version of the agent ignores
-//! heartbeats, but still acknowledges their packets.
+//! after an announcement, and older ones skip them.
 
 use bytes::{Buf, BufMut};
 use peerage_types::id::NodeId;

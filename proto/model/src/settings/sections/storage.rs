@@ -91,7 +91,7 @@ const PATH: &[Rule] = &[Rule::new(
 .required()
 .immutable()];
 
-/// The path of a network storage. Every write fills it in, because version 0.1 requires it.
+/// The path of a network storage. Every write fills it in.
 const MOUNT_PATH: &[Rule] = &[Rule::new(
     "path",
     Kind::Text(STORAGE_DIRECTORY),

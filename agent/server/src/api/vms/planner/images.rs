@@ -273,7 +273,7 @@ impl Planner<'_> {
             .push(ImageFetch { image: image.clone(), origin: Origin::Node(Box::new(source)) });
     }
 
-    /// Has a worker check that each expected image fits. An older helper fails here too.
+    /// Has a worker check that each expected image fits.
     async fn check_fetches(&self) -> ApiResult<()> {
         for expected in &self.context.expected_images {
             self.agent.images.check_room(&expected.image, expected.size.0).await?;
