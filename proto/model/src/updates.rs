@@ -66,7 +66,6 @@ pub struct PackageUpdate {
 
 /// A package that an upgrade would remove.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PackageRemoval {
     /// Its name.
     pub name: String,
