@@ -103,7 +103,7 @@ impl Backup {
         };
         if fs::metadata(path).map_err(failed)?.is_dir() {
             let file = open_nonblocking(&path.join(journal::NAME)).map_err(failed)?;
-            let legacy_node = key::read_legacy_node(&path.join(key::NAME));
+            let legacy_node = format_0::read_node(&path.join(key::NAME));
             let mut backup = Self::read_journal(file, path, legacy_node)?;
             if let (None, Ok(KeyFile::Intact(key))) =
                 (&backup.key, KeyFile::read(&path.join(key::NAME)))

@@ -42,8 +42,6 @@ pub(super) enum KeyFile {
     Missing,
     /// The checksum is wrong, or the file is not a key.
     Damaged,
-    /// Format 0: one line of 64 hex digits.
-    Legacy,
     Intact(Box<Keypair>),
 }
 
@@ -56,7 +54,6 @@ impl KeyFile {
             None => Self::Missing,
             Some(bytes) => match parse_key(&bytes) {
                 Some(key) => Self::Intact(Box::new(key)),
-                None if is_legacy_format(&bytes) => Self::Legacy,
                 None => Self::Damaged,
             },
         })
@@ -171,18 +168,6 @@ pub(super) fn parse_key(bytes: &[u8]) -> Option<Keypair> {
     Some(Keypair::from_seed(seed))
 }
 
-/// Returns the node of the key file at `path`, if it has format 0.
-pub(super) fn read_legacy_node(path: &Path) -> Option<NodeId> {
-    let bytes = files::read_small_file(path).ok()??;
-    let seed = HEXLOWER.decode(bytes.trim_ascii()).ok()?.try_into().ok()?;
-    Some(Keypair::from_seed(seed).node_id())
-}
-
-fn is_legacy_format(bytes: &[u8]) -> bool {
-    let text = bytes.trim_ascii();
-    text.len() == 64 && text.iter().all(u8::is_ascii_hexdigit)
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -233,14 +218,11 @@ mod tests {
         NewKey::prepare(folder.path()).unwrap().publish().unwrap();
         let path = dir.path().join(NAME);
         let whole = fs::read(&path).unwrap();
-        let is_damaged = |bytes: &[u8]| parse_key(bytes).is_none() && !is_legacy_format(bytes);
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(is_damaged(&bytes), "bit {bit}");
+            assert!(parse_key(&bytes).is_none(), "bit {bit}");
         }
-        assert!((0..whole.len()).all(|len| is_damaged(&whole[..len])));
-        fs::write(&path, format!("{}\n", "ab".repeat(32))).unwrap();
-        assert!(matches!(KeyFile::read(&path).unwrap(), KeyFile::Legacy));
+        assert!((0..whole.len()).all(|len| parse_key(&whole[..len]).is_none()));
     }
 }

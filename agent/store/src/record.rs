@@ -111,12 +111,8 @@ impl RecordHeader {
         Self::parse_with_salt(bytes, at, &FORMAT.to_be_bytes())
     }
 
-    /// Like [`parse`](Self::parse), for [format 0](super::format_0).
-    pub(super) fn parse_format_0(bytes: &[u8], at: u64) -> Option<Self> {
-        Self::parse_with_salt(bytes, at, &[])
-    }
-
-    fn parse_with_salt(bytes: &[u8], at: u64, format: &[u8]) -> Option<Self> {
+    /// Like [`parse`](Self::parse), for a header checksum that covers `format`.
+    pub(super) fn parse_with_salt(bytes: &[u8], at: u64, format: &[u8]) -> Option<Self> {
         let fixed = bytes.get(..HEAD_LEN)?;
         let kind = Kind::parse(fixed[4])?;
         let last = fixed[5];
