@@ -2,7 +2,6 @@
 //! event and its fields form one line, since `journalctl` hides other fields, with an sd-daemon(3)
 //! priority prefix.
 
-mod aliases;
 mod recent;
 
 use std::fmt::{self, Display};
@@ -82,7 +81,13 @@ fn parse_filter(filter: &str) -> Result<Targets, FilterError> {
             return Err(FilterError::NoLevel(word.to_owned()));
         }
     }
-    Ok(aliases::expand_module_aliases(filter).parse()?)
+
+    // `peerage::NAME` also names the crate `peerage_NAME`.
+    let targets: Targets = filter.parse()?;
+    let crates = targets.iter().filter_map(|(target, level)| {
+        Some((format!("peerage_{}", target.strip_prefix("peerage::")?), level))
+    });
+    Ok(targets.clone().with_targets(crates))
 }
 
 /// Whether stderr is connected to the systemd journal.
@@ -185,20 +190,20 @@ mod tests {
     }
 
     #[test]
-    fn public_module_path_matches_its_internal_crate() {
+    fn path_below_peerage_also_names_a_crate() {
         for (filter, target, is_enabled) in [
             ("info,peerage::mesh=debug", "peerage_mesh::pool", true),
             ("info,peerage::mesh=debug", "peerage_node::membership", false),
             ("info,peerage::helper::server=debug", "peerage_helper::server", true),
             ("peerage::mesh=debug,peerage::mesh::pool=warn", "peerage_mesh::pool::replace", false),
             ("info,peerage::node=debug", "peerage_node::node::disk", true),
-            ("info,peerage::node=debug", "peerage_node::replica", false),
+            ("info,peerage::node=debug", "peerage_node::replica", true),
             ("info,peerage::daemon=debug", "peerage::daemon::signals", true),
             ("info,peerage_mesh=debug", "peerage_mesh::pool", true),
             ("warn,peerage=debug", "peerage_server::http", true),
-            ("debug,peerage::replica=warn", "peerage_node::replica::sync", false),
+            ("debug,peerage::node::replica=warn", "peerage_node::replica::sync", false),
             // A target is a prefix, and the longest one wins.
-            ("info,peerage::me=debug", "peerage_node::membership", true),
+            ("info,peerage::me=debug", "peerage_mesh", true),
             ("peerage::mesh=warn,peerage::=debug", "peerage_mesh", false),
             ("peerage::mesh=warn,peerage::=debug", "peerage_store", true),
         ] {
