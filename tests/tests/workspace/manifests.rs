@@ -23,6 +23,7 @@ const IO_FREE: &[&str] = &[
     "jiff",
     "lzokay",
     "md5",
+    "pem",
     "percent-encoding",
     "rand",
     "regex-lite",
@@ -45,6 +46,7 @@ const IO_FREE: &[&str] = &[
     "totp-rs",
     "unicode-normalization",
     "wildmatch",
+    "x509-parser",
     "zeroize",
 ];
 
