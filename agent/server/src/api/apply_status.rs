@@ -3,6 +3,7 @@
 
 use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_crdt::path::PATH_BYTES_MAX;
 use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::approval;
@@ -73,27 +74,48 @@ pub(super) fn redact_hidden_documents(
     replica: &Replica,
     visibility: &VisibilityFilter,
 ) {
-    let is_hidden = |text: &str| {
-        let is_document = Path::setting(text).is_ok_and(|path| replica.document(&path).is_some());
-        is_document && !visibility.can_read(text)
+    let can_read = |text: &str| {
+        replica.document(&Path::setting(text).ok()?)?;
+        Some(visibility.can_read(text))
     };
-    if is_hidden(&usage.by) {
+    if can_read(&usage.by) == Some(false) {
         (usage.by, usage.at) = (HIDDEN.to_owned(), HIDDEN.to_owned());
         usage.why = usage
             .why
             .take()
             .map(|_| "a hook or template that you may not read has not applied it".to_owned());
     } else if let Some(why) = &mut usage.why {
-        let mut words = Vec::new();
-        for word in why.split(' ') {
-            words.push(if is_hidden(word.trim_end_matches([':', ',', ';'])) {
-                HIDDEN
-            } else {
-                word
-            });
-        }
-        *why = words.join(" ");
+        *why = redact_paths(why, can_read);
     }
+}
+
+/// Replaces each path in `text` that the caller cannot read. `can_read` returns `None` for what is
+/// not the path of a document.
+fn redact_paths(text: &str, can_read: impl Fn(&str) -> Option<bool>) -> String {
+    let mut redacted = String::new();
+    let mut rest = text;
+    while let Some(first) = rest.chars().next() {
+        let is_inside_word = redacted.ends_with(char::is_alphanumeric);
+        if !is_inside_word && let Some((path, is_readable)) = leading_path(rest, &can_read) {
+            redacted.push_str(if is_readable { path } else { HIDDEN });
+            rest = &rest[path.len()..];
+        } else {
+            redacted.push(first);
+            rest = &rest[first.len_utf8()..];
+        }
+    }
+    redacted
+}
+
+/// Returns the longest path of a document with which `text` starts, and whether it is readable.
+fn leading_path(text: &str, can_read: impl Fn(&str) -> Option<bool>) -> Option<(&str, bool)> {
+    let limit = text.floor_char_boundary(PATH_BYTES_MAX);
+    let limit = text[..limit].find(char::is_whitespace).unwrap_or(limit);
+    (1..=limit)
+        .rev()
+        .filter_map(|end| text.split_at_checked(end))
+        .filter(|(_, after)| !after.starts_with(char::is_alphanumeric))
+        .find_map(|(path, _)| Some((path, can_read(path)?)))
 }
 
 impl Serve<TestTarget> for Agent {
@@ -188,5 +210,33 @@ impl Agent {
             stamp: stamp.map(|stamp| stamp.to_string()),
             uses,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn can_read(text: &str) -> Option<bool> {
+        match text {
+            "app" | "app/db" | "機房/a" => Some(false),
+            "app/db-2" => Some(true),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn hidden_path_is_redacted_whatever_surrounds_it() {
+        for (text, expected) in [
+            ("run `peerage settings get app/db`", "run `peerage settings get (hidden)`"),
+            ("\"app/db\",(機房/a)\napp/db.", "\"(hidden)\",((hidden))\n(hidden)."),
+            (
+                "app/db: cannot read /mirror/app/db.json",
+                "(hidden): cannot read /mirror/(hidden).json",
+            ),
+            ("app/db-2 did not apply webapp", "app/db-2 did not apply webapp"),
+        ] {
+            assert_eq!(redact_paths(text, can_read), expected);
+        }
     }
 }

@@ -3,6 +3,7 @@
 //! Only the names of a request's fields are recorded, and the few values that identify its target.
 //! All other values count as secret, and are masked where an error quotes them.
 
+use std::collections::HashSet;
 use std::io::Cursor;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ const LISTING_DELAY: Duration = Duration::from_millis(250);
 const REFUSED_ENTRY: [ErrorCode; 4] =
     [ErrorCode::BadRequest, ErrorCode::Refused, ErrorCode::NeedsForce, ErrorCode::NotFound];
 
-/// Shorter values are not masked, since they would match parts of ordinary words.
+/// Shorter parts of a value are not masked, since they would match parts of ordinary words.
 const MASKED_CHARS_MIN: usize = 4;
 
 /// A request whose task has begun.
@@ -229,7 +230,7 @@ fn changed_fields(fields: &Value) -> String {
 }
 
 /// Returns an error's message without the values of the request. An error may quote a value in part
-/// or escaped, so quotations and each word of a value are masked too.
+/// or escaped, so every run of characters that a value contains is masked.
 fn masked_error(error: &ApiError, fields: &Value) -> String {
     let Some(fields) = fields.as_object() else {
         return "the request failed; its error is left out, because it may quote a secret"
@@ -246,22 +247,39 @@ fn masked_error(error: &ApiError, fields: &Value) -> String {
         match value {
             Value::Array(items) => values.extend(items),
             Value::Object(items) => values.extend(items.values()),
+            // As it is, and as JSON and `Debug` escape it.
             Value::String(text) => {
-                secrets.extend(text.split_whitespace().chain([text.as_str()]).map(str::to_owned))
+                secrets.extend([text.clone(), value.to_string(), format!("{text:?}")])
             }
             Value::Number(number) => secrets.push(number.to_string()),
             _ => {}
         }
     }
-    secrets.retain(|secret| secret.chars().count() >= MASKED_CHARS_MIN);
-    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-    let message = match error.message.split_once('"') {
-        Some((before, rest)) => {
-            format!("{before}\"***\"{}", rest.rsplit_once('"').map_or("", |parts| parts.1))
+    mask_fragments(&error.message, &secrets)
+}
+
+/// Replaces each run of at least [`MASKED_CHARS_MIN`] characters that is part of a secret.
+fn mask_fragments(message: &str, secrets: &[String]) -> String {
+    let mut fragments = HashSet::new();
+    for secret in secrets {
+        fragments
+            .extend(Vec::from_iter(secret.chars()).array_windows::<MASKED_CHARS_MIN>().copied());
+    }
+
+    let chars = Vec::from_iter(message.chars());
+    let mut masked = String::new();
+    let mut masked_until = 0;
+    for (at, character) in chars.iter().enumerate() {
+        if chars[at..].first_chunk().is_some_and(|fragment| fragments.contains(fragment)) {
+            if at >= masked_until {
+                masked.push_str("***");
+            }
+            masked_until = at + MASKED_CHARS_MIN;
+        } else if at >= masked_until {
+            masked.push(*character);
         }
-        None => error.message.clone(),
-    };
-    secrets.iter().fold(message, |message, secret| message.replace(secret, "***"))
+    }
+    masked
 }
 
 #[cfg(test)]
@@ -283,10 +301,14 @@ mod tests {
 
     #[test]
     fn error_loses_the_values_of_its_request() {
-        let fields = json!({"path": "storage/nas", "set": {"password": "hunter2\nx", "pin": 123_456, "key": "a\"bcdef"}});
+        let fields = json!({"path": "storage/nas", "set": {"password": "hunter2\nx", "pin": 123_456, "code": "xy", "key": "a\"bcdef"}});
         for (message, expected) in [
             ("storage/nas: hunter2 and 123456 are wrong", "storage/nas: *** and *** are wrong"),
-            (r#"key cannot be "a\"bcd…": too long"#, r#"key cannot be "***": too long"#),
+            (r#"key cannot be "a\"bcd…: too long"#, "key cannot be ***…: too long"),
+            ("password cannot be `hunte…`", "password cannot be `***…`"),
+            ("unexpected 'bcdef' in key", "unexpected '***' in key"),
+            (r#"code cannot be "xy""#, "code cannot be ***"),
+            (r#"the type must be "nfs" or "dir""#, r#"the type must be "nfs" or "dir""#),
         ] {
             assert_eq!(
                 masked_error(&ApiError::new(ErrorCode::BadRequest, message), &fields),
