@@ -24,6 +24,8 @@ pub struct ApiError {
     pub cause: Option<ErrorCause>,
 }
 
+const PATH_SEPARATOR: &str = ": ";
+
 /// The result of a request.
 pub type ApiResult<T> = Result<T, ApiError>;
 
@@ -50,6 +52,17 @@ impl ApiError {
     #[must_use]
     pub fn caused_by(self, cause: ErrorCause) -> Self {
         Self { cause: Some(cause), ..self }
+    }
+
+    /// Starts the message with the path of the document that it is about.
+    #[must_use]
+    pub fn in_document(self, path: &str) -> Self {
+        Self { message: format!("{path}{PATH_SEPARATOR}{}", self.message), ..self }
+    }
+
+    /// Returns the message without what [`in_document`](Self::in_document) has added for `path`.
+    pub fn message_without_path(&self, path: &str) -> &str {
+        self.message.strip_prefix(&format!("{path}{PATH_SEPARATOR}")).unwrap_or(&self.message)
     }
 }
 

@@ -195,12 +195,13 @@ fn is_option(word: &str) -> bool {
     RealmType::ALL.into_iter().flat_map(RealmType::defaults).any(|(name, _)| name == word)
 }
 
-/// Spells the option with which an error begins as its flag.
+/// Spells the option that an error is about as its flag.
 fn with_flag_name(mut error: ApiError) -> ApiError {
-    if let Some((option, rest)) = error.message.split_once(' ')
+    if let Some(option) = &error.field
         && is_option(option)
+        && let Some(rest) = error.message.strip_prefix(option)
     {
-        error.message = format!("--{} {rest}", option.replace('_', "-"));
+        error.message = format!("--{}{rest}", option.replace('_', "-"));
     }
     error
 }

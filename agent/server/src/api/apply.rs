@@ -144,7 +144,7 @@ fn planned_change(
 fn document_edit(document: Document) -> ApiResult<(Path, Edit)> {
     let path = Path::setting(&document.path).map_err(|e| bad_name_error(&e))?;
     let set = settings::parse_fields(document.fields)
-        .map_err(|error| ApiError { message: format!("{path}: {}", error.message), ..error })?;
+        .map_err(|error| error.in_document(path.as_str()))?;
     Ok((path, Edit { set, ..Edit::default() }))
 }
 

@@ -404,7 +404,9 @@ pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
         Some(section) => format!("`peerage settings schema {}` shows the fields", section.name),
         None => format!("see the settings guide for schemas in the field {}", settings::SCHEMA),
     };
-    let error = ApiError::new(ErrorCode::BadRequest, format!("{path}: {listed}{more}")).hint(hint);
+    let error = ApiError::new(ErrorCode::BadRequest, format!("{listed}{more}"))
+        .in_document(path.as_str())
+        .hint(hint);
     ApiError { field: first.and_then(|problem| problem.field), ..error }
 }
 

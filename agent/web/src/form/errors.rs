@@ -122,8 +122,7 @@ impl FormErrors {
             }
         };
         // The form already shows the path.
-        let prefix = format!("{}: ", draft.path());
-        let message = rejection.message.strip_prefix(&prefix).unwrap_or(&rejection.message);
+        let message = rejection.message_without_path(&draft.path());
         self.fields.push(FieldError {
             name: name.to_owned(),
             text: ErrorText::Message(message.to_owned()),
