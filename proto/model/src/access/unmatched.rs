@@ -2,7 +2,7 @@
 
 use strsim::damerau_levenshtein;
 
-use crate::guests::Engine;
+use crate::guests::{Engine, is_uuid};
 use crate::settings::SECTIONS;
 
 /// A path is suggested if it takes at most this many edits.
@@ -52,6 +52,7 @@ pub fn unmatched_path_warning(
                 None if engine == Engine::Pve.as_str() && name.parse::<u32>().is_err() => {
                     (engine, "VMID")
                 }
+                None if engine == Engine::Libvirt.as_str() && !is_uuid(name) => (engine, "UUID"),
                 None => (closest_engine(engine).unwrap_or("ENGINE"), name),
             };
             if (likely_engine, key) == (engine, name) || known.has_guest(node, engine, name) {
@@ -177,6 +178,7 @@ mod tests {
             ("/nodes/a/guests/pve/mail", "/pve/101?"),
             ("/nodes/a/guests/lxc/101", "/pve/101?"),
             ("/nodes/a/guests/pve/web", "/pve/VMID?"),
+            ("/nodes/a/guests/libvirt/wbe", "/libvirt/UUID?"),
             ("/settings/storage/nas", "/settings/storage/nas1?"),
             ("/certs/shpo", "/certs/shop?"),
             ("/settings/planned", "nothing yet"),
@@ -201,6 +203,7 @@ mod tests {
         for path in [
             "/",
             "/nodes/a/guests/pve",
+            "/nodes/a/guests/libvirt/304c7f8d-7143-4be7-a93c-9d419bb97179",
             "/settings/acme",
             "/settings/app/shop",
             "/settings/vault",

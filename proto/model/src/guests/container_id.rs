@@ -20,8 +20,12 @@ pub fn container_uuid_bits(random: u128) -> u128 {
 
 /// Returns whether `text` is the UUID of a container that peerage has created.
 pub fn is_container_uuid(text: &str) -> bool {
+    is_uuid(text) && text.get(13..24) == Some(MARK_TEXT)
+}
+
+/// Returns whether `text` has the length and the characters of a UUID, as libvirt writes it.
+pub(crate) fn is_uuid(text: &str) -> bool {
     text.len() == UUID_CHARS
-        && text.get(13..24) == Some(MARK_TEXT)
         && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-'))
 }
 

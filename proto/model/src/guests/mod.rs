@@ -30,6 +30,7 @@ mod vm_hosts;
 pub mod vm_index;
 
 pub use collector::{GuestCollector, Network, Report};
+pub(crate) use container_id::is_uuid;
 pub use container_id::{container_uuid_bits, is_container_uuid};
 pub use drain::{ASLEEP, IN_DOUBT_STATUS, MIGRATING_STATUS, Plan, UNFINISHED_MIGRATION, plan};
 pub use engine::{Engine, Health, Source, SourceStatus};
