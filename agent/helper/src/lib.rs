@@ -39,6 +39,7 @@ mod mount_errors;
 mod network;
 pub mod nofollow;
 pub mod packages;
+mod paused_vms;
 mod pool_records;
 pub mod pool_status;
 mod probe;

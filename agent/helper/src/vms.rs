@@ -184,17 +184,6 @@ pub(crate) fn has_frozen_vm(allowlist_path: &Path) -> bool {
     entries.flatten().any(|entry| entry.file_name().to_string_lossy().ends_with(FROZEN_EXTENSION))
 }
 
-/// Returns whether one of libvirt's status files in `dir` is that of a paused VM with a PCI device.
-pub(crate) fn has_unsavable_vm(dir: &Path) -> bool {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let paths =
-        entries.map(|entry| entry.path()).filter(|path| path.extension() == Some("xml".as_ref()));
-    paths.flat_map(fs::read_to_string).any(|xml| {
-        xml.contains("<domstatus state='paused'")
-            && xml.contains("<hostdev mode='subsystem' type='pci'")
-    })
-}
-
 /// Returns whether a migration locks the VM with this UUID.
 ///
 /// A record that cannot be read locks no VM here, but it keeps the hook from starting any VM.

@@ -47,7 +47,8 @@ pub struct UpdateReport {
     pub is_booting: bool,
     /// Whether a VM is frozen after a takeover, so that the host must not shut down.
     pub has_frozen_vm: bool,
-    /// Whether a paused VM has a PCI device of the host, so that a shutdown cannot save its memory.
+    /// Whether a shutdown cannot save the memory of the paused VMs: one has a PCI device of the
+    /// host, or the disk lacks the space.
     pub has_unsavable_vm: bool,
 }
 

@@ -16,10 +16,11 @@ use crate::allowlist::Allowlist;
 use crate::guests::EngineAccess;
 use crate::libvirt_pool::Pool;
 use crate::mount::set_up_storage;
+use crate::paused_vms::has_unsavable_vm;
 use crate::pool_records::reconcile_pool;
 use crate::unconfined::HostTask;
 use crate::updates::{DefaultCommand, PackageJob, refresh_record_path};
-use crate::vms::{has_frozen_vm, has_unsavable_vm};
+use crate::vms::has_frozen_vm;
 use crate::{AllowlistEditor, Capability};
 use crate::{backups, boot_volumes, ceph, job, network, seen_mounts, updates};
 
@@ -186,7 +187,7 @@ impl HelperServer {
             commands: allowlist.rollout_commands(),
             has_default_upgrade: upgrade
                 .is_some_and(|upgrade| upgrade.1 == DefaultCommand::Upgrade),
-            has_unsavable_vm: has_unsavable_vm("/run/libvirt/qemu".as_ref()),
+            has_unsavable_vm: has_unsavable_vm(),
             has_frozen_vm: has_frozen_vm(&self.allowlist_path),
             ..updates::check_host().await?
         };

@@ -230,3 +230,15 @@ fn paused_vm_is_paused_again_after_a_reboot_of_its_host() {
     wait_for(host, HEALTH, HEALTHY);
     prints(host, "peerage guest resume web; virsh domstate web", "running");
 }
+
+#[test]
+fn reboot_is_refused_while_the_memory_of_a_paused_vm_does_not_fit_on_the_disk() {
+    let Some(site) = vm_site(1) else { return };
+    let host = &site[0];
+    run(host, "peerage image add nas1 /srv/boot.qcow2; peerage helper allow updates");
+    run(host, &format!("peerage guest create web {SMALL} --start; peerage guest pause web"));
+    run(host, "mount -t tmpfs -o size=1M small /var/lib/libvirt/qemu/save");
+    run(host, "systemctl restart peerage-hands");
+    refuses(host, "peerage node reboot pve-1 --yes", "would lose its memory");
+    prints(host, "virsh domstate web", "paused");
+}
