@@ -7,6 +7,7 @@ use peerage_helper::pool_status::METADATA_FULL_PERCENT;
 use peerage_vm::spec::LogicalVolume;
 use peerage_vm::{Result, fail};
 
+use super::group_claim::GroupClaim;
 use crate::error::run;
 
 /// The character of `lv_attr` that is `z` if a thin pool zeroes new blocks.
@@ -51,7 +52,9 @@ pub(crate) fn identify(device: &str) -> Option<LogicalVolume> {
 /// Returns the free bytes in a volume's thin pool, or in its group if it has no pool. Refuses a
 /// group or a pool that is not safe for VMs.
 pub(crate) fn free_bytes(LogicalVolume { group, pool, .. }: &LogicalVolume) -> Result<u64> {
-    let [free, attributes] = query_rows("vgs", "vg_free,vg_attr", group)?.pop().unwrap_or_default();
+    let row = query_rows("vgs", "vg_free,vg_attr,vg_tags", group)?.pop();
+    let [free, attributes, tags] = row.unwrap_or_default();
+    GroupClaim::of_this_host().check(group, &tags)?;
     if matches!(attributes.get(VG_ATTR_SHARING), Some("c" | "s")) {
         fail!(Refused, "the volume group {group} is shared between hosts: choose another storage");
     }
@@ -84,9 +87,29 @@ pub(crate) fn extent_bytes(group: &str) -> Result<u64> {
     Ok(size.parse().unwrap_or(1))
 }
 
+/// Claims a group for this host. Fails if another host has claimed it, also at the same time.
+fn claim_group(group: &str) -> Result<()> {
+    let claim = GroupClaim::of_this_host();
+    let mut tags = group_tags(group)?;
+    claim.check(group, &tags)?;
+    let own_tag = claim.to_tag();
+    if !tags.split(',').any(|tag| tag == own_tag) {
+        run(&["vgchange", "--addtag", &own_tag, group])?;
+        tags = group_tags(group)?;
+    }
+    claim.check(group, &tags)
+}
+
+fn group_tags(group: &str) -> Result<String> {
+    let [tags] = query_rows("vgs", "vg_tags", group)?.pop().unwrap_or_default();
+    Ok(tags)
+}
+
 /// Creates a volume, which is thin if it has a pool.
 pub(crate) fn create(volume: &LogicalVolume, size: ByteSize) -> Result<()> {
     let LogicalVolume { group, pool, name, .. } = volume;
+    claim_group(group)?;
+
     let size = format!("{}b", size.0);
     let mut command = vec!["lvcreate", "--yes", "--name", name];
     match pool {

@@ -11,6 +11,7 @@ pub(crate) mod dependents;
 pub(crate) mod direct_io;
 pub(crate) mod drivers;
 pub(crate) mod files;
+mod group_claim;
 pub(crate) mod image_files;
 pub(crate) mod locations;
 pub(crate) mod lvm;
