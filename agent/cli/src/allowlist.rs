@@ -375,7 +375,7 @@ pub(super) fn configure_vm_shutdown(
     names: &[String],
     console: &mut Console,
 ) {
-    if names.iter().any(|name| name == "vms")
+    if names.iter().any(|name| name == "vms" || name == "containers")
         && let Err(error) = editor.configure_vm_shutdown()
     {
         console.warn(format_args!(

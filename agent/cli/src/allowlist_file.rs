@@ -39,8 +39,8 @@ pub trait AllowlistFile {
     /// If the result is invalid, or cannot be written.
     fn save(&self) -> Result<(), ApiError>;
 
-    /// Makes VMs shut down with this host if `vms` is allowed. Otherwise undoes that, unless the
-    /// host still has VMs.
+    /// Makes guests shut down with this host if `vms` or `containers` is allowed. Otherwise undoes
+    /// that, unless the host still has guests.
     ///
     /// # Errors
     /// If the caller is not root, or systemd refuses.

@@ -4,6 +4,7 @@
 //! libvirt-guests(8) is no substitute. Its defaults differ between distributions, its configuration
 //! applies to all domains, and it asks each guest only once.
 
+use std::ffi::OsStr;
 use std::path::Path;
 use std::{fs, io};
 
@@ -14,7 +15,7 @@ use super::allowlist::FILE;
 use super::boot_volumes::is_supported;
 use super::mount::UNIT_DIR;
 use super::program::run_with;
-use super::vms::{RECORD_EXTENSION, state_dir};
+use super::vms::{CONTAINER_EXTENSION, RECORD_EXTENSION, state_dir};
 
 const UNIT: &str = "peerage-vms.service";
 const START_UNIT: &str = "peerage-vms-start.service";
@@ -58,13 +59,13 @@ pub(super) fn write_and_enable(unit: &str, template: &str) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Removes the units, unless the host still has a VM that needs them.
+/// Removes the units, unless the host still has a guest that needs them.
 ///
 /// # Errors
 /// The caller is not root, or systemd refuses.
 pub fn remove_if_unused(allowlist_path: &Path) -> io::Result<()> {
     let file = Path::new(UNIT_DIR).join(UNIT);
-    if !is_supported(allowlist_path) || !file.is_file() || has_vms(allowlist_path)? {
+    if !is_supported(allowlist_path) || !file.is_file() || has_guests(allowlist_path)? {
         return Ok(());
     }
     for unit in [UNIT, START_UNIT] {
@@ -100,13 +101,14 @@ pub fn find_order_problem(state: &Path) -> Option<String> {
     (!is_enabled).then(|| format!("{START_UNIT} is not installed or not enabled"))
 }
 
-fn has_vms(allowlist_path: &Path) -> io::Result<bool> {
+fn has_guests(allowlist_path: &Path) -> io::Result<bool> {
     let directory = state_dir(allowlist_path);
     if !directory.exists() {
         return Ok(false);
     }
     let mut paths = fs::read_dir(directory)?.flatten().map(|entry| entry.path());
-    Ok(paths.any(|path| path.extension() == Some(RECORD_EXTENSION.as_ref())))
+    let records = [RECORD_EXTENSION, CONTAINER_EXTENSION].map(OsStr::new);
+    Ok(paths.any(|path| path.extension().is_some_and(|extension| records.contains(&extension))))
 }
 
 pub(super) fn systemctl(arguments: &[&str]) -> io::Result<()> {

@@ -68,7 +68,8 @@ impl AllowlistFile for LocalAllowlist {
     }
 
     fn configure_vm_shutdown(&self) -> std::io::Result<()> {
-        let is_allowed = self.entries().iter().any(|entry| entry.name == "vms" && entry.allowed);
+        let mut allowed = self.entries().into_iter().filter(|entry| entry.allowed);
+        let is_allowed = allowed.any(|entry| entry.name == "vms" || entry.name == "containers");
         let configure =
             if is_allowed { shutdown_unit::install } else { shutdown_unit::remove_if_unused };
         let path = self.path().to_owned();

@@ -1,4 +1,4 @@
-//! Shuts down the VMs that peerage manages when their host shuts down: in the reverse of their start
+//! Shuts down the guests that peerage manages when their host shuts down: in the reverse of their start
 //! order, and at once where that is equal.
 //!
 //! `peerage-vms.service` runs this as root, and it needs neither the agent nor the helper.
@@ -17,13 +17,13 @@ use peerage_vm::Result;
 use tracing::{info, warn};
 
 use crate::error::run;
-use crate::host_leases;
 use crate::hypervisor::Hypervisor as _;
 use crate::lease::marks::Marks;
 use crate::libvirt::{Libvirt, SAVE_TIMEOUT};
 use crate::log;
 use crate::paused_vms;
 use crate::state::StateDir;
+use crate::{container, host_leases};
 
 /// The first argument that selects the shutdown.
 pub const SHUTDOWN: &str = "@vm-shutdown";
@@ -65,15 +65,23 @@ pub fn shutdown_main() -> Result<()> {
     if uses_failover && let Err(error) = Marks::create().and_then(|marks| marks.begin_shutdown()) {
         warn!(%error, "cannot keep the VMs with failover from being restarted");
     }
-    let result = if has_running_domains() { shut_down_all(&state) } else { Ok(()) };
-    if uses_failover {
-        host_leases::release_all(state);
-    }
-    result
+    let timeout = read_timeout();
+    // The containers and the VMs do not wait for each other.
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            if let Err(error) = container::shutdown::shut_down_all(&state, timeout) {
+                warn!(%error, "cannot shut the containers down");
+            }
+        });
+        let result = if has_running_domains() { shut_down_all(&state, timeout) } else { Ok(()) };
+        if uses_failover {
+            host_leases::release_all(StateDir(state.0.clone()));
+        }
+        result
+    })
 }
 
-fn shut_down_all(state: &StateDir) -> Result<()> {
-    let default_timeout = read_timeout();
+fn shut_down_all(state: &StateDir, default_timeout: Duration) -> Result<()> {
     let mut groups = BTreeMap::<u64, Vec<(VmId, Duration)>>::new();
     for id in vms_to_stop(state)? {
         let startup = startup_of(state, &id);

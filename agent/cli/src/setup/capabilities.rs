@@ -131,7 +131,7 @@ impl CapabilityPlan {
 
     pub(super) fn apply(&self, console: &mut Console) -> Result<(), ApiError> {
         self.editor.save()?;
-        if self.adds("vms") {
+        if self.adds("vms") || self.adds("containers") {
             configure_vm_shutdown(&*self.editor, &["vms".to_owned()], console);
         }
         Ok(())

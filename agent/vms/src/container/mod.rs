@@ -31,6 +31,7 @@ pub(crate) mod record;
 mod remove;
 mod root;
 mod settle;
+pub(crate) mod shutdown;
 mod snapshots;
 pub(crate) mod staging;
 pub(crate) mod tree;

@@ -5,6 +5,7 @@ use crate::system::hosts::vms::site::{prints, refuses, run, wait_for};
 
 with_each_engine!(
     failed_start_at_boot_and_a_restored_copy_are_reported,
+    container_that_is_slow_to_stop_is_not_killed_with_its_host,
     cards_that_have_lost_their_bridge_or_their_mtu_are_reported,
     engine_that_is_down_or_a_damaged_record_is_not_reported_as_healthy
 );
@@ -105,4 +106,18 @@ fn engine_that_is_down_or_a_damaged_record_is_not_reported_as_healthy(engine: En
     site[0].power_on();
     site[0].wait_booted();
     wait_for(&site[0], HEALTH, "on these nodes is unknown: pve-1");
+}
+
+/// The engine by itself kills a container after 30 s.
+fn container_that_is_slow_to_stop_is_not_killed_with_its_host(engine: Engine) {
+    let Some(mut site) = container_site(engine, 1) else { return };
+    let host = &site[0];
+    run(host, &format!("peerage guest create db {TINY} --onboot --start"));
+    let slow_stop = "echo \"::shutdown:/bin/sleep 40\" >>/etc/inittab
+        echo \"::shutdown:/bin/touch /flushed\" >>/etc/inittab; kill -HUP 1";
+    run(host, &inside("db", slow_stop));
+
+    site[0].reboot();
+    site[0].wait_booted();
+    wait_for(&site[0], &inside("db", "ls /"), "flushed");
 }
