@@ -82,7 +82,21 @@ pub(crate) fn plug_until_stop(
 
     let hotplug = Hotplug { worker, spec: &spec, qemu_user };
     hotplug.change_disk(&hotplug.require_live()?, &attached)?;
-    worker.hypervisor.live_changes().drop_disk_at_reboot(&spec.id, &disk.path())
+    let watched = worker.hypervisor.live_changes().drop_disk_at_reboot(&spec.id, &disk.path());
+    if watched.is_err() {
+        hotplug.change_disk(&hotplug.require_live()?, disk)?;
+    }
+    watched
+}
+
+/// Has a reboot of a VM that has arrived from another host drop the restored copies of its disks.
+/// Those are detached, and left out of backups.
+pub(crate) fn watch_restored_copies(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    // The watcher ends at once if the VM does not run with the disk.
+    for disk in spec.disks.iter().filter(|disk| disk.is_detached && !disk.settings.backup) {
+        worker.hypervisor.live_changes().drop_disk_at_reboot(&spec.id, &disk.path())?;
+    }
+    Ok(())
 }
 
 /// For a dry run: takes the devices that would change at once out of `pending`, and returns a warning

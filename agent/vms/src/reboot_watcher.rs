@@ -5,16 +5,22 @@
 
 use std::io::{self, BufRead as _, BufReader};
 use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
 
 use peerage_guest::vm::{VmErrorKind, VmId};
 use peerage_vm::domain::Domain;
 use peerage_vm::{Result, fail};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::error::AtPath as _;
 use crate::hypervisor::Hypervisor as _;
 use crate::libvirt::Libvirt;
 use crate::log;
+
+/// The hook refuses a start while an operation has the VM's lock.
+const START_ATTEMPTS: u32 = 12;
+const START_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs the watcher with its arguments: the UUID, and the path of the disk.
 ///
@@ -42,10 +48,20 @@ pub fn reboot_watcher_main(arguments: &[String]) -> Result<()> {
         if is_reboot {
             info!(vm = %id, path, "starting the VM again without its restored disk");
             libvirt.destroy(&id)?;
-            return libvirt.start(&id);
+            return start_with_retries(&libvirt, &id);
         }
     }
     fail!(Failed, "libvirt no longer reports events")
+}
+
+/// Starts the VM. A restart of this process would find it stopped, and leave it so.
+fn start_with_retries(libvirt: &Libvirt, id: &VmId) -> Result<()> {
+    for _ in 1..START_ATTEMPTS {
+        let Err(error) = libvirt.start(id) else { return Ok(()) };
+        warn!(vm = %id, %error, "cannot start the VM yet");
+        thread::sleep(START_INTERVAL);
+    }
+    libvirt.start(id)
 }
 
 /// Returns whether the VM runs with the disk, and its definition lacks it.

@@ -15,6 +15,7 @@ use tracing::warn;
 
 use super::link::Message;
 use super::side::Side;
+use crate::hotplug::watch_restored_copies;
 use crate::migration_journal::boot_id;
 use crate::staged_snapshots::record_staged;
 use crate::storage::volumes;
@@ -169,6 +170,10 @@ impl Side<'_> {
         self.require_lease()?;
         if let Some(spec) = self.record_ownership()? {
             define(self.worker, &spec)?;
+            // The migration is committed, and a failure here would leave the guest paused.
+            if let Err(error) = watch_restored_copies(self.worker, &spec) {
+                warn!(vm = %self.vm(), %error, "a reboot will keep the VM's restored disk");
+            }
         }
         match self.run_state()? {
             RunState::PausedByMigration | RunState::PausedByUser if self.journal.was_running => {

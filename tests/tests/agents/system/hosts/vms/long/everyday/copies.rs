@@ -81,3 +81,24 @@ fn one_disk_of_a_backup_is_added_to_a_running_vm_on_any_node() {
     assert_eq!(hardware(first, "a")["boot"], json!(["disk0", "cdrom"]));
     assert!(!run(first, "peerage guest health").contains("restored copy"));
 }
+
+#[test]
+fn restored_disk_is_dropped_at_a_reboot_after_a_migration() {
+    let Some(site) = backup_site(2) else { return };
+    let first = &site[0];
+    let second = &site[1];
+    add_storage(&site, "vault", "true");
+    run(first, &format!("peerage guest create pve-1/a {TWO_DISKS} --start"));
+    run(
+        first,
+        "peerage guest backup a --storage vault; peerage guest restore vault/a --disk disk1",
+    );
+    run(first, "peerage guest migrate a pve-2");
+    wait_until_settled(&site);
+
+    let disks = "virsh domstate a | grep running && virsh domblklist a | grep -c qcow2";
+    prints(second, disks, "3");
+    wait_for(second, "pgrep -f 'virsh.* even[t]' && echo watching", "watching");
+    run(second, "peerage guest reset a --yes");
+    wait_for(second, disks, "2");
+}
