@@ -22,7 +22,7 @@ use crate::host::Host;
 use crate::hypervisor::parse_live_domain;
 use crate::lease;
 use crate::lease::checks::{check_not_leased, check_spec};
-use crate::ownership::local::OVERRIDE;
+use crate::ownership::local::{OVERRIDE, set_stores_secrets};
 use crate::ownership::{self, Authority};
 use crate::state::{LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record};
 use crate::storage::dependents;
@@ -191,6 +191,9 @@ fn restore_record(worker: &Worker, id: &VmId, old_record: Option<&Record>) -> Re
 
 /// Removes what the storages have recorded about the VM's past, and ends the transaction.
 fn clean_up(worker: &Worker, spec: &VmSpec, old: Option<&VmSpec>) -> Result<()> {
+    if old.is_none() {
+        set_stores_secrets(&worker.state, &spec.id, true)?;
+    }
     ownership::acquire(worker, spec, Authority::Operator)?;
     worker.state.remove_file(&spec.id, OVERRIDE)?;
     if let Some(old) = old {

@@ -1,5 +1,6 @@
 //! How an adoption and the host's shutdown respect another owner of a VM.
 
+use peerage_guest::vm::VmOutcome;
 use peerage_helper::vms::{FROZEN_EXTENSION, PERMIT_EXTENSION};
 use serde_json::json;
 
@@ -23,7 +24,8 @@ fn adoption_takes_the_disks_only_if_libvirt_accepts_the_definition() {
     assert_eq!(result.unwrap_err().message, target.machine.fault_message());
     assert!(may_start(&owner));
 
-    adopt().unwrap();
+    let VmOutcome::Vm(adopted) = adopt().unwrap() else { panic!("no VM was adopted") };
+    assert!(adopted.store_secrets);
     assert!(may_start(&target) && !may_start(&owner));
     assert!(!target.worker.state.has(&id, OVERRIDE).unwrap());
 }

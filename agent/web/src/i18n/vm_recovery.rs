@@ -23,6 +23,6 @@ texts! {
         skip_missing: "Leave out the disks, devices and UEFI variables that the target cannot use", "略過目標節點無法使用的磁碟、裝置與 UEFI 變數";
         force: "The other unreachable members are off too", "其他無法連線的成員也已關閉";
         store_secrets: "Secrets on the storage", "將機密存放於儲存";
-        store_secrets_help: "The UEFI variables, the TPM's state and the cloud-init login are also kept beside the disks, unencrypted, so that they can be recovered when the host dies.", "UEFI 變數、TPM 狀態與 cloud-init 登入資料也會以未加密的形式存放在磁碟旁，以便在主機故障時復原。";
+        store_secrets_help: "The UEFI variables, the TPM's state and the cloud-init login are also kept beside the disks, so that they can be recovered when the host dies.", "UEFI 變數、TPM 狀態與 cloud-init 登入資料也會存放在磁碟旁，以便在主機故障時復原。";
     }
 }

@@ -281,7 +281,7 @@ pub struct VmChanges {
     /// Whether it and its disks are protected from removal.
     pub protection: Option<bool>,
     /// Whether its UEFI variables, TPM state and cloud-init login are also kept beside its disks,
-    /// unencrypted, so that they can be recovered when its host dies.
+    /// so that they can be recovered when its host dies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store_secrets: Option<bool>,
     /// Whether it is a template, which cannot start, and can have linked clones.

@@ -121,7 +121,7 @@ pub struct SetArgs {
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     protection: Option<bool>,
     /// Whether its UEFI variables, TPM state and cloud-init login are also kept beside its disks,
-    /// unencrypted, so that `guest recover` brings them back
+    /// so that `guest recover` brings them back
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     store_secrets: Option<bool>,
     /// Whether it is a template, which cannot start, and can have linked clones
