@@ -349,11 +349,18 @@ pub fn cd_item(index: u8) -> HardwareItem {
 }
 
 fn parse_derived_settings(root: Node<'_, '_>) -> [(&'static str, BTreeSet<String>); 4] {
+    let vnc = ["listen@type", "@keymap", "@sharePolicy", "@powerControl", "@websocket"];
+    let mut io_modes = BTreeSet::new();
+    for disk in select(root, "devices/disk") {
+        if let (Some(target), Some(mode)) = (value(disk, "target@dev"), value(disk, "driver@io")) {
+            io_modes.insert(format!("{target} {mode}"));
+        }
+    }
     [
-        ("VNC", list_values(root, "devices/graphics", Some("vnc"), &["listen@type"])),
+        ("VNC", list_values(root, "devices/graphics", Some("vnc"), &vnc)),
         ("USB controller", list_values(root, "devices/controller", Some("usb"), &["@model"])),
         ("timers", list_values(root, "clock/timer", None, &["@name", "@present", "@tickpolicy"])),
-        ("I/O mode", list_values(root, "devices/disk", None, &["driver@io"])),
+        ("I/O mode", io_modes),
     ]
 }
 

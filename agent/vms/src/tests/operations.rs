@@ -160,6 +160,7 @@ fn edit_of_a_derived_setting_with_virsh_is_not_reset_silently() {
     let xml = peerage_vm::render::domain_xml(&host.spec("web"), "");
     for (old, new, item) in [
         ("<listen type='none'/>", "<listen type='address' address='::1'/>", "VNC"),
+        ("<graphics type='vnc'", "<graphics type='vnc' keymap='de'", "VNC"),
         ("qemu-xhci", "nec-xhci", "USB controller"),
         ("tickpolicy='delay'", "tickpolicy='discard'", "timers"),
         ("<driver name='qemu'", "<driver io='io_uring' name='qemu'", "I/O mode"),
