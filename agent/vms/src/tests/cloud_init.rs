@@ -123,6 +123,10 @@ impl FakeGuest {
     fn boot(&self, host: &TestHost, id: &VmId) -> String {
         let root: &Path = self.0.path();
         self.write("run/cloud-init/cloud.cfg", "datasource_list: [ NoCloud ]");
+        if let Some(user_data) = seed_text(host, id, "#cloud-config") {
+            let instance = instance_id(host, id);
+            self.write(&format!("var/lib/cloud/instances/{instance}/user-data.txt"), &user_data);
+        }
         if let Some(script) = seed_text(host, id, "#cloud-boothook") {
             assert!(script.contains("\nroot=''\n"));
             let script = script.replace("\nroot=''\n", &format!("\nroot='{}'\n", root.display()));
@@ -324,4 +328,28 @@ fn only_a_clone_gets_a_new_machine_id() {
     guest.write(MACHINE_ID, "edited\n");
     guest.boot(&host, &clone);
     assert_eq!(guest.read(MACHINE_ID), "edited\n");
+}
+
+#[test]
+fn former_account_loses_a_password_that_is_replaced_or_cleared() {
+    for change in
+        [json!({"cloud_init": {"password": "y"}}), json!({"clear_cloud_init": ["password"]})]
+    {
+        let host = TestHost::new();
+        let id = create(&host);
+        let guest = FakeGuest::new();
+        guest.boot(&host, &id);
+        let hash = json!(host.spec("web").cloud_init)["password_hash"].take();
+        let hash = hash.as_str().unwrap();
+        guest.write("etc/shadow", &format!("debian:{hash}:1::\nown:$6$own$hash:1::\n"));
+        guest.write("usermod.log", "");
+
+        host.request(&set(&id, &json!({"user": "ada"}))).unwrap();
+        guest.boot(&host, &id);
+        assert_eq!(guest.read("usermod.log"), "");
+
+        host.request(&json!({"change": [id, change]})).unwrap();
+        guest.boot(&host, &id);
+        assert_eq!(guest.read("usermod.log"), "-p * debian\n", "{change}");
+    }
 }

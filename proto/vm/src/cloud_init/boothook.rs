@@ -25,6 +25,8 @@ impl CloudInit {
             Some(true) => "yes",
             _ => "no",
         };
+        // Otherwise the user-data does not name the password that is valid in the guest.
+        let manages_password = history.password > 0 || (!self.is_restored && self.has_login());
         let variables = [
             // A prefix for all paths, which only tests set.
             ("root", String::new()),
@@ -36,6 +38,7 @@ impl CloudInit {
             ("password_revision", history.password.to_string()),
             ("user_data_revision", history.user_data.to_string()),
             ("revoked_keys", to_words(revoked_keys)),
+            ("manages_password", manages_password.to_string()),
             ("ssh_password_revision", history.ssh_password.to_string()),
             ("ssh_passwords", ssh_passwords.to_owned()),
             ("replaces_login", self.replaces_login_of_source().to_string()),

@@ -76,8 +76,24 @@ set_ssh_passwords() {
 remove_passwords_of_source() {
     accounts=$(sed -n 's/^# User rules for //p' "$root/etc/sudoers.d/90-cloud-init-users" 2>/dev/null)
     for account in $source_user $accounts; do
-        usermod -p '*' "$account" 2>/dev/null || pw usermod "$account" -h - 2>/dev/null
+        remove_password "$account"
     done
+}
+
+# The modules set only the password of the current user. cloud-init keeps the user-data of each instance, and so the
+# hashes that earlier settings had. A password that was set inside the guest has another hash, and stays.
+remove_revoked_passwords() {
+    [ -f "$current/user-data.txt" ] || return 0
+    sed -n 's/^  "password": "\(\$[^"]*\)",*$/\1/p' "$instances"/*/user-data.txt | sort -u | while read -r hash; do
+        grep -qF -e "$hash" "$current/user-data.txt" && continue
+        for account in $(grep -hsF -e ":$hash:" "$root/etc/shadow" "$root/etc/master.passwd" | cut -d: -f1); do
+            remove_password "$account"
+        done
+    done
+}
+
+remove_password() {
+    usermod -p '*' "$1" 2>/dev/null || pw usermod "$1" -h - 2>/dev/null
 }
 
 # cloud-init gives a copy new host keys, but leaves it the machine ID of its source. Like systemd at a first boot,
@@ -135,6 +151,9 @@ if [ ! -e "$current/sem/config_ssh" ]; then
 fi
 if [ ! -e "$current/peerage-revoked" ]; then
     remove_revoked_keys
+    if [ "$manages_password" = true ]; then
+        remove_revoked_passwords
+    fi
     if [ "$ssh_password_revision" -gt 0 ] && [ "$ssh_password_revision" -gt "$revoked_until" ]; then
         set_ssh_passwords
     fi
