@@ -353,3 +353,17 @@ fn former_account_loses_a_password_that_is_replaced_or_cleared() {
         assert_eq!(guest.read("usermod.log"), "-p * debian\n", "{change}");
     }
 }
+
+#[test]
+fn revoked_key_is_removed_from_a_home_outside_home() {
+    const KEYS: &str = "srv/my app/.ssh/authorized_keys";
+    let host = TestHost::new();
+    let id = create(&host);
+    let guest = FakeGuest::new();
+    guest.write("etc/passwd", "app:x:999:999:An app:/srv/my app:/bin/sh\n");
+    guest.write(KEYS, &format!("{OLD_KEY}\nssh-rsa own\n"));
+
+    host.request(&set(&id, &json!({"ssh_keys": [NEW_KEY]}))).unwrap();
+    guest.boot(&host, &id);
+    assert_eq!(guest.read(KEYS), "ssh-rsa own\n");
+}

@@ -47,10 +47,17 @@ keep_host_keys() {
     done
 }
 
+list_homes() {
+    printf '%s\n' "$root/root" "$root"/home/*
+    cut -d: -f6 "$root/etc/passwd" 2>/dev/null | while read -r home; do printf '%s\n' "$root$home"; done
+}
+
 # Removes each key once, so that it can be added again inside the guest. An entry is REVISION:KEY.
 # Rewrites each file in place, so that it keeps its owner and its security label.
 remove_revoked_keys() {
-    for file in "$root"/root/.ssh/authorized_keys "$root"/home/*/.ssh/authorized_keys; do
+    [ -n "$revoked_keys" ] || return 0
+    list_homes | while read -r home; do
+        file=$home/.ssh/authorized_keys
         [ -f "$file" ] && [ ! -L "$file" ] || continue
         for entry in $revoked_keys; do
             key=${entry#*:}

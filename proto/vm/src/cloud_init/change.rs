@@ -69,7 +69,7 @@ impl CloudInit {
         check_one_kind_of_login(options)?;
         if let Some(text) = &options.user_data {
             let user_data = parse_user_data(text, options.raw_user_data)?;
-            if !authorized_keys_in(&user_data).is_empty() {
+            if authorized_keys_in(&user_data).is_some() {
                 self.ssh_keys.clear();
             }
             self.user_data = Some(user_data);

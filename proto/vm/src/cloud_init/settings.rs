@@ -227,7 +227,7 @@ impl CloudInit {
 
 fn list_keys(ssh_keys: &[String], user_data: Option<&str>) -> Vec<String> {
     let mut keys = ssh_keys.to_vec();
-    keys.extend(user_data.map(authorized_keys_in).unwrap_or_default());
+    keys.extend(user_data.and_then(authorized_keys_in).unwrap_or_default());
     keys
 }
 

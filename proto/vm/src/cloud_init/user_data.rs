@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use data_encoding::BASE64;
 use granit_parser::{Event, Parser, ScalarStyle};
 use peerage_guest::vm::ssh_keys::is_accepted_by_sshd;
 use peerage_types::text::strip_bom;
@@ -13,8 +14,9 @@ use crate::{Result, fail_at};
 /// How the formats of user-data begin (cloud-init's `handlers/__init__.py`), in lower case.
 const HEADERS: [&str; 5] = ["#cloud-config", "#cloud-boothook", "#!", "#include", "#part-handler"];
 const JINJA_HEADER: &str = "## template: jinja";
+const ARCHIVE_HEADER: &str = "#cloud-config-archive";
 /// The formats that start like a cloud-config, but are lists.
-const LIST_HEADERS: [&str; 2] = ["#cloud-config-archive", "#cloud-config-jsonp"];
+const LIST_HEADERS: [&str; 2] = [ARCHIVE_HEADER, "#cloud-config-jsonp"];
 /// How many bytes cloud-init searches for the header of a MIME message (its `user_data.py`).
 const MIME_SEARCH_BYTES: usize = 4096;
 
@@ -45,19 +47,71 @@ pub(super) fn parse_user_data(text: &str, is_raw: bool) -> Result<String> {
     Ok(text)
 }
 
-/// Returns the SSH keys of a cloud-config that authorizes any. An alias can take them from anywhere in it.
-pub(super) fn authorized_keys_in(text: &str) -> Vec<String> {
-    let mut keys = Vec::new();
-    if !text.replace('-', "_").contains("ssh_authorized_keys") {
-        return keys;
-    }
-    for (event, _) in Parser::new_from_str(text).map_while(|item| item.ok()) {
-        if let Event::Scalar { value, .. } = event {
-            let lines = value.lines().filter(|line| is_accepted_by_sshd(line));
-            keys.extend(lines.map(str::to_owned));
+/// Returns the SSH keys of user-data, or `None` if it has no `ssh_authorized_keys`. An alias can
+/// take them from anywhere in it.
+pub(super) fn authorized_keys_in(text: &str) -> Option<Vec<String>> {
+    let mut scalars = Vec::new();
+    collect_scalars(text, &mut scalars);
+    if text.to_ascii_lowercase().contains("mime-version:") {
+        for body in mime_bodies(text) {
+            collect_scalars(&body, &mut scalars);
         }
     }
-    keys
+    if !scalars.iter().any(|scalar| scalar.replace('-', "_") == "ssh_authorized_keys") {
+        return None;
+    }
+
+    let mut keys: Vec<String> = Vec::new();
+    for line in scalars.iter().flat_map(|scalar| scalar.lines()) {
+        if is_accepted_by_sshd(line) && !keys.iter().any(|key| key.contains(line.trim())) {
+            keys.push(line.to_owned());
+        }
+    }
+    Some(keys)
+}
+
+/// Returns the bodies of the parts of a MIME message (RFC 2046, section 5.1.1), decoded if they
+/// are Base64, as `cloud-init devel make-mime` writes them.
+fn mime_bodies(text: &str) -> Vec<String> {
+    let mut bodies = Vec::new();
+    for part in text.split("\n--") {
+        let Some((_, body)) = part.split_once("\n\n") else { continue };
+        let compact: String = body.split_whitespace().collect();
+        match BASE64.decode(compact.as_bytes()) {
+            Ok(bytes) => bodies.push(String::from_utf8_lossy(&bytes).into_owned()),
+            Err(_) => bodies.push(body.to_owned()),
+        }
+    }
+    bodies
+}
+
+/// Collects the scalars of a cloud-config. A Jinja template need not be YAML, and an archive has
+/// its files within scalars, so those are also read line by line.
+fn collect_scalars(text: &str, scalars: &mut Vec<String>) {
+    let is_yaml = parse_scalars(text, scalars);
+    if is_yaml && !text.starts_with(JINJA_HEADER) && !text.starts_with(ARCHIVE_HEADER) {
+        return;
+    }
+    for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
+        for piece in line.split("{%").flat_map(|piece| piece.split("%}")) {
+            parse_scalars(piece, scalars);
+        }
+        if line.contains("{%") {
+            scalars.extend(line.split(['\'', '"']).map(str::to_owned));
+        }
+    }
+}
+
+/// Collects the scalars before the first syntax error. Returns whether there is no error.
+fn parse_scalars(text: &str, scalars: &mut Vec<String>) -> bool {
+    for item in Parser::new_from_str(text) {
+        match item {
+            Ok((Event::Scalar { value, .. }, _)) => scalars.push(value.to_string()),
+            Ok(_) => {}
+            Err(_) => return false,
+        }
+    }
+    true
 }
 
 fn has_known_header(text: &str) -> bool {

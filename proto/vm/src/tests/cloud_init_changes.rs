@@ -264,3 +264,45 @@ fn clone_of_a_clone_that_has_never_booted_revokes_the_first_login_too() {
     assert!(seed_file(&clone, "vendor-data").contains("\nsource_user='ada'\n"));
     assert_eq!(seed_json(&clone, "user-data")["ssh_pwauth"], false);
 }
+
+#[test]
+fn keys_are_revoked_in_every_format_of_user_data() {
+    let host = TestHost::new();
+    let config = format!("#cloud-config\nssh_authorized_keys:\n  - {OTHER_KEY}\n# - {KEY}\n");
+    let mime = |encoding: &str, body: &str| {
+        format!(
+            "Content-Type: multipart/mixed; boundary=b\nMIME-Version: 1.0\n\n--b\n\
+             Content-Type: text/cloud-config\nContent-Transfer-Encoding: {encoding}\n\n{body}\n--b--\n"
+        )
+    };
+    let jinja = |body: &str| format!("## template: jinja\n#cloud-config\n{body}\n");
+    let revokes = |spec: &VmSpec, key: &str| {
+        seed_file(spec, "vendor-data").contains(key.split(' ').nth(1).unwrap())
+    };
+    for file in [
+        mime("7bit", &config),
+        mime("base64", &data_encoding::BASE64_MIME.encode(config.as_bytes())),
+        jinja(&format!("{{% if true %}}\n{config}{{% endif %}}")),
+        jinja(&format!(
+            "ssh_authorized_keys:\n{{% for key in ['{OTHER_KEY}'] %}}\n- {{{{ key }}}}\n{{% endfor %}}"
+        )),
+        format!("#cloud-config-archive\n- content: |\n    {}", config.replace('\n', "\n    ")),
+    ] {
+        let first = set(&host, &vm(&host), json!({"user_data": file})).spec;
+        assert!(revokes(&first, KEY) && !revokes(&first, OTHER_KEY), "{file}");
+        let cleared = host.change(&first, false, json!({"clear_cloud_init": ["user_data"]}));
+        assert!(revokes(&cleared.unwrap().spec, OTHER_KEY), "{file}");
+    }
+}
+
+#[test]
+fn empty_list_of_keys_revokes_the_former_ones() {
+    let host = TestHost::new();
+    let old = set(&host, &vm(&host), json!({"user_data": "#!/bin/sh"})).spec;
+    for (line, is_revoked) in
+        [("ssh_authorized_keys: []", true), ("# ssh_authorized_keys: []", false)]
+    {
+        let plan = set(&host, &old, json!({"user_data": format!("#cloud-config\n{line}\n")}));
+        assert_eq!(plan.spec.revokes_login_of(&old), is_revoked, "{line}");
+    }
+}
