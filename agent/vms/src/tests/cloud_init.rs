@@ -367,3 +367,33 @@ fn revoked_key_is_removed_from_a_home_outside_home() {
     guest.boot(&host, &id);
     assert_eq!(guest.read(KEYS), "ssh-rsa own\n");
 }
+
+#[test]
+fn network_files_are_kept_until_the_network_settings_change() {
+    const RULE: &str = "etc/cloud/cloud.cfg.d/90-peerage-network.cfg";
+    let host = TestHost::new();
+    let id = create(&host);
+    let guest = FakeGuest::new();
+    guest.write("etc/cloud/cloud.cfg.d/README", "");
+    guest.write("etc/network/interfaces", "iface eth0 inet static\n");
+    let is_kept = |id: &VmId| {
+        let meta_data: Value = seed_text(&host, id, "{\n").unwrap().parse().unwrap();
+        guest.read(RULE).contains(meta_data["peerage_network"].as_str().unwrap())
+    };
+    host.request(&set(&id, &json!({"dns": ["192.0.2.53"]}))).unwrap();
+    guest.boot(&host, &id);
+    guest.write("etc/resolv.conf", "edited\n");
+
+    host.request(&set(&id, &json!({"ssh_keys": [NEW_KEY]}))).unwrap();
+    guest.boot(&host, &id);
+    assert_eq!(guest.read("etc/resolv.conf"), "edited\n");
+    host.request(&set(&id, &json!({"hostname": "db"}))).unwrap();
+    assert!(is_kept(&id));
+
+    host.request(&json!({"clone": [id, "copy", {}]})).unwrap();
+    assert!(!is_kept(&host.spec("copy").id));
+    host.request(&set(&id, &json!({"dns": ["192.0.2.54"]}))).unwrap();
+    assert!(!is_kept(&id));
+    guest.boot(&host, &id);
+    assert!(guest.read("etc/resolv.conf").contains("192.0.2.54"));
+}

@@ -44,6 +44,7 @@ impl CloudInit {
             ("replaces_login", self.replaces_login_of_source().to_string()),
             ("source_user", history.source_user.clone().unwrap_or_default()),
             ("group", self.user.clone().unwrap_or_default()),
+            ("network_id", self.network_id(id, macs)),
             ("card", card.unwrap_or_default()),
             ("on_link_gateways", on_link_gateways),
             ("dns_servers", to_words(self.dns.iter())),

@@ -118,6 +118,31 @@ renew_machine_id() {
     done
 }
 
+# cloud-init writes the network files for each new instance, before it runs this script. So the previous instance
+# leaves a rule that turns this off for a later one with the same network ID. cloud-init renders its configuration
+# with the meta-data since 22.4 (`read_conf` in util.py); before that, the rule has only comments.
+keep_network_files() {
+    rule=$root/etc/cloud/cloud.cfg.d/90-peerage-network.cfg
+    if grep -qsF -e "$network_id" "$rule"; then
+        : >"$current/peerage-dns"
+    fi
+    # These files do not rename a card, so cloud-init has to do that at each boot.
+    for file in "$root"/etc/systemd/network/10-cloud-init-*.network; do
+        if [ -e "$file" ]; then
+            rm -f "$rule"
+            return
+        fi
+    done
+    [ -d "${rule%/*}" ] || return 0
+    cat >"$rule" <<END
+## template: jinja
+# Written by peerage. Keeps the network files when other cloud-init settings change.
+#{% if ds is defined and ds.meta_data.peerage_network == "$network_id" and v1.instance_id != "$instance_id" %}
+#{{ "\nnetwork: {config: disabled}" }}
+#{% endif %}
+END
+}
+
 # On BSD, cloud-init does not create a user's primary group. Its key `groups` warns if the group exists.
 add_primary_group() {
     case $(uname) in
@@ -167,6 +192,7 @@ if [ ! -e "$current/peerage-revoked" ]; then
     if [ "$replaces_login" = true ] && [ "$revoked_until" -lt 0 ]; then
         remove_passwords_of_source
     fi
+    keep_network_files
     : >"$current/peerage-revoked"
 fi
 if [ -n "$group" ] && [ ! -e "$current/sem/config_users_groups" ]; then

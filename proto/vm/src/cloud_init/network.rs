@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use peerage_guest::vm::VmId;
 use serde_json::{Value, json};
 
 use super::settings::CloudInit;
@@ -97,6 +98,13 @@ impl CloudInit {
             first_card["nameservers"] = json!({"addresses": self.dns});
         }
         json!({"version": 2, "ethernets": cards})
+    }
+
+    /// Returns a fingerprint of the network configuration of the VM `id`. The guest keeps its
+    /// network files for as long as this stays the same.
+    pub(super) fn network_id(&self, id: &VmId, macs: &[(u8, &str)]) -> String {
+        let settings = json!([id, macs, self.addresses, self.gateways, self.dns]);
+        format!("{:x}", md5::compute(settings.to_string()))
     }
 
     fn routes(&self) -> Vec<Value> {

@@ -7,7 +7,7 @@ use std::io::{self, Cursor, Write as _};
 
 use fatfs::{FileSystem, FormatVolumeOptions, FsOptions, format_volume};
 use peerage_guest::vm::VmId;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::settings::CloudInit;
 
@@ -28,8 +28,10 @@ impl CloudInit {
         )?;
         let volume = FileSystem::new(Cursor::new(&mut image[..]), FsOptions::new())?;
 
+        let mut meta_data = self.identity(id);
+        meta_data["peerage_network"] = json!(self.network_id(id, macs));
         let files = [
-            ("meta-data", self.meta_data(id)),
+            ("meta-data", format!("{meta_data:#}\n")),
             ("user-data", self.user_data_file()),
             ("network-config", format!("{:#}\n", self.network_config(macs))),
             ("vendor-data", self.boothook(id, macs)),
@@ -44,7 +46,9 @@ impl CloudInit {
     /// Returns whether a result of [`seed_image`](Self::seed_image) is of this revision of the
     /// settings.
     pub fn is_revision_in_seed(&self, image: &[u8], id: &VmId) -> bool {
-        has_file(image, &self.meta_data(id))
+        // The meta-data starts with the identity. In a seed of release 0.4, nothing follows.
+        let identity = format!("{:#}", self.identity(id));
+        has_file(image, identity.trim_end_matches("\n}"))
     }
 
     /// Returns whether a result of [`seed_image`](Self::seed_image) is of this revision, and sets
@@ -54,9 +58,8 @@ impl CloudInit {
         self.is_revision_in_seed(image, id) && has_file(image, &config)
     }
 
-    fn meta_data(&self, id: &VmId) -> String {
-        let instance_id = self.history.instance_id(id);
-        format!("{:#}\n", json!({"instance-id": instance_id, "local-hostname": self.hostname}))
+    fn identity(&self, id: &VmId) -> Value {
+        json!({"instance-id": self.history.instance_id(id), "local-hostname": self.hostname})
     }
 
     fn user_data_file(&self) -> String {

@@ -34,10 +34,9 @@ fn values_stay_strings_and_the_password_is_hashed() {
     let keys = format!("\u{feff}# mine\r\n{KEY} a: \"b\r\n\r\nno-pty {KEY}");
     let spec = TestHost::new()
         .spec(json!({"cloud_init": {"hostname": "no", "password": "#a: 'b", "ssh_keys": [keys]}}));
-    assert_eq!(
-        seed_json(&spec, "meta-data"),
-        json!({"instance-id": spec.id, "local-hostname": "no"})
-    );
+    let meta_data = seed_json(&spec, "meta-data");
+    assert_eq!(meta_data["instance-id"], json!(spec.id));
+    assert_eq!(meta_data["local-hostname"], "no");
     let config = seed_json(&spec, "user-data");
     let network = seed_json(&spec, "network-config");
     assert_eq!(

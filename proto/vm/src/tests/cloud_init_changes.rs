@@ -306,3 +306,11 @@ fn empty_list_of_keys_revokes_the_former_ones() {
         assert_eq!(plan.spec.revokes_login_of(&old), is_revoked, "{line}");
     }
 }
+
+#[test]
+fn seed_of_release_0_4_stays_current() {
+    let spec = vm(&TestHost::new());
+    let meta_data = json!({"instance-id": spec.id, "local-hostname": details(&spec)["hostname"]});
+    let image = format!("{meta_data:#}\n");
+    assert!(spec.cloud_init.unwrap().is_revision_in_seed(image.as_bytes(), &spec.id));
+}
