@@ -454,6 +454,44 @@ async fn later_import_does_not_give_back_access_that_was_removed() {
 }
 
 #[tokio::test]
+async fn later_import_leaves_a_guest_outside_the_pool_that_it_was_taken_from() {
+    let agent = Agent::start_with_cluster().await;
+    let pve = PveDir::new();
+    pve.write("nodes/pve-1/qemu-server/100.conf", "cores: 1\n").write(
+        "user.cfg",
+        "user:al@pve:1:0::::::\npool:dev::100::\nacl:1:/pool/dev:al@pve:PVEVMUser:\n",
+    );
+    let question = "al@pve guest.console /nodes/pve-1/guests/pve/100";
+    pve.import(&agent, "").await;
+    assert!(can(&agent, question).await);
+    agent.request("DELETE /api/v1/pools/dev/guests/pve-1/pve/100", "").await;
+    assert!(!can(&agent, question).await);
+
+    let report = pve.import(&agent, "").await;
+    assert!(!can(&agent, question).await, "{report:#}");
+    assert_outcome(&report, "skipped", "guest 100 in pool dev");
+}
+
+#[tokio::test]
+async fn later_import_does_not_add_a_removed_setting_that_takes_effect_at_once() {
+    let agent = Agent::start_with_cluster().await;
+    let pve = PveDir::new();
+    pve.write("status.cfg", "graphite: graphs\n\tserver 127.0.0.1\n\tport PORT\n")
+        .write("notifications.cfg", "webhook: hook\n\turl http://127.0.0.1:PORT\n\tmethod post\n")
+        .write("datacenter.cfg", "http_proxy: http://127.0.0.1:PORT\n");
+    pve.import(&agent, "").await;
+    for path in ["metrics/graphs", "notify/hook", "options"] {
+        agent.run_cli_ok(&format!("settings remove {path} --yes")).await;
+    }
+
+    let report = pve.import(&agent, "").await;
+    for item in ["metrics/graphs", "notify/hook", "options http_proxy"] {
+        assert_outcome(&report, "skipped", item);
+    }
+    assert_eq!(report["changed"], 0, "{report:#}");
+}
+
+#[tokio::test]
 async fn unreadable_input_is_an_error() {
     let agent = Agent::start_with_cluster().await;
     let pve = PveDir::new();

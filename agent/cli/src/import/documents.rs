@@ -12,6 +12,7 @@ use peerage_api::settings::{Document, Fields, ListDocuments};
 use peerage_api::{ApiError, ErrorCode};
 use serde_json::Value;
 
+use super::history::History;
 use super::report::{Outcome, Report};
 use crate::Client;
 
@@ -95,6 +96,7 @@ impl Draft {
 pub(super) struct DocumentWriter<'a> {
     client: &'a Client,
     members: &'a BTreeSet<String>,
+    history: &'a mut History,
     existing: BTreeMap<String, Fields>,
     /// The paths of the documents that were added or found unchanged.
     imported: BTreeSet<String>,
@@ -106,11 +108,19 @@ impl<'a> DocumentWriter<'a> {
     pub(super) async fn new(
         client: &'a Client,
         members: &'a BTreeSet<String>,
+        history: &'a mut History,
     ) -> Result<Self, ApiError> {
         let documents = client.call(&ListDocuments::default()).await?;
         let existing =
             documents.into_iter().map(|document| (document.path, document.fields)).collect();
-        Ok(Self { client, members, existing, imported: BTreeSet::new(), unwritten: Vec::new() })
+        Ok(Self {
+            client,
+            members,
+            history,
+            existing,
+            imported: BTreeSet::new(),
+            unwritten: Vec::new(),
+        })
     }
 
     /// Returns whether the document at `path` is the imported one.
@@ -129,6 +139,14 @@ impl<'a> DocumentWriter<'a> {
     ) -> Result<bool, ApiError> {
         draft.normalize_ids();
         let path = draft.path.clone();
+        // A disabled document has no effect, so it can be removed and imported again.
+        let is_disabled = draft.fields.get("disable") == Some(&Value::Bool(true));
+        if !is_disabled
+            && !self.existing.contains_key(&path)
+            && self.history.was_removed(&path, report)
+        {
+            return Ok(false);
+        }
         let Some(schema) = schema_of(&draft) else {
             let kind = draft.take("type").unwrap_or_default();
             report.skip(&path, &format!("peerage has no type {kind}"));
@@ -148,11 +166,14 @@ impl<'a> DocumentWriter<'a> {
         } else {
             self.create(draft, &schema, report).await
         };
+        if self.is_imported(&path) {
+            self.history.insert(&path);
+        }
         outcome.or_else(|error| report.reject(&path, error).map(|()| false))
     }
 
     /// Sets the fields that the document lacks.
-    async fn merge(&self, draft: Draft, report: &mut Report) -> Result<bool, ApiError> {
+    async fn merge(&mut self, draft: Draft, report: &mut Report) -> Result<bool, ApiError> {
         let mut has_added = false;
         for (field, value) in &draft.fields {
             let item = draft.item(field);
@@ -172,12 +193,19 @@ impl<'a> DocumentWriter<'a> {
                 .existing
                 .get(&draft.path)
                 .is_some_and(|existing| fields.keys().any(|field| existing.contains_key(field)));
+            if !is_set && self.history.was_removed(&item, report) {
+                continue;
+            }
             match self.apply(&draft.path, &fields, is_set || report.is_dry_run()).await {
                 Err(error) => report.reject(&item, error)?,
-                Ok(applied) if applied.changed == 0 => report.record(Outcome::Unchanged, &item, ""),
+                Ok(applied) if applied.changed == 0 => {
+                    report.record(Outcome::Unchanged, &item, "");
+                    self.history.insert(&item);
+                }
                 Ok(_) if is_set => report.record(Outcome::Kept, &item, "it has another value"),
                 Ok(_) => {
                     report.record(Outcome::Added, &item, "");
+                    self.history.insert(&item);
                     has_added = true;
                 }
             }

@@ -4,6 +4,7 @@
 //! makes a second run harmless and keeps later edits.
 
 mod documents;
+mod history;
 mod proxmox;
 mod report;
 

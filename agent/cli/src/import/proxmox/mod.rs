@@ -22,6 +22,7 @@ use peerage_api::ApiError;
 use peerage_api::members::ListMembers;
 
 use super::documents::DocumentWriter;
+use super::history::History;
 use super::report::Report;
 use crate::Client;
 
@@ -44,9 +45,22 @@ pub(super) async fn import(
     client: &Client,
     report: &mut Report,
 ) -> Result<(), ApiError> {
+    let mut history = History::read(client).await?;
+    let outcome = import_items(dir, client, &mut history, report).await;
+    // An aborted import has added items too.
+    let stored = history.store(client, report).await;
+    outcome.and(stored)
+}
+
+async fn import_items(
+    dir: &ConfigDir,
+    client: &Client,
+    history: &mut History,
+    report: &mut Report,
+) -> Result<(), ApiError> {
     let members = client.call(&ListMembers {}).await?;
     let members = BTreeSet::from_iter(members.into_iter().map(|member| member.name));
-    let mut writer = DocumentWriter::new(client, &members).await?;
+    let mut writer = DocumentWriter::new(client, &members, history).await?;
     let users = access::UserConfig::parse(&dir.read_or_report("user.cfg", report), report);
 
     let mut managed = storage::map_storage(dir, report);
@@ -73,7 +87,7 @@ pub(super) async fn import(
     }
 
     let nodes = dir.guests_by_node(report);
-    let mut pools = pools::PoolImport::add_pools(&users, client, report).await?;
+    let mut pools = pools::PoolImport::add_pools(&users, client, history, report).await?;
     let copies = guests::list_guests(dir, &nodes, &members, &pools, client, report).await?;
     pools.add_guests(dir, &nodes, &members, &copies, report).await?;
 
@@ -82,7 +96,7 @@ pub(super) async fn import(
         .map(|(id, copy)| (id, format!("/nodes/{}/guests/{}/{}", copy.node, copy.engine, copy.key)))
         .collect();
     let inventory = access::Inventory { nodes, members, resources, copies, pools: pools.imported };
-    access::import_access(&users, &inventory, client, report).await?;
+    access::import_access(&users, &inventory, client, history, report).await?;
     domains::import_realms(dir, &users, client, report).await?;
     jobs::import_jobs(dir, &users, &inventory, client, report).await?;
     dir.report_unsupported_files(report);

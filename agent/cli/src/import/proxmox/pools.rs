@@ -12,6 +12,7 @@ use peerage_api::pools::{AddPool, AddPoolGuest, ListPools, Pool};
 use super::ConfigDir;
 use super::access::{ImportedPool, UserConfig, is_marked, mark_comment};
 use crate::Client;
+use crate::import::history::History;
 use crate::import::report::{Outcome, Report};
 
 /// Maximum length of the name of a pool, in characters.
@@ -21,6 +22,7 @@ const NAME_CHARS_MAX: usize = 64;
 pub(super) struct PoolImport<'a> {
     config: &'a UserConfig,
     client: &'a Client,
+    history: &'a mut History,
     /// What the cluster had before the import.
     existing: Vec<Pool>,
     /// The imported pools, by their names in Proxmox VE.
@@ -35,9 +37,11 @@ impl<'a> PoolImport<'a> {
     pub(super) async fn add_pools(
         config: &'a UserConfig,
         client: &'a Client,
+        history: &'a mut History,
         report: &mut Report,
     ) -> Result<Self, ApiError> {
-        let mut import = Self { config, client, existing: Vec::new(), imported: BTreeMap::new() };
+        let mut import =
+            Self { config, client, history, existing: Vec::new(), imported: BTreeMap::new() };
         if config.pools.is_empty() {
             return Ok(import);
         }
@@ -77,24 +81,40 @@ impl<'a> PoolImport<'a> {
         for (node, id) in nodes.iter().flat_map(|(node, ids)| ids.iter().map(move |id| (node, id)))
         {
             let Some(original) = self.config.pool_of(id) else { continue };
-            let Some(name) = self.name_for(id) else { continue };
+            let Some(name) = self.name_for(id).map(str::to_owned) else { continue };
             let request = |node: &str, engine, key: &str| AddPoolGuest {
-                pool: name.to_owned(),
+                pool: name.clone(),
                 node: node.to_owned(),
                 engine,
                 key: key.to_owned(),
                 allow_move: false,
             };
 
-            let mut is_placed = true;
+            let mut placements = Vec::new();
             if members.contains(node) {
                 let item = format!("guest {id} in pool {original}");
-                is_placed &= self.add_guest(&item, request(node, Engine::Pve, id), report).await?;
+                placements.push((item, request(node, Engine::Pve, id)));
             }
             if let Some(copy) = copies.get(id) {
                 let item = format!("copy of guest {id} in pool {original}");
-                let request = request(&copy.node_id, copy.engine, &copy.key);
-                is_placed &= self.add_guest(&item, request, report).await?;
+                placements.push((item, request(&copy.node_id, copy.engine, &copy.key)));
+            }
+
+            // A guest that was taken out counts as placed. Otherwise it would get the pool's
+            // permissions as its own. Its copy stays out too.
+            let was_taken_out = placements.iter().any(|(item, request)| {
+                let is_in_pool = self.current_pool(request).is_some_and(|pool| pool.name == name);
+                !is_in_pool && self.history.was_removed(item, report)
+            });
+            let mut is_placed = true;
+            if !was_taken_out {
+                for (item, request) in placements {
+                    if self.add_guest(&item, request, report).await? {
+                        self.history.insert(&item);
+                    } else {
+                        is_placed = false;
+                    }
+                }
             }
 
             if let Some(pool) = self.imported.get_mut(original) {
@@ -149,6 +169,16 @@ impl<'a> PoolImport<'a> {
         Ok(true)
     }
 
+    /// Returns the pool that the guest of `request` was in before the import.
+    fn current_pool(&self, request: &AddPoolGuest) -> Option<&Pool> {
+        self.existing.iter().find(|pool| {
+            pool.guests.iter().any(|guest| {
+                let is_on_node = guest.node == request.node || guest.node_id == request.node;
+                is_on_node && guest.engine == request.engine && guest.key == request.key
+            })
+        })
+    }
+
     /// Returns whether the guest is in the pool now. It stays in any other pool.
     async fn add_guest(
         &self,
@@ -156,13 +186,7 @@ impl<'a> PoolImport<'a> {
         request: AddPoolGuest,
         report: &mut Report,
     ) -> Result<bool, ApiError> {
-        let current = self.existing.iter().find(|pool| {
-            pool.guests.iter().any(|guest| {
-                let is_on_node = guest.node == request.node || guest.node_id == request.node;
-                is_on_node && guest.engine == request.engine && guest.key == request.key
-            })
-        });
-        if let Some(pool) = current {
+        if let Some(pool) = self.current_pool(&request) {
             let is_there = pool.name == request.pool;
             if is_there {
                 report.record(Outcome::Unchanged, item, "");

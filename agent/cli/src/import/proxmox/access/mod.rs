@@ -7,7 +7,6 @@
 
 mod acl;
 mod grants;
-mod history;
 mod privileges;
 mod scopes;
 mod user_cfg;

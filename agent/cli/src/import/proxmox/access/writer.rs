@@ -14,11 +14,11 @@ use peerage_api::access::{
 use peerage_api::{ApiError, FiniteResponse, Operation, Span};
 
 use super::grants::{Grantees, PlannedGrant, plan_grants};
-use super::history::{self, History};
 use super::privileges::TargetRole;
 use super::scopes::{Inventory, list_scopes};
 use super::user_cfg::{PveUser, UserConfig};
 use crate::Client;
+use crate::import::history::History;
 use crate::import::report::{Outcome, Report};
 
 /// Ends the comment of everything that the import creates.
@@ -43,12 +43,13 @@ pub(in crate::import::proxmox) async fn import_access(
     config: &UserConfig,
     inventory: &Inventory,
     client: &Client,
+    history: &mut History,
     report: &mut Report,
 ) -> Result<(), ApiError> {
     if config.users.is_empty() && config.groups.is_empty() && config.acl.entries.is_empty() {
         return Ok(());
     }
-    let mut writer = match AccessWriter::new(config, client, report).await {
+    let mut writer = match AccessWriter::new(config, client, history, report).await {
         Ok(writer) => writer,
         Err(error) => return report.reject("user.cfg", error),
     };
@@ -58,18 +59,14 @@ pub(in crate::import::proxmox) async fn import_access(
     let scopes = list_scopes(inventory, &config.acl);
     let plan = plan_grants(config, &scopes, &grantees, writer.report);
     writer.add_memberships(&grantees, &plan).await?;
-    writer.add_grants(&grantees, &plan).await?;
-    if let Some(update) = writer.history.to_update() {
-        writer.call(history::PATH, &update).await?;
-    }
-    Ok(())
+    writer.add_grants(&grantees, &plan).await
 }
 
 struct AccessWriter<'a> {
     config: &'a UserConfig,
     client: &'a Client,
     report: &'a mut Report,
-    history: History,
+    history: &'a mut History,
     removed_groups: BTreeSet<String>,
     // What the cluster had before the import.
     users: Vec<User>,
@@ -82,6 +79,7 @@ impl<'a> AccessWriter<'a> {
     async fn new(
         config: &'a UserConfig,
         client: &'a Client,
+        history: &'a mut History,
         report: &'a mut Report,
     ) -> Result<Self, ApiError> {
         let users =
@@ -90,7 +88,6 @@ impl<'a> AccessWriter<'a> {
         let roles = client.call(&ListRoles {}).await?;
         let grants =
             client.call(&ListGrants {}).await?.into_iter().map(|listed| listed.grant).collect();
-        let history = History::read(client).await?;
         Ok(Self {
             config,
             client,
@@ -112,7 +109,7 @@ impl<'a> AccessWriter<'a> {
             let is_usable = if self.group(name).is_some_and(|group| is_marked(&group.comment)) {
                 self.report.record(Outcome::Unchanged, &item, "");
                 true
-            } else if self.was_removed(&item) {
+            } else if self.history.was_removed(&item, self.report) {
                 self.removed_groups.insert(name.clone());
                 false
             } else {
@@ -149,7 +146,7 @@ impl<'a> AccessWriter<'a> {
                     self.report.record(Outcome::Unchanged, &item, "");
                     true
                 }
-                None if self.was_removed(&item) => false,
+                None if self.history.was_removed(&item, self.report) => false,
                 None => {
                     self.claim_name(&item, name, &mut taken)
                         && self.add_user(name, user, is_active, now).await?
@@ -321,15 +318,6 @@ impl<'a> AccessWriter<'a> {
                 .iter()
                 .any(|user| !expected.contains(user) || !grantees.users.contains(user))
         })
-    }
-
-    /// Reports an item that the cluster lacks, if an earlier import has added it.
-    fn was_removed(&mut self, item: &str) -> bool {
-        let was_imported = self.history.contains(item);
-        if was_imported {
-            self.report.skip(item, "it was imported before, and has since been removed or edited");
-        }
-        was_imported
     }
 
     /// Returns whether an imported grant or group of `to` is gone. A later plan can give the same access

@@ -1,4 +1,4 @@
-//! The record of the users, groups and grants that imports have added.
+//! The record of the users, groups, grants, guests in pools and settings that imports have added.
 //!
 //! Proxmox VE's files still have what an administrator has since removed here. Without this record,
 //! the next import would give that access back.
@@ -10,9 +10,10 @@ use peerage_api::apply::ApplyDocuments;
 use peerage_api::settings::{Document, Fields, ListDocuments};
 use serde_json::json;
 
+use super::report::Report;
 use crate::Client;
 
-pub(super) const PATH: &str = "imports/proxmox";
+const PATH: &str = "imports/proxmox";
 const FIELD: &str = "access";
 
 /// The items, as the report names them.
@@ -46,13 +47,26 @@ impl History {
         self.items.insert(item.to_owned());
     }
 
-    /// Returns the request that stores the record, if it has grown.
-    pub(super) fn to_update(&self) -> Option<ApplyDocuments> {
-        if self.items.len() == self.stored_count {
-            return None;
+    /// Reports an item that the cluster lacks, if an earlier import has added it.
+    pub(super) fn was_removed(&self, item: &str, report: &mut Report) -> bool {
+        let was_imported = self.contains(item);
+        if was_imported {
+            report.skip(item, "it was imported before, and has since been removed or edited");
+        }
+        was_imported
+    }
+
+    /// Stores the record, if it has grown.
+    pub(super) async fn store(&self, client: &Client, report: &mut Report) -> Result<(), ApiError> {
+        if report.is_dry_run() || self.items.len() == self.stored_count {
+            return Ok(());
         }
         let fields = Fields::from([(FIELD.to_owned(), json!(self.items))]);
         let document = Document { path: PATH.to_owned(), fields, ..Document::default() };
-        Some(ApplyDocuments { documents: vec![document], ..ApplyDocuments::default() })
+        let request = ApplyDocuments { documents: vec![document], ..ApplyDocuments::default() };
+        match client.call(&request).await {
+            Ok(_) => Ok(()),
+            Err(error) => report.reject(PATH, error),
+        }
     }
 }
