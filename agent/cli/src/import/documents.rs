@@ -439,22 +439,20 @@ fn schema_of(draft: &Draft) -> Option<Vec<FieldInfo>> {
     Some(fields)
 }
 
-/// Removes the path, which the report shows anyway, and values that may contain a credential.
+/// Removes the path, which the report shows anyway. Replaces the whole message if it may quote a
+/// credential, because an error can describe more problems than that of its field.
 fn redact_error(mut error: ApiError, path: &str, fields: &Fields) -> ApiError {
-    if error.code != ErrorCode::BadRequest {
+    if !matches!(error.code, ErrorCode::BadRequest | ErrorCode::TooLarge | ErrorCode::Refused) {
         return error;
     }
-    let mut problems = error.message.strip_prefix(&format!("{path}: ")).unwrap_or(&error.message);
     if UNQUOTED_FIELDS.iter().any(|field| fields.contains_key(*field)) {
-        // The error names the field of only its first problem.
-        problems = problems.split("; ").next().unwrap_or_default();
+        error.message = match &error.field {
+            Some(field) => format!("peerage does not accept the value of {field}"),
+            None => "peerage does not accept these settings".to_owned(),
+        };
+    } else if let Some(problems) = error.message.strip_prefix(&format!("{path}: ")) {
+        error.message = problems.to_owned();
     }
-    error.message = match error.field.as_deref() {
-        Some(field) if UNQUOTED_FIELDS.contains(&field) => {
-            format!("peerage does not accept the value of {field}")
-        }
-        _ => problems.to_owned(),
-    };
     error
 }
 
@@ -464,12 +462,19 @@ mod tests {
 
     #[test]
     fn error_keeps_its_reason_unless_that_may_quote_a_credential() {
-        let fields = Fields::from_iter([("url".to_owned(), "htp://a/hunter2".into())]);
-        for (field, message, shown) in [
-            ("method", "notify/a: method is wrong; url htp://a/hunter2 is too", "method is wrong"),
-            ("url", "notify/a: url htp://a/hunter2", "peerage does not accept the value of url"),
+        let error = ApiError::new(ErrorCode::BadRequest, "notify/a: method of a/hunter2 is wrong");
+        let plain = redact_error(error.clone(), "notify/a", &Fields::new());
+        assert_eq!(plain.message, "method of a/hunter2 is wrong");
+
+        let fields = Fields::from_iter([
+            ("url".to_owned(), "htp://a/hunter2".into()),
+            ("method".to_owned(), "x".into()),
+        ]);
+        for (error, shown) in [
+            (error.clone().at("method"), "peerage does not accept the value of method"),
+            (error.clone().at("url"), "peerage does not accept the value of url"),
+            (error, "peerage does not accept these settings"),
         ] {
-            let error = ApiError::new(ErrorCode::BadRequest, message).at(field);
             assert_eq!(redact_error(error, "notify/a", &fields).message, shown);
         }
     }
