@@ -11,36 +11,17 @@ use peerage_tests::binary;
 
 use crate::messages::collect_messages;
 
-/// The directory of the catalogs. Each is named after its crate.
 const CATALOGS: &str = "agent/web/locale/zh-Hant";
 
-/// The crates whose messages can reach a page. A message belongs to the first one that has it.
-const CRATES: [&str; 21] = [
-    "proto/types",
-    "proto/swim",
-    "proto/crdt",
-    "proto/cluster",
-    "proto/model",
-    "proto/guest",
-    "proto/api",
-    "agent/base",
-    "agent/store",
-    "agent/mesh",
-    "agent/host",
-    "agent/console",
-    "agent/engines",
-    "agent/helper",
-    "agent/node",
-    "agent/jobs",
-    "agent/services",
-    "agent/server",
-    "agent/web",
-    "proto/vm",
-    "agent/vms",
-];
+/// The directories that have a catalog each. A message belongs to the first one that has it.
+const DIRECTORIES: [&str; 2] = ["proto", "agent"];
 
 /// Sources that have their own translations, or whose text is for programs and terminals only.
 const SKIPPED: &[&str] = &[
+    "agent/cli",
+    "agent/guide",
+    "agent/src",
+    "agent/uplink",
     "agent/node/src/node/damage.rs",
     "agent/services/src/field_tests.rs",
     "agent/store/src/crash.rs",
@@ -85,14 +66,14 @@ fn parse_catalog(text: &str, path: &Path) -> BTreeMap<String, Option<String>> {
 #[test]
 fn every_message_is_translated() {
     let root = binary::workspace_root();
-    let catalog =
-        |dir: &str| root.join(CATALOGS).join(dir.rsplit('/').next().unwrap()).with_extension("po");
-    let known: BTreeMap<_, _> = CRATES.iter().flat_map(|dir| read_catalog(&catalog(dir))).collect();
+    let catalog = |dir: &str| root.join(CATALOGS).join(dir).with_extension("po");
+    let known: BTreeMap<_, _> =
+        DIRECTORIES.iter().flat_map(|dir| read_catalog(&catalog(dir))).collect();
     let is_skipped = |path: &Path| SKIPPED.iter().any(|skipped| path.ends_with(skipped));
     let (mut seen, mut missing, mut outdated) = (BTreeSet::new(), Vec::new(), Vec::new());
-    for dir in CRATES {
+    for dir in DIRECTORIES {
         let mut messages = Vec::new();
-        collect_messages(&root.join(dir).join("src"), &is_skipped, &mut messages);
+        collect_messages(&root.join(dir), &is_skipped, &mut messages);
         messages.retain(|message| seen.insert(message.clone()));
         // Sorted, so that moving code does not change the catalog.
         messages.sort();
@@ -130,6 +111,12 @@ mod system {
         entries.map(|entry| Path::new(CATALOGS).join(entry.unwrap().file_name())).collect()
     }
 
+    fn git(arguments: &[&str]) -> String {
+        let mut git = Command::new("git");
+        let output = git.args(arguments).current_dir(binary::workspace_root()).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    }
+
     /// Returns `message` with `{}` for each placeholder. Renaming a variable does not change what a
     /// node sends.
     fn without_placeholder_names(message: &str) -> String {
@@ -154,13 +141,13 @@ mod system {
             }
         }
         let release = binary::LATEST_RELEASE;
+        let mut released = BTreeMap::new();
+        let paths = git(&["ls-tree", "-r", "--name-only", release, CATALOGS]);
         // What the release kept for still older ones is not among its own messages.
-        let own = catalog_paths().into_iter().filter(|path| !path.ends_with("released.po"));
-        let released = BTreeMap::from_iter(own.flat_map(|path| {
-            let object = format!("{release}:{}", path.display());
-            let output = Command::new("git").args(["show", &object]).current_dir(root).output();
-            parse_catalog(&String::from_utf8(output.unwrap().stdout).unwrap(), &path)
-        }));
+        for path in paths.lines().filter(|path| !path.ends_with("released.po")) {
+            let text = git(&["show", &format!("{release}:{path}")]);
+            released.extend(parse_catalog(&text, Path::new(path)));
+        }
         assert!(!released.is_empty(), "the git history lacks {release}");
         let is_lost = |(message, translation): &(&String, &Option<String>)| {
             translation.is_some() && !translated.contains(&without_placeholder_names(message))

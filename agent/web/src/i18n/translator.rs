@@ -30,7 +30,7 @@ macro_rules! catalogs {
 
 /// The translator into Traditional Chinese. It is built on first use.
 pub(super) static CHINESE: LazyLock<Translator> = LazyLock::new(|| {
-    let catalogs = catalogs!("phrases" "types" "swim" "crdt" "cluster" "model" "guest" "api" "base" "store" "mesh" "host" "console" "engines" "helper" "node" "jobs" "services" "server" "web" "vm" "vms" "released");
+    let catalogs = catalogs!("phrases" "proto" "agent" "released");
     Translator::new(catalogs.into_iter().flat_map(read_catalog))
 });
 
