@@ -67,34 +67,34 @@ fn run_subprocess() -> Option<ExitCode> {
         peerage_helper::RESTORE_NETWORK => report(peerage_helper::restore_network_main()),
         peerage_helper::RESTORE_STORAGE => report(peerage_helper::restore_storage_main()),
         peerage_helper::CONSOLE => report(peerage_helper::console_main()),
-        peerage_helper::vms::WORKER => report(peerage_vms::worker_main()),
+        peerage_helper::vms::WORKER => report(peerage_worker::worker_main()),
         peerage_uplink::GUARD => {
             let mode = arguments.next().and_then(|mode| mode.into_string().ok());
             report(peerage_uplink::guard_main(mode.as_deref()))
         }
-        peerage_helper::vms::OBSERVER => report(peerage_vms::observer_main()),
-        peerage_vms::DISARM => report(peerage_vms::disarm_main()),
-        peerage_vms::GUARD => report(peerage_vms::guard_main()),
+        peerage_helper::vms::OBSERVER => report(peerage_worker::observer_main()),
+        peerage_worker::DISARM => report(peerage_worker::disarm_main()),
+        peerage_worker::GUARD => report(peerage_worker::guard_main()),
         peerage_helper::watchdog::CHOOSE => report(peerage_helper::watchdog::choose_main()),
-        peerage_vms::SHUTDOWN => report(peerage_vms::shutdown_main()),
-        peerage_vms::STARTUP => {
+        peerage_worker::SHUTDOWN => report(peerage_worker::shutdown_main()),
+        peerage_worker::STARTUP => {
             let step = arguments.next().and_then(|step| step.into_string().ok());
-            report(peerage_vms::startup_main(step.as_deref()))
+            report(peerage_worker::startup_main(step.as_deref()))
         }
-        peerage_vms::HOOK => {
+        peerage_worker::HOOK => {
             let arguments =
                 Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));
-            report(peerage_vms::hook_main(&arguments))
+            report(peerage_worker::hook_main(&arguments))
         }
-        peerage_vms::REBOOT_WATCHER => {
+        peerage_worker::REBOOT_WATCHER => {
             let arguments =
                 Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));
-            report(peerage_vms::reboot_watcher_main(&arguments))
+            report(peerage_worker::reboot_watcher_main(&arguments))
         }
-        peerage_vms::USB_WATCHER => {
+        peerage_worker::USB_WATCHER => {
             let arguments =
                 Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));
-            report(peerage_vms::usb_watcher_main(&arguments))
+            report(peerage_worker::usb_watcher_main(&arguments))
         }
         _ => return None,
     };

@@ -1,4 +1,4 @@
-//! What the helper shares with its workers for VMs, whose code is in the crate `peerage-vms`.
+//! What the helper shares with its workers for VMs, whose code is in the crate `peerage-worker`.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};

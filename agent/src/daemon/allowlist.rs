@@ -16,7 +16,7 @@ use peerage_helper::{
     host_support, shutdown_unit,
 };
 use peerage_services::vms::vm_error;
-use peerage_vms::{NewMapping, map_device};
+use peerage_worker::{NewMapping, map_device};
 
 /// Opens the helper's allowlist for editing: the file at `path`, or else the default one.
 ///

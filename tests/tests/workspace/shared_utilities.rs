@@ -26,7 +26,7 @@ fn files_are_replaced_only_by_atomic_file() {
         // Moves several files into a backup, and syncs once.
         "agent/store/src/archive.rs",
         // Turns the mark of an incomplete backup into its manifest and back. Neither is temporary.
-        "agent/vms/src/backup/repository.rs",
+        "agent/worker/src/backup/repository.rs",
     ];
     assert_only_in(&allowed, &calls, "peerage_base::atomic_file");
 }
@@ -45,9 +45,9 @@ fn processes_are_run_only_by_the_runner() {
         // A job's process outlives the helper.
         "agent/helper/src/job.rs",
         // Its input is a stream that lasts as long as an import.
-        "agent/vms/src/storage/rbd/writer.rs",
+        "agent/worker/src/storage/rbd/writer.rs",
         // It reads the events of a VM for as long as that has a restored disk.
-        "agent/vms/src/reboot_watcher.rs",
+        "agent/worker/src/reboot_watcher.rs",
         // These run for as long as the demo does.
         "agent/src/demo/node.rs",
         "agent/src/demo/temp_dir.rs",
@@ -91,10 +91,10 @@ fn decisions_read_neither_messages_nor_versions() {
         "agent/helper/src/mount_errors.rs",
         "agent/services/src/apply/storage.rs",
         "agent/services/src/dns_providers/porkbun.rs",
-        "agent/vms/src/container/engine.rs",
-        "agent/vms/src/failover/guard.rs",
-        "agent/vms/src/storage/rbd/location.rs",
-        "agent/vms/src/storage/zfs.rs",
+        "agent/worker/src/container/engine.rs",
+        "agent/worker/src/failover/guard.rs",
+        "agent/worker/src/storage/rbd/location.rs",
+        "agent/worker/src/storage/zfs.rs",
         // These compare two messages, so as not to repeat one.
         "agent/cli/src/rollout.rs",
         "agent/server/src/api/access/realms/checks.rs",

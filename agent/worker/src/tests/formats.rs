@@ -56,7 +56,7 @@ const ADVICE: &str = "A stored type has changed. Would an earlier release fail o
     something by reading it and writing it back? If so, raise NEWEST_FORMAT in \
     proto/vm/src/format.rs, return the new number from `lowest_format` for those values only, and \
     add a golden file. See docs/formats.md. In either case, then update \
-    agent/vms/src/tests/stored_types.txt.";
+    agent/worker/src/tests/stored_types.txt.";
 
 #[test]
 fn stored_types_change_only_with_a_decision_about_their_format() {
