@@ -19,7 +19,6 @@ use peerage_cli::{
 use peerage_guide::{TOPICS, Topic};
 use peerage_host::config::{self, Config, ConfigError, Environment, Flags};
 use peerage_host::log;
-use peerage_services::apply;
 use peerage_store::StoreError;
 use peerage_types::text;
 use serde_json::Value;
@@ -52,7 +51,7 @@ fn run_subprocess() -> Option<ExitCode> {
     let has_succeeded = match arguments.next()?.to_str()? {
         transient_unit::LAUNCHER => return Some(transient_unit::launcher_main(arguments)),
         transient_unit::ATTACHER => return Some(transient_unit::attacher_main(arguments)),
-        apply::RENDER => apply::render_main().is_ok(),
+        peerage_apply::RENDER => peerage_apply::render_main().is_ok(),
         peerage_helper::PROBE => {
             peerage_helper::probe_main();
             true

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::{fs, thread};
 
-use peerage_services::access::HostUser;
+use peerage_access::HostUser;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 

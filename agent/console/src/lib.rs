@@ -10,7 +10,7 @@ mod endpoint;
 pub mod handshake;
 mod hang_up;
 mod process;
-mod relay;
+pub mod relay;
 mod resume;
 mod socket;
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use peerage_base::process::{RunError, Runner};
 use peerage_base::transient_unit;
-use peerage_model::guests::{DEADLINE_MAX, Health};
+use peerage_inventory::{DEADLINE_MAX, Health};
 use tokio::process::Command;
 
 use super::driver::EngineError;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use nix::unistd::{Uid, User};
-use peerage_model::guests::{Engine, Source};
+use peerage_inventory::{Engine, Source};
 
 /// Configured engine paths. `None` disables an engine; engines without an entry are auto-detected.
 pub type EnginePaths = BTreeMap<Engine, Option<PathBuf>>;
@@ -216,7 +216,7 @@ impl EngineSite {
 /// Returns the sorted entries of a directory, or nothing if it cannot be read.
 pub(super) fn sorted_entries(folder: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut all: Vec<PathBuf> = all.take(4 * peerage_model::guests::GUESTS_MAX).collect();
+    let mut all: Vec<PathBuf> = all.take(4 * peerage_inventory::GUESTS_MAX).collect();
     all.sort();
     all
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use peerage_guest::GuestError;
-use peerage_model::guests::{Guest, Health};
+use peerage_inventory::{Guest, Health};
 
 /// Maximum length of an engine's error message, in characters.
 const MESSAGE_CHARS_MAX: usize = 500;

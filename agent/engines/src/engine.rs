@@ -9,8 +9,8 @@ use peerage_guest::host_access::HostAccess;
 use peerage_guest::vm::MigrationChecks;
 use peerage_guest::vm::snapshot::SnapshotList;
 use peerage_guest::{EngineMigration, EngineSnapshot, GuestError, GuestRef};
-use peerage_model::guests::{PowerOrder, PowerOutcome};
-use peerage_model::logs::{GuestLogQuery, LogPage};
+use peerage_inventory::{PowerOrder, PowerOutcome};
+use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
 
 use super::driver::EngineError;
 use super::output::OutputSink;

@@ -12,7 +12,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use peerage_base::http::HttpConnection;
 use peerage_base::task::spawn_blocking;
-use peerage_model::guests::Health;
+use peerage_inventory::Health;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;

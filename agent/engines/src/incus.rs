@@ -21,11 +21,11 @@ use peerage_api::text::url_encoded;
 use peerage_base::task::spawn;
 use peerage_guest::vm::TEMPLATE_STATUS;
 use peerage_guest::vm::container::{INSTANCE_PREFIX, NAME_KEY, PROJECT, STARTUP_KEY, TEMPLATE_KEY};
-use peerage_model::guests::{
+use peerage_inventory::{
     Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome,
     PveDetails, State, is_container_uuid, machine_id_hash,
 };
-use peerage_model::logs::{LogPage, LogQuery};
+use peerage_monitor_proto::logs::{LogPage, LogQuery};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;

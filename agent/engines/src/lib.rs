@@ -28,12 +28,6 @@ mod systemd;
 mod watch;
 mod xdr;
 
-use peerage_model::guests::{Engine, Health, Report};
-use tokio::sync::mpsc;
-
-use self::polled::PollingDriver;
-use self::watch::EngineWatcher;
-
 pub use discovery::{EnginePaths, EngineSite, discover_engines};
 pub use driver::EngineError;
 pub use incus::admin::{IncusAdmin, IncusAnswer};
@@ -46,8 +40,13 @@ pub use libvirt::statistics::{DeviceCounters, DomainStatistics, read_domain_stat
 pub use logs::read_journal;
 pub use operations::{open_console, perform, perform_with_output, power, read_guest_log};
 pub use output::OutputSink;
+use peerage_inventory::{Engine, Health, Report};
 pub use processes::{Neighbours, Usage, count_running_by_cgroups, network_of, own_macs, usage_of};
 pub use systemd::unit_exists;
+use tokio::sync::mpsc;
+
+use self::polled::PollingDriver;
+use self::watch::EngineWatcher;
 
 /// Sends reports of an engine's guests and health until the receiver is dropped. Returns early,
 /// with the error, only if this user is denied access to the engine.

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use peerage_guest::vm::TEMPLATE_STATUS;
-use peerage_model::guests::{
+use peerage_inventory::{
     ASLEEP, Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
     PowerOutcome, State, machine_id_hash,
 };

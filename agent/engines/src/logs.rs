@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use peerage_base::blocking::run_isolated;
 use peerage_base::process::{Output, RunError, Runner};
-use peerage_model::guests::Health;
-use peerage_model::logs::{GuestLogQuery, LogPage, LogQuery};
+use peerage_inventory::Health;
+use peerage_monitor_proto::logs::{GuestLogQuery, LogPage, LogQuery};
 use rustix::fs::{Mode, OFlags};
 use tokio::process::Command;
 

@@ -6,7 +6,7 @@ mod operations;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use peerage_model::guests::{
+use peerage_inventory::{
     Action, Engine, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome, State,
 };
 

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
 use futures_util::{FutureExt as _, StreamExt as _};
-use peerage_model::guests::{
+use peerage_inventory::{
     Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
     PowerOutcome, State, machine_id_hash,
 };

@@ -3,8 +3,8 @@
 use peerage_console::Attachment;
 use peerage_guest::console::ConsoleRequest;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome, GuestRef};
-use peerage_model::guests::{Engine, PowerOrder, PowerOutcome};
-use peerage_model::logs::{GuestLogQuery, LogPage};
+use peerage_inventory::{Engine, PowerOrder, PowerOutcome};
+use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
 use tokio::time::timeout;
 
 use super::discovery::EngineSite;
@@ -109,7 +109,7 @@ pub async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome
 /// Reads lines of a guest's log. The caller must apply a timeout.
 ///
 /// # Errors
-/// [`Health::Denied`](peerage_model::guests::Health::Denied) if only root can read it.
+/// [`Health::Denied`](peerage_inventory::Health::Denied) if only root can read it.
 pub async fn read_guest_log(
     site: &EngineSite,
     query: &GuestLogQuery,

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use peerage_base::task::spawn_blocking;
-use peerage_model::guests::{Guest, Health};
+use peerage_inventory::{Guest, Health};
 use tokio::time::sleep;
 
 use super::driver::{Driver, EngineError};

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use peerage_guest::vm::container::PROJECT;
-use peerage_model::guests::{Engine, Kind, Network, Source, mac};
+use peerage_inventory::{Engine, Kind, Network, Source, mac};
 
 use super::discovery::sorted_entries;
 

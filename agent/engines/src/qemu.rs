@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use peerage_model::guests::{Engine, GUESTS_MAX, Guest, Kind, State, mac, machine_id_hash};
+use peerage_inventory::{Engine, GUESTS_MAX, Guest, Kind, State, mac, machine_id_hash};
 
 use super::driver::EngineError;
 use super::polled::GuestScanner;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use peerage_model::guests::{Action, Engine, Health, PowerOutcome, Source};
+use peerage_inventory::{Action, Engine, Health, PowerOutcome, Source};
 use serde::Serialize;
 use tokio::net::UnixStream;
 use zbus::connection::Builder;

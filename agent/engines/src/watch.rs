@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use peerage_base::task::spawn_blocking;
-use peerage_model::guests::{GUESTS_MAX, Guest, Health, Report, State};
+use peerage_inventory::{GUESTS_MAX, Guest, Health, Report, State};
 use peerage_types::backoff::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};

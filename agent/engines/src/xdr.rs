@@ -10,7 +10,7 @@ use std::path::Path;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use peerage_base::descriptor::receive_fd;
-use peerage_model::guests::{GUESTS_MAX, Health};
+use peerage_inventory::{GUESTS_MAX, Health};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};

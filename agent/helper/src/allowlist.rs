@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use peerage_certs_proto::DnsProvider;
 use peerage_engines::EngineSite;
 use peerage_guest::GuestError;
 use peerage_guest::vm::VmRequest;
 use peerage_guest::vm::passthrough::DeviceMappings;
-use peerage_model::certs::DnsProvider;
-use peerage_model::guests::{Engine, Kind, Source};
-use peerage_model::helper::{HostConfigKind, Storage};
+use peerage_helper_proto::HostConfigKind;
+use peerage_inventory::{Engine, Kind, Source};
+use peerage_storage::Storage;
 use serde::Deserialize;
 
 use super::dns::DnsHook;

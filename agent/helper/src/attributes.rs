@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 
 use nix::unistd::{Group, User};
-use peerage_model::helper::NewFile;
+use peerage_helper_proto::NewFile;
 use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fsetxattr};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};

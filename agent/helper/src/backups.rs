@@ -5,10 +5,11 @@ use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 
+use peerage_backups::schedule::{cluster_of_file, expired_files};
 use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_base::task::spawn_blocking;
-use peerage_model::backup_schedule::{cluster_of_file, expired_files};
-use peerage_model::helper::{BackupUpload, Layout};
+use peerage_helper_proto::BackupUpload;
+use peerage_storage::Layout;
 use rustix::fs::Dir;
 use tokio::io::{AsyncRead, AsyncReadExt};
 

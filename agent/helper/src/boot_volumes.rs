@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use peerage_base::transient_unit::installed_binary;
-use peerage_model::helper::{GUEST_UNITS, Volume};
+use peerage_storage::{GUEST_UNITS, Volume};
 use tokio::sync::Mutex;
 
 use super::allowlist::{Allowlist, FILE};

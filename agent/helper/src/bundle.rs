@@ -1,7 +1,7 @@
 //! The five files of a certificate: the four that certbot writes, and the one that HAProxy reads.
 
 use peerage_base::tls::crypto_provider;
-use peerage_model::helper::{CertFiles, NewFile};
+use peerage_helper_proto::{CertFiles, NewFile};
 use rustls::InconsistentKeys::KeyMismatch;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::path::Path;
 
-use peerage_model::guests::Engine;
-use peerage_model::settings::Section;
-use peerage_model::updates::{REBOOT, SHUTDOWN};
+use peerage_inventory::Engine;
+use peerage_rollout_proto::updates::{REBOOT, SHUTDOWN};
+use peerage_settings::Section;
 use toml::{Table, Value};
 
 use super::updates::{DefaultCommand, PackageManager};

@@ -12,11 +12,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use peerage_base::descriptor::receive_fd;
-use peerage_model::guests::{Report, Source};
-use peerage_model::helper::{
+use peerage_helper_proto::{
     BackupUpload, CommandError, FilesOutcome, FilesRequest, HelperResponse, HostRequest,
     HostResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request,
 };
+use peerage_inventory::{Report, Source};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

@@ -5,13 +5,12 @@
 //! never modified. A single rename of the symlink activates it. The next request cleans up after a
 //! killed process.
 
-use std::fmt;
-use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
+use std::{fmt, io};
 
 use peerage_base::atomic_file::rename_durably_at;
-use peerage_model::helper::{CertFiles, NewFile};
+use peerage_helper_proto::{CertFiles, NewFile};
 use rustix::fs::{
     AtFlags, Mode, RenameFlags, fchmod, fstat, fsync, mkdirat, readlinkat, renameat, renameat_with,
     symlinkat, unlinkat,

@@ -9,9 +9,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use peerage_base::process::Runner;
-use peerage_model::resources::disks::{Counters, Disk, DiskCheck, Health, Pool};
-use peerage_model::resources::smart::parse_smartctl;
-use peerage_model::resources::zfs::{self, SUSPENDED};
+use peerage_monitor_proto::resources::disks::{Counters, Disk, DiskCheck, Health, Pool};
+use peerage_monitor_proto::resources::smart::parse_smartctl;
+use peerage_monitor_proto::resources::zfs;
+use peerage_monitor_proto::resources::zfs::SUSPENDED;
 use tokio::time::sleep;
 
 pub use super::file_systems::file_system_usage;

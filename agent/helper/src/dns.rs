@@ -5,7 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use peerage_model::helper::DnsChange;
+use peerage_helper_proto::DnsChange;
 use peerage_types::redact::SecretMask;
 use serde::Deserialize;
 use tracing::info;

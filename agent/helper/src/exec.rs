@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use peerage_base::process::{RunError, Runner};
-use peerage_model::helper::CommandError;
+use peerage_helper_proto::CommandError;
 use peerage_types::redact::SecretMask;
 use serde::Deserialize;
 use tokio::sync::watch;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use peerage_base::blocking::run_isolated;
-use peerage_model::resources::FileSystem;
-use peerage_model::resources::mounts::{Mount, local_mounts};
+use peerage_monitor_proto::resources::FileSystem;
+use peerage_monitor_proto::resources::mounts::{Mount, local_mounts};
 use rustix::io::Errno;
 
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use peerage_engines::{self as engines, EngineSite};
-use peerage_model::guests::{Engine, Health, Report, Source};
-use peerage_model::helper::HelperResponse;
+use peerage_helper_proto::HelperResponse;
+use peerage_inventory::{Engine, Health, Report, Source};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;

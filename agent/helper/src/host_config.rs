@@ -2,11 +2,10 @@
 //! names, time servers and trusted certificate authorities.
 
 use std::ffi::OsStr;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use peerage_model::helper::Text;
+use peerage_helper_proto::Text;
 use serde::Deserialize;
 
 use super::exec::Command;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use peerage_base::task::spawn_blocking;
-use peerage_model::helper::{CommandError, FilesOutcome, GeneratedFile};
+use peerage_helper_proto::{CommandError, FilesOutcome, GeneratedFile};
 use tracing::{info, warn};
 
 use super::allowlist::Allowlist;

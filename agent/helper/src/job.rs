@@ -16,7 +16,7 @@ use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_base::process::RunError;
 use peerage_base::task::spawn;
 use peerage_base::transient_unit::installed_binary;
-use peerage_model::updates::JobStatus;
+use peerage_rollout_proto::updates::JobStatus;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -5,18 +5,16 @@
 //! [`probe`](super::probe::probe) does that.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fs, io};
 
 use nix::unistd::User;
 use peerage_base::blocking::run_isolated;
 use peerage_base::task::spawn_blocking;
-use peerage_model::helper::{
-    HostResponse, Layout, MOUNT_SECONDS, MountMatch, MountUnit, NewFile, Storage,
-};
+use peerage_helper_proto::{HostResponse, NewFile};
+use peerage_storage::{Layout, MOUNT_SECONDS, MountMatch, MountUnit, Storage};
 use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
 use serde::Deserialize;
 use tokio::sync::Mutex;

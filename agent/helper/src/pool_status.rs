@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use peerage_model::helper::{HostResponse, Usage};
+use peerage_helper_proto::HostResponse;
+use peerage_storage::Usage;
 use peerage_types::size::ByteSize;
 
 /// The share of a thin pool's metadata, in percent, from which it counts as full.

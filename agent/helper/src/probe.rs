@@ -1,12 +1,11 @@
 //! Probes a storage in a separate process, which can be killed if the server does not respond.
 
-use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use peerage_model::helper::Usage;
-use peerage_model::resources::mounts::is_read_only_after_errors;
+use peerage_monitor_proto::resources::mounts::is_read_only_after_errors;
+use peerage_storage::Usage;
 use rustix::fs::{Access, AtFlags, accessat, fstatfs};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use peerage_model::resources::mounts::unescape;
+use peerage_monitor_proto::resources::mounts::unescape;
 
 use crate::mount::{state_file_path, write_or_remove};
 use crate::probe::read_mount_table;

@@ -5,26 +5,25 @@ mod host_requests;
 mod vm_requests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::os::unix::net::UnixListener as Listener;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context, bail};
 use futures_util::FutureExt as _;
 use peerage_base::descriptor::send_fd;
 use peerage_base::task::spawn_blocking;
+use peerage_certs_proto::DnsProvider;
 use peerage_engines::EngineSite;
-use peerage_model::certs::DnsProvider;
-use peerage_model::guests::Source;
-use peerage_model::helper::{
+use peerage_helper_proto::{
     FilesOutcome, FilesRequest, HelperResponse, HostRequest, HostResponse, REQUEST_BYTES_MAX,
     Request,
 };
+use peerage_inventory::Source;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use serde::Serialize;
@@ -41,8 +40,7 @@ use super::guests::{self, EngineAccess};
 use super::install::{self, check_path_characters, run_blocking_at};
 use super::mount::{ManagedMount, reload_systemd};
 use super::pool_records::remove_pools_except;
-use super::{boot_volumes, job};
-use super::{deploy, webroot};
+use super::{boot_volumes, deploy, job, webroot};
 
 /// Idle time after which a socket-activated process exits. systemd starts it again for the next
 /// request.

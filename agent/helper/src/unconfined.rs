@@ -12,8 +12,9 @@ use std::{fmt, io};
 
 use peerage_base::process::{RunError, Runner};
 use peerage_base::transient_unit::{self, installed_binary};
-use peerage_model::helper::{HostResponse, Volume};
-use peerage_model::network::NetworkRequest;
+use peerage_helper_proto::HostResponse;
+use peerage_network::NetworkRequest;
+use peerage_storage::Volume;
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
@@ -21,10 +22,9 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
 use super::allowlist::{Allowlist, FILE};
-use super::disks;
 use super::libvirt_pool::{self, Pool};
 use super::pool_status::PoolStatus;
-use super::{ceph, network, volume};
+use super::{ceph, disks, network, volume};
 
 /// The first argument that selects the subprocess.
 pub const HOST_TASK: &str = "@host-task";

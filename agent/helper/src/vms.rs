@@ -9,7 +9,7 @@ use peerage_guest::GuestError;
 use peerage_guest::vm::import::LocalVm;
 use peerage_guest::vm::passthrough::DeviceMappings;
 use peerage_guest::vm::{MigrationState, VmContext, VmId, VmRequest};
-use peerage_model::guests::{Source, is_container_uuid};
+use peerage_inventory::{Source, is_container_uuid};
 use serde::{Deserialize, Serialize};
 
 use super::allowlist::{Allowlist, FILE};

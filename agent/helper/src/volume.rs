@@ -1,13 +1,12 @@
 //! Activates storages that are not directories, and reads their usage. No command here creates,
 //! formats or deletes a volume.
 
-use std::fs;
-use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
-use peerage_model::helper::{Usage, Volume};
+use peerage_storage::{Usage, Volume};
 use peerage_types::address::bracketed;
 
 use super::ceph;

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use peerage_model::helper::{NewFile, check_webroot_file};
+use peerage_helper_proto::{NewFile, check_webroot_file};
 use serde::Deserialize;
 use tracing::info;
 

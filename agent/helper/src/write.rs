@@ -8,7 +8,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use peerage_base::atomic_file::{Replacement, rename_durably_at};
-use peerage_model::helper::{FileAttributes, NewFile};
+use peerage_helper_proto::{FileAttributes, NewFile};
 use rustix::fs::{AtFlags, Mode, OFlags, fstat, fsync, linkat, openat, statat};
 use rustix::io::Errno;
 

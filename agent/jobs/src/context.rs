@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use peerage_model::access::Caller;
-use peerage_model::tasks::{Progress, TaskEntry};
+use peerage_access_proto::Caller;
+use peerage_monitor_proto::tasks::{Progress, TaskEntry};
 use peerage_node::tasks::RunningTask;
 use tokio_util::sync::CancellationToken;
 

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
 use peerage_api::ApiError;
-use peerage_model::tasks::TaskStatus;
+use peerage_monitor_proto::tasks::TaskStatus;
 use peerage_types::redact::redact;
 use serde::Serialize;
 use serde_json::Value;

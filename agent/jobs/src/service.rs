@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::tasks::{TaskEntry, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskEntry, TaskStatus};
 use peerage_node::tasks::TaskLog;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};

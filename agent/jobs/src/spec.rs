@@ -1,7 +1,7 @@
 //! The description of a job before it begins.
 
-use peerage_model::access::{AuthMethod, Caller, Privilege};
-use peerage_model::tasks::{Checkpoint, JobState, TaskEntry, TaskRecord};
+use peerage_access_proto::{AuthMethod, Caller, Privilege};
+use peerage_monitor_proto::tasks::{Checkpoint, JobState, TaskEntry, TaskRecord};
 
 /// What a job is, and who can cancel it.
 #[must_use]

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use peerage_access_proto::{AuthMethod, Caller, Privilege, User};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_host::clock::Clock;
-use peerage_model::access::{AuthMethod, Caller, Privilege, User};
-use peerage_model::tasks::{TaskEntry, TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskEntry, TaskRecord, TaskStatus};
 use peerage_node::feed::{Feed, FeedEvent};
 use peerage_node::tasks::{Retention, TaskLog};
 use peerage_types::id::{NodeId, SessionId, TokenId, UserId};

@@ -3,6 +3,7 @@
 
 pub mod admission;
 pub mod backup;
+pub mod command_output;
 pub mod feed;
 pub mod membership;
 pub mod node;

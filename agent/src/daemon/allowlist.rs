@@ -15,7 +15,7 @@ use peerage_helper::{
     AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE, failover_units,
     host_support, shutdown_unit,
 };
-use peerage_services::vms::vm_error;
+use peerage_vms::vm_error;
 use peerage_worker::{NewMapping, map_device};
 
 /// Opens the helper's allowlist for editing: the file at `path`, or else the default one.

@@ -3,12 +3,12 @@
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 
+use peerage_certs::WebCertificate;
 use peerage_host::config::{Listen, WebConfig};
 use peerage_mesh::Underlay;
 use peerage_node::node::META_PORT;
 use peerage_server::api::WebStatus;
 use peerage_server::http::{self, Web};
-use peerage_services::certs::WebCertificate;
 use peerage_store::RecoveredState;
 use peerage_types::links::canonical;
 use tracing::warn;

@@ -19,10 +19,18 @@ use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use allowlist::open_allowlist;
 use anyhow::Context;
+pub use assembly::{AssembledAgent, HostEnv, assemble};
+pub use host_checks::check_host;
+pub use offline::{become_owner, become_owner_with, reset_identity, restore_identity};
+use peerage_access::{Rights, SignIn};
+use peerage_apply::{Programs, overdue_trials, scheduled_backups};
 use peerage_base::task::spawn;
+use peerage_certs::{META_WEB, WebCertificate};
 use peerage_cli::Backups;
 use peerage_cluster::roster::{NodeName, is_same_name};
+use peerage_guests::Guests;
 use peerage_helper::HelperClient;
 use peerage_host::clock::Clock;
 use peerage_host::config::{self, Config, JoinSource, WebConfig};
@@ -30,22 +38,18 @@ use peerage_host::links::{
     LinkInputs, LinksHandle, META_LINKS, host_network, warn_unresolved_names,
 };
 use peerage_mesh::Underlay;
+use peerage_monitor::overdue_nodes;
+use peerage_monitor::resources::{ALERTS_FILE, HISTORY_FILE};
+use peerage_monitor::task_copies::TaskCopies;
 use peerage_node::membership::Membership;
 use peerage_node::membership::node_meta::host::Sample;
 use peerage_node::node::{KeyLocation, Node, OwnName, repair_data_dir};
 use peerage_node::notices::watch_descriptors;
 use peerage_node::peer_auth::unattended;
 use peerage_node::tasks::Retention;
+use peerage_rollout::{LocalHost, Rollouts};
 use peerage_server::api::{Agent, inspect_backup, query_backup};
 use peerage_server::{http, monitoring};
-use peerage_services::access::{Rights, SignIn};
-use peerage_services::apply::Programs;
-use peerage_services::certs::{self, META_WEB, WebCertificate};
-use peerage_services::guests::Guests;
-use peerage_services::resources::{ALERTS_FILE, HISTORY_FILE};
-use peerage_services::rollout::{LocalHost, Rollouts};
-use peerage_services::task_copies::TaskCopies;
-use peerage_services::{overdue_nodes, overdue_trials, scheduled_backups};
 use peerage_store::{DataDir, Folder, Store};
 use peerage_types::address::Address;
 use peerage_types::notice::{NoticeText, NoticeTopic};
@@ -56,11 +60,6 @@ use tracing::{info, warn};
 
 use crate::daemon::reexec::{reexec_command, reexec_with_token};
 use crate::daemon::signals::{Reload, Signals};
-
-pub use allowlist::open_allowlist;
-pub use assembly::{AssembledAgent, HostEnv, assemble};
-pub use host_checks::check_host;
-pub use offline::{become_owner, become_owner_with, reset_identity, restore_identity};
 
 /// The functions with which the CLI reads backup files.
 pub const BACKUPS: Backups = Backups { look: inspect_backup, ask: query_backup };
@@ -188,7 +187,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         listen::bind_web_socket(&config.web, config.listen, bound, certificate.clone()).await;
     let web_port = web.as_ref().and_then(|web| Some(web.listener.local_addr().ok()?.port()));
     let helper = HelperClient::at(config.helper);
-    let certs = certs::Certs::spawn(
+    let certs = peerage_certs::Certs::spawn(
         node.clone(),
         helper.clone(),
         &config.data_dir,
@@ -342,10 +341,10 @@ fn build_web_certificate(
     clock: Clock,
 ) -> WebCertificate {
     let source = match web.certificate.clone() {
-        Some((certificate, key)) => certs::Source::Files { certificate, key },
+        Some((certificate, key)) => peerage_certs::Source::Files { certificate, key },
         None => {
             let node = node.clone();
-            certs::Source::Own(Box::new(move || certificate_names(&node, web_address)))
+            peerage_certs::Source::Own(Box::new(move || certificate_names(&node, web_address)))
         }
     };
     WebCertificate::new(source, stored_certificate, store, clock)

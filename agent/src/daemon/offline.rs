@@ -9,6 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use peerage_access::HostUser;
 use peerage_api::backup::RestoredIdentity;
 use peerage_api::node::IdentityReset;
 use peerage_api::{ApiError, ErrorCode, Named};
@@ -16,7 +17,6 @@ use peerage_host::config;
 use peerage_node::backup::{Backup, BackupError, BackupReadError};
 use peerage_node::node::{reset_stopped, restore_identity_offline};
 use peerage_server::api::{backup_error, node_error};
-use peerage_services::access::HostUser;
 
 use super::reexec::{ON_STDIN, reexec_command, reexec_command_with_file};
 

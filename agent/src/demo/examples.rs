@@ -1,8 +1,8 @@
 //! The settings and the user with which a demo that stays up begins. They are ordinary writes.
 
+use peerage_access_proto::check_password;
 use peerage_api::access::{AddGrant, AddGroup, AddUser};
 use peerage_api::settings::SetFields;
-use peerage_model::access::check_password;
 use serde_json::json;
 
 use super::DATA_CENTER;

@@ -9,24 +9,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_access::{Rights, SignIn};
+use peerage_access_proto::{Caller, Process};
 use peerage_api::Operation;
+use peerage_apply::Programs;
+use peerage_certs::WebCertificate;
 use peerage_cli::Terminal;
 use peerage_crdt::{Actor, Edit, Field, Limits, Path, Replica};
 use peerage_engines::EnginePaths;
+use peerage_guests::Guests;
 use peerage_helper::HelperClient;
 use peerage_host::clock::Clock;
 use peerage_host::links::{LinkInputs, LinksHandle};
+use peerage_inventory::Engine;
 use peerage_mesh::Underlay;
-use peerage_model::access::{Caller, Process};
-use peerage_model::guests::Engine;
 use peerage_node::membership::node_meta::host::Sample;
 use peerage_node::node::{KeyLocation, Node, OwnName};
 use peerage_server::api::{self, ReplyShape, Serve, WebStatus};
 use peerage_server::http::{self, Socket};
-use peerage_services::access::{Rights, SignIn};
-use peerage_services::apply::Programs;
-use peerage_services::certs::{self, WebCertificate};
-use peerage_services::guests::Guests;
 use peerage_store::{MemoryDisk, RecoveredState, Store};
 use peerage_swim::isolation::Network;
 use peerage_types::identity::Keypair;
@@ -143,7 +143,8 @@ impl Agent {
         let (AssembledAgent { node, calls, dispatches, challenges, inquiries, .. }, links, store) =
             assemble_in_memory(name, key_location, clock).await;
         let rights = Rights::new(node.clone(), "peerage".into(), groups);
-        let source = certs::Source::Own(Box::new(|| vec!["localhost".into(), "127.0.0.1".into()]));
+        let source =
+            peerage_certs::Source::Own(Box::new(|| vec!["localhost".into(), "127.0.0.1".into()]));
         let certificate = WebCertificate::new(source, None, store, clock);
         let listener = http::bind_web((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
         let web = listener.local_addr().unwrap();
@@ -159,7 +160,7 @@ impl Agent {
         }
         let guests =
             Guests::spawn(node.clone(), engine_paths, helper.clone(), folder.path(), inquiries);
-        let certs = certs::Certs::spawn(
+        let certs = peerage_certs::Certs::spawn(
             node.clone(),
             helper,
             folder.path(),

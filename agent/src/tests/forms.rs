@@ -1,6 +1,6 @@
 //! Tests of the forms that the web UI generates from the schema.
 
-use peerage_model::settings::SECTIONS;
+use peerage_settings::SECTIONS;
 use serde_json::json;
 
 use super::agent::Agent;

@@ -5,10 +5,10 @@ use std::path::Path;
 use clap::{Arg, Command};
 use peerage_api::schema::FieldInfo;
 use peerage_guide::{TOPICS, Topic};
-use peerage_model::notify::EVENT_KINDS;
-use peerage_model::settings::SECTIONS;
+use peerage_monitor_proto::notify::EVENT_KINDS;
 use peerage_server::api::describe_section;
 use peerage_server::monitoring::{METRICS, Metric};
+use peerage_settings::SECTIONS;
 use peerage_types::notice::NoticeTopic;
 
 use super::agent::Agent;
@@ -256,7 +256,7 @@ fn troubleshooting_lists_every_notice() {
 #[test]
 fn monitoring_lists_every_event_kind() {
     const HEADER: &str = "| Kind | Meaning |\n| --- | --- |\n";
-    let source = read_source("proto/model/src/notify/mod.rs");
+    let source = read_source("proto/monitor/src/notify/mod.rs");
     let lines = Vec::from_iter(source.lines().map(str::trim));
     let row = |kind: &str| {
         let entry = format!("\"{kind}\",");

@@ -43,9 +43,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use peerage_access::HostUser;
 use peerage_api::Exit;
 use peerage_cli::{CommandLine, Console, Terminal};
-use peerage_services::access::HostUser;
 
 use crate::daemon::{BACKUPS, open_allowlist};
 

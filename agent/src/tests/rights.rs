@@ -4,8 +4,8 @@
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use peerage_access_proto::Resource;
 use peerage_api::{Kind, Operation, Shape, operations};
-use peerage_model::access::Resource;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use peerage_api::Exit;
+use peerage_certs_proto::KeyType;
 use peerage_crdt::{Actor, Edit};
-use peerage_model::certs::KeyType;
 use serde_json::{Value, json};
 
 use super::DEADLINE;
@@ -239,7 +239,7 @@ async fn acme_plugin_and_account_do_not_use_unapproved_secrets() {
     ] {
         agent.run_cli_ok(command_line).await;
     }
-    let key = peerage_services::certs::x509::generate(KeyType::P256).unwrap();
+    let key = peerage_certs::x509::generate(KeyType::P256).unwrap();
     agent.run_cli_with_input("settings set acme/accounts/ca key=-", &key, Default::default()).await;
     write_field_bypassing_approval(&agent, "acme/plugins/dns", "server-port", json!(1)).await;
     write_field_bypassing_approval(

@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use peerage_access_proto::TotpKey;
 use peerage_cli::Terminal;
-use peerage_model::access::TotpKey;
 use serde_json::json;
 
 use super::agent::Agent;

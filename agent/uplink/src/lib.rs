@@ -17,7 +17,7 @@ mod managers;
 mod obstacles;
 mod probe;
 mod snapshot;
-mod undo;
+pub mod undo;
 mod yaml;
 
 use std::net::IpAddr;

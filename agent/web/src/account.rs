@@ -3,11 +3,11 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, RealmType};
 use peerage_api::ApiError;
 use peerage_api::access::{
     CallerInfo, EndSession, GetSelf, ListSessions, ListTokens, Session, SetPassword,
 };
-use peerage_model::access::{Privilege, RealmType};
 use serde::Deserialize;
 
 use super::page::{Width, render_field, render_panel, with_error_status};

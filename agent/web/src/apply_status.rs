@@ -7,7 +7,7 @@ use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Te
 use peerage_api::settings::GetDocument;
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, Operation};
-use peerage_model::settings::TYPE;
+use peerage_settings::TYPE;
 
 use super::change::home_url;
 use super::page::with_inline_code;

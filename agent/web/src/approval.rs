@@ -4,9 +4,9 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::approvals::{ApproveDestination, ListPendingApprovals};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use super::settings::document_url;

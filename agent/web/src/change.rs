@@ -13,8 +13,8 @@ use peerage_api::settings::{
 };
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::settings::{Section, TYPE};
 use peerage_server::api::Lazy;
+use peerage_settings::{Section, TYPE};
 use peerage_types::sealing::is_sealed;
 use serde::Deserialize;
 

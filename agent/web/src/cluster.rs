@@ -3,11 +3,11 @@
 use axum::extract::Query;
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::Operation;
 use peerage_api::invites::ListInvites;
 use peerage_api::members::{ListMembers, MemberState};
 use peerage_api::node::RenameDataCenter;
-use peerage_model::access::{Privilege, Resource};
 
 use super::menu::{JOIN_INFORMATION, Page};
 use super::nodes::{NodeListQuery, render_node_list};

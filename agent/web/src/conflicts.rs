@@ -3,10 +3,10 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::impact::concerns_vms;
 use peerage_api::settings::{Conflict, Edit, ListConflicts, SettleConflict, WrittenChange};
 use peerage_api::{ApiError, ApiResult, ErrorCode, values};
-use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::Lazy;
 use serde::Deserialize;
 

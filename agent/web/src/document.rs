@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::settings::{Fields, SetFields, StampedDocument};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
 use peerage_crdt::Field;
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::settings::{Section, TYPE, is_secret};
+use peerage_settings::{Section, TYPE, is_secret};
 use peerage_types::sealing::is_sealed;
 
 use super::change::{

@@ -3,12 +3,12 @@
 use axum::extract::{Form, Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::impact::ListImpact;
 use peerage_api::settings::{SetFields, StampedDocument};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Span};
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::settings::{Section, TYPE};
+use peerage_settings::{Section, TYPE};
 
 use super::change::{TRY_SECONDS, fetch_document, home_url, redirect_after_write};
 use super::document::{self, is_too_large};

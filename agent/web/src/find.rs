@@ -9,7 +9,7 @@ use peerage_api::guests::ListGuests;
 use peerage_api::settings::ListDocuments;
 use peerage_api::text::url_encoded;
 use peerage_guide::TOPICS;
-use peerage_model::settings::SECTIONS;
+use peerage_settings::SECTIONS;
 use serde::Deserialize;
 use tokio::task::yield_now;
 

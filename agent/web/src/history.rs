@@ -3,11 +3,11 @@
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::settings::{Fields, GetDocument, GetHistory, HistoryEntry};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::settings::Section;
 use peerage_server::api::Lazy;
+use peerage_settings::Section;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -2,9 +2,9 @@
 
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::ApiError;
 use peerage_api::node::{IdentityReset, ResetIdentity};
-use peerage_model::access::{Privilege, Resource};
 
 use super::page::{Width, with_error_status};
 use super::view::View;

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderValue};
+use peerage_access::RequestContext;
+use peerage_access_proto::{AuthMethod, Caller, Policy, Privilege, User, is_allowed_everywhere};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{AuthMethod, Caller, Policy, Privilege, User, is_allowed_everywhere};
 use peerage_server::api::Agent;
 use peerage_server::http::cookie_value;
-use peerage_services::access::RequestContext;
 use peerage_types::id::{NodeId, SessionId};
 
 /// The cookie that holds the ID of the impersonated user.

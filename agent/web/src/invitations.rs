@@ -6,9 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::invites::{CreateInvite, CreatedInvite, Invite, ListInvites, RevokeInvite};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use super::input::{FieldError, Input};

@@ -90,9 +90,9 @@ use axum::http::Method;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
+use peerage_access::RequestContext;
 use peerage_api::text::url_encoded;
 use peerage_server::api::Agent;
-use peerage_services::access::RequestContext;
 use peerage_types::id::NodeId;
 
 use self::all_settings::{checks, import, rollback};

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::Operation;
 use peerage_api::access::ListGrants;
 use peerage_api::backup_schedule::GetBackupSchedule;
@@ -16,8 +17,7 @@ use peerage_api::members::{ListMembers, MemberState};
 use peerage_api::settings::ListDocuments;
 use peerage_api::snapshots::SNAPSHOT_ENGINES;
 use peerage_api::updates::ListUpdates;
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::settings::Section;
+use peerage_settings::Section;
 use peerage_types::notice::NoticeTopic;
 
 use super::i18n::Language;

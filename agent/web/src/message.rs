@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::events::Event;
 use peerage_api::node::Notice;
-use peerage_model::settings::Section;
+use peerage_settings::Section;
 
 use super::i18n::Language;
 use super::value::truncate;

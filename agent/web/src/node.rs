@@ -3,11 +3,10 @@
 use axum::extract::Path;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::ByteSize;
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::links::SetLinks;
 use peerage_api::members::{Member, MemberState};
-use peerage_api::{HumanDuration, Operation as _};
-use peerage_model::access::{Privilege, Resource};
+use peerage_api::{ByteSize, HumanDuration, Operation as _};
 
 use super::events::render_event_row;
 use super::icons::Icon;

@@ -1,9 +1,9 @@
 //! The member list, filtered by the query string, with bulk actions.
 
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::target::Target;
-use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use super::filter::Filter;

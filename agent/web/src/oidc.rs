@@ -6,9 +6,9 @@ use axum::extract::{Path, Query};
 use axum::http::header::SET_COOKIE;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::{IntoResponse as _, Redirect, Response};
+use peerage_access::SignInError;
+use peerage_access::realms::{Callback, FLOW_LIFETIME, Flow, redirect_url, web_origin};
 use peerage_server::http::cookie_value;
-use peerage_services::access::SignInError;
-use peerage_services::realms::{Callback, FLOW_LIFETIME, Flow, redirect_url, web_origin};
 
 use super::origin::Origin;
 use super::sign_in::{SignInRedirect, finish_sign_in};

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use axum::extract::FromRequestParts;
 use axum::http::header::HOST;
 use axum::http::request::Parts;
-use peerage_services::realms::web_origin;
+use peerage_access::realms::web_origin;
 
 /// `https://HOST` with any port, or `None` if the request names no valid host.
 pub(super) struct Origin(pub(super) Option<String>);

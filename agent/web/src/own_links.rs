@@ -4,9 +4,9 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
+use peerage_access_proto::Resource;
 use peerage_api::links::{ConfirmLinks, GetLinks, Links, RequestedLink, ResetLinks, SetLinks};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _, Span};
-use peerage_model::access::Resource;
 use peerage_types::links::Priority;
 use serde::Deserialize;
 

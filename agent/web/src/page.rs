@@ -4,16 +4,15 @@
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
+use peerage_access_proto::Requirement;
 use peerage_api::ApiError;
 use peerage_api::guests::Phase;
 use peerage_guide::TOPICS;
-use peerage_model::access::Requirement;
 use peerage_types::notice::NoticeTopic;
 
 use super::assets::{ICON, SCRIPT, STYLE};
 use super::i18n::Language;
-use super::icons::Icon;
-use super::icons::render_logo;
+use super::icons::{Icon, render_logo};
 use super::menu::Page;
 use super::view::{LANGUAGE, THEME, Theme, View};
 

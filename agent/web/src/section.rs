@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use peerage_api::settings::StampedDocument;
-use peerage_model::settings::{Kind, Section};
+use peerage_settings::{Kind, Section};
 use peerage_types::sealing::is_sealed;
 use peerage_types::values::{self, CliValueError};
 use serde_json::Value;

@@ -5,11 +5,11 @@ use axum::http::StatusCode;
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access::realms::web_origin;
+use peerage_access::{IssuedTicket, SignInError, UnauthenticatedReason};
+use peerage_access_proto::{Realms, TicketError};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Realms, TicketError};
 use peerage_server::http::{expired_session_cookie, session_cookie};
-use peerage_services::access::{IssuedTicket, SignInError, UnauthenticatedReason};
-use peerage_services::realms::web_origin;
 use serde::Deserialize;
 
 use super::impersonate;

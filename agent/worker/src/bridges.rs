@@ -3,7 +3,7 @@
 //! The worker checks a VM's networks against the bridges, and the hook sets the VLANs at each
 //! start.
 
-use peerage_model::network::{HOST_GROUP, VNET_GROUP};
+use peerage_network::{HOST_GROUP, VNET_GROUP};
 use peerage_vm::Result;
 use peerage_vm::container::is_port_name;
 use serde_json::Value;

@@ -15,7 +15,7 @@ use std::{process, thread};
 
 use peerage_base::descriptor::send_with_fd;
 use peerage_guest::vm::{DataChannel, FRAME_BYTES_MAX, VmError, VmErrorKind, VmEvent, VmId};
-use peerage_model::tasks::warning_line;
+use peerage_monitor_proto::tasks::warning_line;
 use peerage_vm::Result;
 use rustix::net::{SendFlags, send};
 use tracing::warn;

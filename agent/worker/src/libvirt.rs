@@ -17,7 +17,7 @@ use peerage_engines::{
     DomainState, EngineError, EngineSite, LibvirtAdmin, MigrationParameters, RunState,
 };
 use peerage_guest::vm::{ByteSize, VmId};
-use peerage_model::guests::{Engine, Health, Source};
+use peerage_inventory::{Engine, Health, Source};
 use peerage_vm::adoption::with_volume_paths;
 use peerage_vm::backup::open_disks;
 use peerage_vm::render::mirror_xml;

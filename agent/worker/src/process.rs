@@ -11,7 +11,7 @@ use peerage_guest::vm::failover::FailoverRequest;
 use peerage_guest::vm::{OwnershipRequest, VmDetails, VmErrorKind, VmEvent, VmOutcome, VmRequest};
 use peerage_helper::ceph::Urgency;
 use peerage_helper::vms::{WorkerInput, create_state_dir, read_policy, state_dir};
-use peerage_model::guests::Kind;
+use peerage_inventory::Kind;
 use peerage_vm::Result;
 
 use crate::channel::Channel;

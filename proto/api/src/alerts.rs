@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Resource};
-pub use peerage_model::resources::alerts::{Alert, AlertKind, AlertLevel, AlertState};
+use peerage_access_proto::{Privilege, Resource};
+pub use peerage_monitor_proto::resources::alerts::{Alert, AlertKind, AlertLevel, AlertState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

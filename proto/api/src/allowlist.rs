@@ -1,6 +1,6 @@
 //! Whether the nodes' privileged helpers would carry out a setting.
 
-use peerage_model::access::{Privilege, Requirement, Resource};
+use peerage_access_proto::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use peerage_crdt::COMMIT_CHANGES_MAX;
-use peerage_model::settings::{self, Section};
+use peerage_settings::Section;
 use peerage_types::codec::json_bytes;
 
 use super::apply::APPLY_BYTES_MAX;
@@ -64,7 +64,7 @@ fn sort_by_references<'d>(documents: &[&'d Document]) -> Vec<&'d Document> {
         } else if unvisited.remove(document.path.as_str()).is_some() {
             stack.push((document, true));
             let fields = document.fields.iter().map(|(name, value)| (name.as_str(), value));
-            let references = settings::references(&document.path, &fields.collect());
+            let references = peerage_settings::references(&document.path, &fields.collect());
             let targets =
                 references.iter().filter_map(|reference| unvisited.get(reference.path.as_str()));
             stack.extend(targets.map(|target| (*target, false)));

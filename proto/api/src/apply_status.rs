@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Requirement, Resource};
-use peerage_model::{metrics, notify};
+use peerage_access_proto::{Privilege, Requirement, Resource};
+use peerage_monitor_proto::{metrics, notify};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::{Privilege, Resource};
 pub use peerage_guest::vm::import::{Archive, ArchiveName, SourceVm};
-use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use crate::{ApiError, ErrorCode};
-use peerage_model::access::{PASSWORD_CHARS_MIN, PasswordError, check_password};
-use peerage_model::access::{Privilege, Resource};
+use peerage_access_proto::{
+    PASSWORD_CHARS_MIN, PasswordError, Privilege, Resource, check_password,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{JsonResponse, Method, Named, Operation, Raw, Recording, deserialize_flag};
+use crate::{ApiError, ErrorCode};
 
 /// Maximum number of backup bytes per request, before Base64 encoding adds a third.
 pub const PART_BYTES_MAX: usize = 1024 * 1024;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use peerage_model::access::{Privilege, Resource};
+use peerage_access_proto::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Resource};
+use peerage_access_proto::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

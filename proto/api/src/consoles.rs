@@ -1,11 +1,11 @@
 //! The consoles of guests, and the root shell of a node.
 
+use peerage_access_proto::{Privilege, Resource};
 use peerage_guest::GuestError;
 pub use peerage_guest::console::{
     Channel, ConsoleKind, ConsoleRequest, ConsoleRequestError, TerminalSize, UnsupportedError,
 };
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::guests::Engine;
+use peerage_inventory::Engine;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 //! They are derived from the request types and their doc comments, so they cannot drift from what
 //! the agent accepts and returns.
 
-use peerage_model::access::Privilege;
+use peerage_access_proto::Privilege;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value};

@@ -1,11 +1,11 @@
 //! The API operation that lists the PCI and USB devices of a node. None names a device: only root
 //! on the host can.
 
+use peerage_access_proto::{Privilege, Resource};
 pub use peerage_guest::vm::passthrough::{
     DeviceDetails, DeviceKind, DeviceMapping, DeviceName, DeviceOptions, DeviceSelector,
     DeviceUser, HostDevices, NamedDevice, PciFunction, UsbDevice,
 };
-use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

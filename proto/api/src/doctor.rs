@@ -1,6 +1,6 @@
 //! The checks that `peerage doctor` asks a node to run.
 
-use peerage_model::access::{Privilege, Resource};
+use peerage_access_proto::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! The API's error type, with the HTTP status and exit code of each error.
 
-use peerage_model::settings::FieldProblem;
+use peerage_settings::FieldProblem;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Requirement, Resource};
+use peerage_access_proto::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Deserializer, Error as _};
 use serde::ser::{SerializeMap, Serializer};

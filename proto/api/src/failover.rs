@@ -4,10 +4,10 @@ mod summary;
 
 use std::time::Duration;
 
+use peerage_access_proto::{Privilege, Resource};
 pub use peerage_guest::vm::failover::{FailoverPolicy, LeaseState, WantedState, WatchdogState};
 use peerage_guest::vm::{ByteSize, VmId};
-use peerage_model::access::{Privilege, Resource};
-pub use peerage_model::failover::Disarmament;
+pub use peerage_inventory::failover::Disarmament;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

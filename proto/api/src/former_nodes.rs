@@ -1,6 +1,6 @@
 //! Documents whose `nodes` name hosts that are no longer members.
 
-use peerage_model::access::{Privilege, Requirement, Resource};
+use peerage_access_proto::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! The operation with which `peerage setup` registers its host's storage and NAT network.
 
-use peerage_model::access::{Privilege, Resource};
+use peerage_access_proto::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -8,10 +8,10 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
+use peerage_access_proto::{Privilege, Requirement, Resource};
 pub use peerage_guest::vm::{
     CHECKSUM_FILE_BYTES_MAX, Checksum, FileName, Image, ImageFormat, ImageName, ImageRef, catalog,
 };
-use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 

@@ -6,7 +6,8 @@ use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Requirement, Resource};
+use peerage_access_proto::{Privilege, Requirement, Resource};
+pub use peerage_cluster::invitation::{Progress, progress, without_command};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
@@ -15,8 +16,6 @@ use super::{
     JsonResponse, Listed, Method, Named, Operation, READ_TIMEOUT, Recording, Restricted, Span,
     deserialize_flag,
 };
-
-pub use peerage_cluster::invitation::{Progress, progress, without_command};
 
 /// How many nodes an invitation admits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,8 +6,8 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Resource};
-pub use peerage_model::tasks::{JobState, Progress};
+use peerage_access_proto::{Privilege, Resource};
+pub use peerage_monitor_proto::tasks::{JobState, Progress};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! The logs of guests and agents.
 
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::guests::Engine;
-pub use peerage_model::logs::{LINES_MAX, LogLine, LogPage};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_inventory::Engine;
+pub use peerage_monitor_proto::logs::{LINES_MAX, LogLine, LogPage};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use peerage_model::access::{Privilege, Requirement, Resource};
-use peerage_model::guests::{Maintenance, Summary};
+use peerage_access_proto::{Privilege, Requirement, Resource};
+use peerage_inventory::{Maintenance, Summary};
+pub use peerage_types::notice::NoticeTopic;
 use peerage_types::notice::SharedNotice;
 use peerage_types::time::is_in_future;
 use schemars::JsonSchema;
@@ -12,8 +13,6 @@ use serde::{Deserialize, Serialize};
 use super::target::{Key, Subject};
 use super::{JsonResponse, Listed, Method, Operation, Recording, Restricted, deserialize_flag};
 use crate::WithVmWarnings;
-
-pub use peerage_types::notice::NoticeTopic;
 
 /// Lists the members, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

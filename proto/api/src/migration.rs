@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::{Privilege, Resource};
 use peerage_guest::vm::VmId;
 pub use peerage_guest::vm::{
     CheckKind, CheckResult, MigrationCheck, MigrationChecks, MigrationId, MigrationPhase,
     Resolution,
 };
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::guests::Engine;
-pub use peerage_model::guests::{IN_DOUBT_STATUS, MIGRATING_STATUS};
+use peerage_inventory::Engine;
+pub use peerage_inventory::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! The network interfaces of hosts, and the guests that are attached to them.
 
-use peerage_model::access::{Privilege, Requirement, Resource};
+use peerage_access_proto::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_model::access::COOKIE_NAME;
+use peerage_access_proto::COOKIE_NAME;
 use serde_json::{Map, Value, json};
 
 use super::description::{Description, Descriptions, Field};

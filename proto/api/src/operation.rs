@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use peerage_model::access::{Caller, Policy, Privilege, Requirement, Resource, decide};
+use peerage_access_proto::{Caller, Policy, Privilege, Requirement, Resource, decide};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -2,9 +2,9 @@
 //!
 //! The handlers check the pool's path.
 
-use peerage_model::access::{Access, GuestPools, Privilege, Requirement, Resource};
-pub use peerage_model::access::{POOLS_PATH, pool_path};
-use peerage_model::guests::{Engine, State};
+use peerage_access_proto::{Access, GuestPools, Privilege, Requirement, Resource};
+pub use peerage_access_proto::{POOLS_PATH, pool_path};
+use peerage_inventory::{Engine, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

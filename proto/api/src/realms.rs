@@ -7,16 +7,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Resource};
-
-use crate::access::UserDetails;
-
-pub use peerage_model::access::{
+use peerage_access_proto::{Privilege, Resource};
+pub use peerage_access_proto::{
     REALM_RECORDS, RealmOptions, RealmType, RealmUserState, realm_name,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::UserDetails;
 use crate::doctor::Finding;
 use crate::{ApiError, ErrorCode, JsonResponse, Method, Operation, Recording, WRITE_TIMEOUT};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use peerage_model::access::{Privilege, Requirement, Resource};
-use peerage_model::guests::Engine;
-pub use peerage_model::resources::FileSystem;
-pub use peerage_model::resources::disks::{Disk, DiskReport, Health, Pool};
-pub use peerage_model::resources::history::Range;
+use peerage_access_proto::{Privilege, Requirement, Resource};
+use peerage_inventory::Engine;
+pub use peerage_monitor_proto::resources::FileSystem;
+pub use peerage_monitor_proto::resources::disks::{Disk, DiskReport, Health, Pool};
+pub use peerage_monitor_proto::resources::history::Range;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Resource};
-pub use peerage_model::rollout::{RolloutState, StepPhase};
+use peerage_access_proto::{Privilege, Resource};
+pub use peerage_rollout_proto::{RolloutState, StepPhase};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
-//! Exposes the settings schema of [`peerage_model::settings`] through the API.
+//! Exposes the settings schema of [`peerage_settings`] through the API.
 
-use peerage_model::access::{Privilege, Requirement, Resource};
-use peerage_model::settings::{self, Rule, Section, Type};
+use peerage_access_proto::{Privilege, Requirement, Resource};
+use peerage_settings::{Rule, Section, Type};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -105,7 +105,7 @@ impl SectionInfo {
             id,
             types: section.types.iter().map(TypeInfo::from_type).collect(),
             fields: section.fields.iter().map(FieldInfo::from_rule).collect(),
-            json_schema: settings::json_schema(section),
+            json_schema: peerage_settings::json_schema(section),
         }
     }
 }
@@ -137,7 +137,7 @@ impl FieldInfo {
 
 /// Returns CLI help text that lists the sections with their types or fields.
 pub fn sections_help() -> String {
-    let format_section = |section: &peerage_model::settings::Section| {
+    let format_section = |section: &peerage_settings::Section| {
         let (what, names) = match section.types {
             [] => ("fields", Vec::from_iter(section.fields.iter().map(|rule| rule.name))),
             types => ("types", Vec::from_iter(types.iter().map(|doc_type| doc_type.name))),
@@ -150,12 +150,12 @@ pub fn sections_help() -> String {
             names.join(", ")
         )
     };
-    let sections: String = peerage_model::settings::SECTIONS.iter().map(format_section).collect();
+    let sections: String = peerage_settings::SECTIONS.iter().map(format_section).collect();
     format!("Sections (`peerage settings schema SECTION` explains their fields):{sections}")
 }
 
 /// Returns whether the section of the document at `path` defines `field` as a string.
 pub fn is_text_field(path: &str, field: &str) -> bool {
     let rule = Section::of(path).and_then(|section| section.rule(field));
-    rule.is_some_and(|rule| matches!(rule.kind, peerage_model::settings::Kind::Text(_)))
+    rule.is_some_and(|rule| matches!(rule.kind, peerage_settings::Kind::Text(_)))
 }

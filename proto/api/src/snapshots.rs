@@ -2,10 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use peerage_access_proto::{Privilege, Resource};
 pub use peerage_guest::vm::SnapshotName;
 pub use peerage_guest::vm::snapshot::{Snapshot, SnapshotList};
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::guests::Engine;
+use peerage_inventory::Engine;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

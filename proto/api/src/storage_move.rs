@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::{Privilege, Resource};
 use peerage_guest::vm::{RelocationStep, VmId};
-use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@
 //! full, case-insensitively, and may contain `*` and `?`. A term without a key is a substring match
 //! on names and addresses.
 
-use peerage_model::guests::{Engine, State};
-use peerage_model::succession::FILTER_BYTES_MAX as TEXT_BYTES_MAX;
+use peerage_backups::jobs::FILTER_BYTES_MAX as TEXT_BYTES_MAX;
+use peerage_inventory::{Engine, State};
 use wildmatch::WildMatch;
 
 /// The attribute that a selector term matches on.

@@ -2,16 +2,16 @@
 
 use std::num::NonZeroU32;
 
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::tasks::JobState;
-use serde::de::DeserializeOwned;
-
-use super::{ApiError, ErrorCode};
-pub use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_monitor_proto::tasks::JobState;
+pub use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{JsonResponse, Method, Operation, Since, deserialize_positive_count};
+use super::{
+    ApiError, ErrorCode, JsonResponse, Method, Operation, Since, deserialize_positive_count,
+};
 
 /// Lists the tasks of all nodes that the caller may see, newest first. A request that another node
 /// forwards gets only this node's.

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Requirement, Resource};
-pub use peerage_model::updates::{PackageRemoval, PackageUpdate, REBOOT, SHUTDOWN, list_removals};
+use peerage_access_proto::{Privilege, Requirement, Resource};
+pub use peerage_rollout_proto::updates::{
+    PackageRemoval, PackageUpdate, REBOOT, SHUTDOWN, list_removals,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! The API operations that list and acknowledge the problems of libvirt VMs.
 
+use peerage_access_proto::{Privilege, Resource};
 use peerage_guest::vm::VmId;
 pub use peerage_guest::vm::health::{VmProblem, VmProblemKind};
-use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,11 @@
 //! The API operations that import a VM of Proxmox VE, VMware or VirtualBox.
 
+use peerage_access_proto::{Privilege, Resource};
 use peerage_guest::vm::VmId;
 pub use peerage_guest::vm::import::{
     ArchiveName, HEAD_BYTES, ImportOptions, LocalVm, NO_NETWORK, NetworkMapping, VMID_TAG_PREFIX,
 };
 pub use peerage_guest::vm::{Difference, pve_config};
-use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

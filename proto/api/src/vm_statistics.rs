@@ -1,7 +1,7 @@
 //! The sizes of libvirt VMs, and what they use of their memory, disks and network cards.
 
+use peerage_access_proto::{Privilege, Requirement, Resource};
 use peerage_guest::vm::VmId;
-use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,6 @@
 //! The API operations that create, change, clone and remove the VMs that peerage manages.
 
+use peerage_access_proto::{Privilege, Resource};
 pub use peerage_guest::vm::{
     ByteSize, CdChange, CdDetails, CdOptions, CloneOptions, CloudInitDetails, CloudInitOptions,
     CloudInitSetting, DiskChange, DiskDetails, DiskGrowth, DiskMove, DiskOptions, Firmware,
@@ -7,7 +8,6 @@ pub use peerage_guest::vm::{
     StorageUse, TEMPLATE_STATUS, VmChanges, VmDetails, VmHost, VmId, VmName, VmOptions, VmResult,
     VmStorage, container, fields, hardware, ssh_keys,
 };
-use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

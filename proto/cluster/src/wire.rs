@@ -13,19 +13,17 @@ mod relay;
 
 use std::fmt;
 
+pub use duplicate_identity::DuplicateIdentityProof;
 use peerage_crdt::{SignedChange, sync};
 use peerage_types::address::{self, Address};
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::id::DataCenterId;
+use relay::RELAY_BYTES_MAX;
+pub use relay::{RELAY_PACKET_BYTES_MAX, RelayMessage};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use crate::roster::ADDRESSES_MAX;
-
-pub use duplicate_identity::DuplicateIdentityProof;
-pub use relay::{RELAY_PACKET_BYTES_MAX, RelayMessage};
-
-use relay::RELAY_BYTES_MAX;
 
 /// The ALPN protocol ID (RFC 7301) between members.
 pub const ALPN_MEMBER: &[u8] = b"peerage/1";
@@ -381,7 +379,7 @@ pub enum StreamKind {
     /// Unidirectional: padding that probes the path MTU. No node serves this kind; the receiver
     /// stops the stream, which shows the sender that it arrived.
     Trial,
-    /// Unidirectional: one notification message, a `peerage_model::notify::Dispatch`.
+    /// Unidirectional: one notification message, a `peerage_monitor_proto::notify::Dispatch`.
     Notify,
     /// Bidirectional: an anti-entropy session.
     Sync,
@@ -392,11 +390,11 @@ pub enum StreamKind {
     /// Bidirectional: a request in a GC round. See [`peerage_crdt::gc_watermark`].
     Cut,
     /// Bidirectional: a forwarded API call. A frame that identifies the caller
-    /// (`peerage_model::access::CallHead`), an empty frame when the peer accepts it, then HTTP/1.1.
+    /// (`peerage_access_proto::CallHead`), an empty frame when the peer accepts it, then HTTP/1.1.
     Call,
-    /// Bidirectional: a `peerage_model::certs::challenge::ChallengeRequest` about ACME challenges.
+    /// Bidirectional: a `peerage_certs_proto::challenge::ChallengeRequest` about ACME challenges.
     Challenge,
-    /// Bidirectional: a `peerage_model::guests::GuestRpcRequest` about guests.
+    /// Bidirectional: a `peerage_inventory::GuestRpcRequest` about guests.
     Guests,
     /// One message of the gossip about host resources.
     Resources,

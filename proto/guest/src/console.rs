@@ -1,6 +1,6 @@
 //! The kinds of console, which engines have them, and the request that opens one.
 
-use peerage_model::guests::{Engine, Kind};
+use peerage_inventory::{Engine, Kind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

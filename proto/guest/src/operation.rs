@@ -6,8 +6,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use peerage_model::guests::{Engine, Guest, Kind, PowerOrder, PowerOutcome, Source};
-use peerage_model::logs::{GuestLogQuery, LogPage};
+use peerage_inventory::{Engine, Guest, Kind, PowerOrder, PowerOutcome, Source};
+use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
 use serde::{Deserialize, Serialize};
 
 use super::GuestError;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use peerage_model::resources::mounts::unescape;
+use peerage_monitor_proto::resources::mounts::unescape;
 
 /// The mount options with which a lock does not reach other hosts (nfs(5)).
 const LOCAL_LOCKS: [&str; 4] = ["nolock", "local_lock=all", "local_lock=posix", "local_lock=flock"];

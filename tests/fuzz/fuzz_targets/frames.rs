@@ -6,6 +6,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use peerage_access_proto::CallHead;
+use peerage_certs_proto::challenge::{ChallengeRequest, Reply};
 use peerage_cluster::admission::exchange::{
     InviteUsageRequest, InviteUsageResponse, JoinerFrame, MemberFrame,
 };
@@ -13,10 +15,7 @@ use peerage_cluster::wire::{
     ClockReading, DuplicateIdentityProof, Hello, HelloResponse, RelayMessage,
 };
 use peerage_crdt::sync::{PushFrame, SyncFrame, verify_changes};
-use peerage_model::access::CallHead;
-use peerage_model::certs::challenge::{ChallengeRequest, Reply};
-use peerage_model::guests;
-use peerage_model::notify::Dispatch;
+use peerage_monitor_proto::notify::Dispatch;
 
 macro_rules! reads_back {
     ($frame:ty, $bytes:expr) => {
@@ -46,16 +45,20 @@ fuzz_target!(|data: &[u8]| {
         9 => reads_back!(Dispatch, bytes),
         10 => reads_back!(ChallengeRequest, bytes),
         11 => drop(Reply::decode(bytes)),
-        12 => reads_back!(guests::GuestRpcRequest, bytes),
-        13 => match guests::GuestRpcResponse::decode(bytes) {
-            Ok(guests::GuestRpcResponse::Seen {
-                update: guests::Update::Whole(inventory), ..
+        12 => reads_back!(peerage_inventory::GuestRpcRequest, bytes),
+        13 => match peerage_inventory::GuestRpcResponse::decode(bytes) {
+            Ok(peerage_inventory::GuestRpcResponse::Seen {
+                update: peerage_inventory::Update::Whole(inventory),
+                ..
             }) => {
                 let inventory = inventory.bounded();
                 assert_eq!(inventory.clone().bounded(), inventory);
             }
-            Ok(guests::GuestRpcResponse::Seen { update: guests::Update::Delta(delta), .. }) => {
-                drop(guests::Inventory::default().with_delta(delta));
+            Ok(peerage_inventory::GuestRpcResponse::Seen {
+                update: peerage_inventory::Update::Delta(delta),
+                ..
+            }) => {
+                drop(peerage_inventory::Inventory::default().with_delta(delta));
             }
             _ => {}
         },

@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::write_seed_corpus;
-use peerage_model::helper::{Layout, MountUnit, Request, check_webroot_file};
+use peerage_helper_proto::{Request, check_webroot_file};
+use peerage_storage::{Layout, MountUnit};
 
 const SAMPLES: [&str; 6] = [
     r#"{"run":{"command":"reload","input":"a\n","has_secrets":false}}"#,

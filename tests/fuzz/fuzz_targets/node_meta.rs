@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::{DATACENTER, now, piece, pieces, write_seed_corpus};
-use peerage_model::node_meta::{MESSAGE_MAX, NodeMeta, NodeMetaTable};
+use peerage_monitor_proto::node_meta::{MESSAGE_MAX, NodeMeta, NodeMetaTable};
 use peerage_types::identity::Keypair;
 
 fn key(n: u8) -> Keypair {

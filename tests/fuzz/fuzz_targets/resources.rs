@@ -4,8 +4,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::{DATACENTER, now, piece, pieces, write_seed_corpus};
-use peerage_model::resources::gossip::{Message, MessageKind, RecordTable};
-use peerage_model::resources::{Figures, FileSystem, Record, SignedRecord};
+use peerage_monitor_proto::resources::gossip::{Message, MessageKind, RecordTable};
+use peerage_monitor_proto::resources::{Figures, FileSystem, Record, SignedRecord};
 use peerage_types::identity::Keypair;
 
 fn key(n: u8) -> Keypair {

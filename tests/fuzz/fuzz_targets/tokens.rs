@@ -3,9 +3,9 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use peerage_access_proto::{ApiToken, Ticket};
 use peerage_cluster::invitation::{Invitation, JoinInformation, Secret, Seed, Terms, progress};
 use peerage_fuzz::{DATACENTER, now, write_seed_corpus};
-use peerage_model::access::{ApiToken, Ticket};
 use peerage_types::id::TokenId;
 use peerage_types::identity::Keypair;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_model::guests::{
+use peerage_inventory::{
     Engine, Guest, GuestRpcRequest, GuestRpcResponse, HeldInventory, Inventory, InventoryPlacement,
     Kind, Offer, SignedInventory, State,
 };

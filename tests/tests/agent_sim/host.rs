@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use peerage::daemon::{AssembledAgent, HostEnv, assemble};
+use peerage_access::{Rights, SignIn};
+use peerage_access_proto::{Caller, Process};
 use peerage_api::invites::{CreateInvite, RevokeInvite, Uses};
 use peerage_api::members::{RemoveMember, RenameMember};
 use peerage_api::node::{CreateDataCenter, GetStatus, Join, Leave};
@@ -14,16 +16,14 @@ use peerage_api::settings::{
     Conflict, Document, GetHistory, HistoryEntry, ListConflicts, ListDocuments, SetFields,
 };
 use peerage_api::{ApiResult, Span, Wait};
+use peerage_apply::Programs;
+use peerage_guests::Guests;
 use peerage_helper::HelperClient;
 use peerage_host::clock::Clock;
 use peerage_host::links::{LinkInputs, LinksHandle, META_LINKS};
-use peerage_model::access::{Caller, Process};
 use peerage_node::membership::node_meta::host::Sample;
 use peerage_node::node::{Node, OwnName};
 use peerage_server::api::{Agent, Serve, WebStatus};
-use peerage_services::access::{Rights, SignIn};
-use peerage_services::apply::Programs;
-use peerage_services::guests::Guests;
 use peerage_store::{Disk, Store};
 use peerage_swim::isolation::Network;
 use peerage_tests::sim::rng::SimRng;

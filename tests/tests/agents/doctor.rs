@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{TcpListener, UdpSocket};
 use std::time::UNIX_EPOCH;
 
-use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_tests::helper::HelperProcess;
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};

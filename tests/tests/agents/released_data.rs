@@ -6,8 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use peerage_model::resources::Figure;
-use peerage_model::resources::history::{History, Range};
+use peerage_monitor_proto::resources::Figure;
+use peerage_monitor_proto::resources::history::{History, Range};
 use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, ProcessOutput};

@@ -129,7 +129,8 @@ fn history_survives_a_restart_unless_it_is_off() {
 
     // A guest that only the file knows shows that the file is read.
     let mut history =
-        peerage_model::resources::history::History::decode(&fs::read(&files[0]).unwrap()).unwrap();
+        peerage_monitor_proto::resources::history::History::decode(&fs::read(&files[0]).unwrap())
+            .unwrap();
     history.add("guest/lxc/web", before[0].0, &[Some(0.5), None]);
     fs::write(&files[0], history.encode()).unwrap();
     fleet[0].restart();

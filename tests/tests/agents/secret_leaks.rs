@@ -7,7 +7,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use peerage_model::settings::{SECTIONS, Section};
+use peerage_settings::{SECTIONS, Section};
 use peerage_tests::https::request_with_token;
 use peerage_tests::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, until};

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use peerage_model::settings::{Kind, Rule, SECTIONS};
+use peerage_settings::{Kind, Rule, SECTIONS};
 use peerage_tests::binary;
 
 /// The file that interprets `nodes` and `disable` for every section.
-const COMMON: &str = "proto/model/src/settings/stored.rs";
+const COMMON: &str = "proto/settings/src/stored.rs";
 
 const CERTS: &[&str] =
-    &["proto/model/src/certs", "agent/services/src/certs", "agent/services/src/challenges"];
-const HOST_FILES: &[&str] = &["proto/model/src/helper/section.rs"];
-const APPLY: &str = "agent/services/src/apply";
+    &["proto/certs/src", "agent/certs/src", "agent/certs/src/challenges"];
+const HOST_FILES: &[&str] = &["proto/helper/src/section.rs"];
+const APPLY: &str = "agent/apply/src";
 
 /// The files and directories that act on each section.
 const CONSUMERS: &[(&str, &[&str])] = &[
@@ -24,34 +24,34 @@ const CONSUMERS: &[(&str, &[&str])] = &[
     ("acme/plugins", CERTS),
     ("ca", CERTS),
     ("certs", CERTS),
-    ("credentials", &["agent/services/src/apply/credentials.rs"]),
+    ("credentials", &["agent/apply/src/credentials.rs"]),
     ("hooks", &[APPLY]),
     ("hosts", HOST_FILES),
-    ("images", &["agent/services/src/images/download.rs"]),
-    ("metrics", &["proto/model/src/metrics.rs", APPLY]),
-    ("network", &["proto/model/src/network", APPLY]),
-    ("notify", &["proto/model/src/notify", APPLY]),
+    ("images", &["agent/vms/src/images/download.rs"]),
+    ("metrics", &["proto/monitor/src/metrics.rs", APPLY]),
+    ("network", &["proto/network/src", APPLY]),
+    ("notify", &["proto/monitor/src/notify", APPLY]),
     (
         "options",
         &[
             "agent/cli/src/guests/batch.rs",
-            "agent/services/src/apply/delivery.rs",
-            "agent/services/src/vms/migration_options.rs",
-            "agent/services/src/vms/settings.rs",
-            "agent/services/src/egress/proxy.rs",
+            "agent/apply/src/delivery.rs",
+            "agent/vms/src/migration_options.rs",
+            "agent/vms/src/settings.rs",
+            "agent/egress/src/proxy.rs",
             "agent/web/src/sign_in.rs",
             "agent/web/src/summary/mod.rs",
             "agent/web/src/tag_style.rs",
             "agent/web/src/view.rs",
-            "proto/model/src/guests/labels.rs",
-            "proto/model/src/resources/alerts/rules.rs",
+            "proto/inventory/src/labels.rs",
+            "proto/monitor/src/resources/alerts/rules.rs",
         ],
     ),
     (
         "storage",
         &[
-            "proto/model/src/helper/storage.rs",
-            "proto/model/src/helper/volume.rs",
+            "proto/storage/src/mount.rs",
+            "proto/storage/src/volume.rs",
             "proto/guest/src/vm/storage.rs",
             APPLY,
         ],
@@ -119,6 +119,6 @@ fn every_field_has_a_consumer_or_is_marked_as_stored_only() {
     assert!(
         unused.is_empty(),
         "use these fields in a file that CONSUMERS lists, or mark them in \
-         proto/model/src/settings/stored_only.rs: {unused:#?}"
+         proto/settings/src/stored_only.rs: {unused:#?}"
     );
 }

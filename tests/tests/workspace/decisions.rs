@@ -7,14 +7,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_cluster::roster::{Roster, member_path};
-use peerage_crdt::{Actor, Edit, Limits, Replica};
-use peerage_model::access::{
+use peerage_access_proto::{
     Access, AccountUpdate, ApiToken, AuditStamp, AuthMethod, Caller, CustomRole, Decision,
     Forwarded, Grant, Grantee, Host, Local, OriginalCaller, Policy, Privilege, PrivilegeSet,
     Process, Rank, Resource, ResourcePath, RoleRef, Scope, Subject, Token, User, decide,
     is_allowed_everywhere,
 };
+use peerage_cluster::roster::{Roster, member_path};
+use peerage_crdt::{Actor, Edit, Limits, Replica};
 use peerage_types::id::{DataCenterId, GrantId, RoleId, SessionId, TokenId, UserId};
 use peerage_types::identity::Keypair;
 use peerage_types::time::{Hlc, Now};

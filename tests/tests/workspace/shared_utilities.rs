@@ -22,7 +22,7 @@ fn files_are_replaced_only_by_atomic_file() {
         // Switches a symbolic link.
         "agent/helper/src/deploy.rs",
         // Moves a damaged file aside.
-        "agent/services/src/resources/history_file.rs",
+        "agent/monitor/src/resources/history_file.rs",
         // Moves several files into a backup, and syncs once.
         "agent/store/src/archive.rs",
         // Turns the mark of an incomplete backup into its manifest and back. Neither is temporary.
@@ -89,8 +89,8 @@ fn decisions_read_neither_messages_nor_versions() {
         // These read the messages of other programs.
         "agent/engines/src/libvirt.rs",
         "agent/helper/src/mount_errors.rs",
-        "agent/services/src/apply/storage.rs",
-        "agent/services/src/dns_providers/porkbun.rs",
+        "agent/apply/src/storage.rs",
+        "agent/certs/src/dns_providers/porkbun.rs",
         "agent/worker/src/container/engine.rs",
         "agent/worker/src/failover/guard.rs",
         "agent/worker/src/storage/rbd/location.rs",

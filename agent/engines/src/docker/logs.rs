@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use peerage_api::text::url_encoded;
-use peerage_model::logs::{DockerCursor, LINES_MAX, LogPage, LogQuery};
+use peerage_monitor_proto::logs::{DockerCursor, LINES_MAX, LogPage, LogQuery};
 
 use super::{Docker, success_body};
 use crate::discovery::EngineSite;

@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use peerage_api::text::url_encoded;
 use peerage_base::task::spawn;
-use peerage_model::guests::{Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, State};
+use peerage_inventory::{Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, State};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 use peerage_api::text::url_encoded;
-use peerage_model::guests::{Action, DEADLINE_MAX, Health, PowerOrder, PowerOutcome};
+use peerage_inventory::{Action, DEADLINE_MAX, Health, PowerOrder, PowerOutcome};
 use tokio::time::{Instant, timeout};
 
 use super::{ContainerDetails, Docker, success_body};

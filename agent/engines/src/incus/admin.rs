@@ -64,7 +64,7 @@ mod tests {
     use std::sync::mpsc::channel;
     use std::thread;
 
-    use peerage_model::guests::Engine;
+    use peerage_inventory::Engine;
     use tokio::runtime::Builder;
 
     use super::*;

@@ -4,7 +4,7 @@ use hyper::Method;
 use peerage_api::text::url_encoded;
 use peerage_guest::EngineMigration;
 use peerage_guest::vm::{CheckKind, MigrationChecks};
-use peerage_model::guests::Kind;
+use peerage_inventory::Kind;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;

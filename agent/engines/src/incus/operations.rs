@@ -8,8 +8,8 @@ use peerage_guest::vm::MigrationChecks;
 use peerage_guest::vm::container::MOUNT_PREFIX;
 use peerage_guest::vm::snapshot::SnapshotList;
 use peerage_guest::{EngineMigration, EngineSnapshot, GuestError, GuestRef};
-use peerage_model::guests::{PowerOrder, PowerOutcome, is_container_uuid};
-use peerage_model::logs::{GuestLogQuery, LogPage};
+use peerage_inventory::{PowerOrder, PowerOutcome, is_container_uuid};
+use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
 use serde_json::Value;
 
 use super::{

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use peerage_model::guests::mac;
+use peerage_inventory::mac;
 use tokio::time::timeout;
 
 use super::{CLOSE, GET_XML, list_domains, open_connection, open_domain, parse_devices};

@@ -1,6 +1,6 @@
 //! Reads what peerage's worker notes in the metadata of a domain.
 
-use peerage_model::guests::PveDetails;
+use peerage_inventory::PveDetails;
 
 /// The marks of one domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_model::guests::GUESTS_MAX;
+use peerage_inventory::GUESTS_MAX;
 
 use super::{CLOSE, Domain, list_domains, open_connection};
 use crate::discovery::EngineSite;

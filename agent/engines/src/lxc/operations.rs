@@ -4,8 +4,8 @@ use async_trait::async_trait;
 use peerage_guest::console::ConsoleRequest;
 use peerage_guest::host_access::HostAccess;
 use peerage_guest::{GuestError, GuestRef};
-use peerage_model::guests::{PowerOrder, PowerOutcome};
-use peerage_model::logs::{GuestLogQuery, LogPage};
+use peerage_inventory::{PowerOrder, PowerOutcome};
+use peerage_monitor_proto::logs::{GuestLogQuery, LogPage};
 
 use super::apply_power_action;
 use crate::discovery::EngineSite;

@@ -3,7 +3,7 @@
 use peerage_guest::GuestError;
 use peerage_guest::console::{ConsoleAvailability, ConsoleKind, ConsoleRequest, UnsupportedError};
 use peerage_guest::host_access::HostAccess;
-use peerage_model::guests::{Engine, Kind};
+use peerage_inventory::{Engine, Kind};
 
 use super::{kind_of, read_files};
 use crate::discovery::EngineSite;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerage_guest::EngineMigration;
 use peerage_guest::vm::{CheckKind, MigrationChecks};
-use peerage_model::guests::Kind;
+use peerage_inventory::Kind;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::watch;

@@ -15,8 +15,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+pub(super) use operations::PveEngine;
 use peerage_base::blocking::run_isolated;
-use peerage_model::guests::{
+use peerage_inventory::{
     Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PveDetails, mac, machine_id_hash,
 };
 use serde::Deserialize;
@@ -27,8 +28,6 @@ use super::discovery::EngineSite;
 use super::driver::EngineError;
 use super::polled::GuestScanner;
 use super::processes;
-
-pub(super) use operations::PveEngine;
 
 /// `/etc/pve` is a FUSE file system, which hangs with its daemon.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);

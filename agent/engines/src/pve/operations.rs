@@ -6,7 +6,7 @@ use peerage_guest::host_access::HostAccess;
 use peerage_guest::vm::MigrationChecks;
 use peerage_guest::vm::snapshot::SnapshotList;
 use peerage_guest::{EngineMigration, EngineSnapshot, GuestError, GuestRef};
-use peerage_model::guests::{PowerOrder, PowerOutcome};
+use peerage_inventory::{PowerOrder, PowerOutcome};
 
 use super::{console, migration, power, snapshots};
 use crate::discovery::EngineSite;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerage_base::task::spawn_blocking;
-use peerage_model::guests::{Action, Kind, PVE_CONTAINER_PAUSE_REFUSAL, PowerOrder, PowerOutcome};
+use peerage_inventory::{Action, Kind, PVE_CONTAINER_PAUSE_REFUSAL, PowerOrder, PowerOutcome};
 use tokio::time::{Instant, sleep};
 
 use super::kind_of;

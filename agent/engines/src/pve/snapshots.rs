@@ -3,7 +3,7 @@
 
 use peerage_guest::EngineSnapshot;
 use peerage_guest::vm::snapshot::{Snapshot, SnapshotChange, SnapshotList};
-use peerage_model::guests::Kind;
+use peerage_inventory::Kind;
 use percent_encoding::percent_decode_str;
 
 use super::{kind_of, read_files};

@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerage_model::guests::{Kind, State};
+use peerage_inventory::{Kind, State};
 
 use crate::discovery::SOCKETS;
 use crate::processes;

@@ -8,7 +8,7 @@ mod client;
 mod connection;
 mod error;
 mod libvirt;
-mod probe;
+pub(crate) mod probe;
 mod status;
 mod urgency;
 

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use data_encoding::BASE64;
 use peerage_guest::vm::is_ceph_fsid;
-use peerage_model::helper::{Volume, ceph_key};
+use peerage_storage::{Volume, ceph_key};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 

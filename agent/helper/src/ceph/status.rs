@@ -1,6 +1,6 @@
 //! The usage and the health of a pool, from `ceph df` and `ceph health` (Ceph's `health-checks.rst`).
 
-use peerage_model::helper::Usage;
+use peerage_storage::Usage;
 use serde_json::Value;
 
 use super::client::CephClient;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use peerage_base::descriptor::receive_fd;
 use peerage_guest::console::ConsoleRequest;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
-use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX};
+use peerage_helper_proto::{HelperResponse, REPORT_BYTES_MAX};
 use peerage_types::features::Features;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};

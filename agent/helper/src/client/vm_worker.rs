@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use peerage_base::descriptor::receive_with_fd;
 use peerage_guest::GuestError;
 use peerage_guest::vm::{FRAME_BYTES_MAX, VmContext, VmError, VmErrorKind, VmEvent, VmRequest};
-use peerage_model::guests::Kind;
+use peerage_inventory::Kind;
 use tokio::io::{self, AsyncWriteExt as _};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 

@@ -1,6 +1,6 @@
 //! Sets the addresses and routes of peerage's devices, and announces new gateways.
 
-use peerage_model::network::{Cidr, IPV6_MTU_MIN, Link, LinkKind, Plan, small_mtu_problem};
+use peerage_network::{Cidr, IPV6_MTU_MIN, Link, LinkKind, Plan, small_mtu_problem};
 
 use super::observe::{self, Route};
 use super::pass::Pass;

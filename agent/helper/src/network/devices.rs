@@ -1,6 +1,6 @@
 //! Creates, changes and deletes devices.
 
-use peerage_model::network::{HOST_GROUP, Link, LinkKind, Plan, VLAN_TAG_BYTES, VNET_GROUP};
+use peerage_network::{HOST_GROUP, Link, LinkKind, Plan, VLAN_TAG_BYTES, VNET_GROUP};
 
 use super::observe::{self, Device, Host};
 use super::pass::{NO_DOCUMENT, Pass};

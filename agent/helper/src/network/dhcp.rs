@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs, io, thread};
 
-use peerage_model::network::{Leases, Link, Plan, dnsmasq_options, parse_leases};
+use peerage_network::{Leases, Link, Plan, dnsmasq_options, parse_leases};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::pass::{NO_DOCUMENT, Pass};

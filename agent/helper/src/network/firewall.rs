@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use peerage_model::network::{LinkKind, NftTable, Plan, forward_rules, nft_tables};
+use peerage_network::{LinkKind, NftTable, Plan, forward_rules, nft_tables};
 use sha2::{Digest, Sha256};
 
 use super::observe;

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use peerage_model::network::{Link, Plan, guard_table};
+use peerage_network::{Link, Plan, guard_table};
 
 use super::firewall::load_table;
 use super::observe::{self, Device};

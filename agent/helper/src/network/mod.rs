@@ -24,7 +24,7 @@ use std::fs::{self, File};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use peerage_model::network::{NetworkAction, NetworkReport, NetworkRequest, Plan};
+use peerage_network::{NetworkAction, NetworkReport, NetworkRequest, Plan};
 
 use self::pass::{Mode, Pass};
 use super::allowlist::FILE;

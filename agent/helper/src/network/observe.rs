@@ -5,7 +5,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
-use peerage_model::network::{Cidr, HOST_GROUP, LinkName, Plan, VNET_GROUP};
+use peerage_network::{Cidr, HOST_GROUP, LinkName, Plan, VNET_GROUP};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-use peerage_model::network::{LinkName, NetworkReport, Plan};
+use peerage_network::{LinkName, NetworkReport, Plan};
 
 use super::observe::{self, Host};
 use super::state::{self, State};

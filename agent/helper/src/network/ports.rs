@@ -1,6 +1,6 @@
 //! Adds and releases the ports of bridges and bonds.
 
-use peerage_model::network::{Link, LinkKind, LinkName, Plan};
+use peerage_network::{Link, LinkKind, LinkName, Plan};
 
 use super::observe;
 use super::pass::{Mode, NO_DOCUMENT, Pass};

@@ -12,7 +12,7 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use peerage_base::route::route_to;
-use peerage_model::network::{LinkKind, Plan, Probe, ProbeOutcome, vxlan_overhead};
+use peerage_network::{LinkKind, Plan, Probe, ProbeOutcome, vxlan_overhead};
 use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Timeout};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, eth, recv, socket_with};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 
-use peerage_model::network::{Cidr, Element, Link, LinkName, Plan};
+use peerage_network::{Cidr, Element, Link, LinkName, Plan};
 
 use super::observe::{Device, Host, Route};
 use super::pass::Pass;

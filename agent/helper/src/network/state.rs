@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use peerage_base::atomic_file::Replacement;
-use peerage_model::network::{Cidr, LinkName, Plan, nft_tables};
+use peerage_network::{Cidr, LinkName, Plan, nft_tables};
 use serde::{Deserialize, Serialize};
 
 const PLAN_FILE: &str = "plan.json";

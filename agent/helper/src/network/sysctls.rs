@@ -1,6 +1,6 @@
 //! The kernel parameters of bridges and gateways (`ip-sysctl.rst`).
 
-use peerage_model::network::{Link, LinkKind};
+use peerage_network::{Link, LinkKind};
 
 use super::observe;
 use super::pass::Pass;

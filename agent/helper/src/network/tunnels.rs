@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use peerage_base::route::route_to;
-use peerage_model::network::{ETHERNET_MTU, Link, LinkKind, vxlan_overhead};
+use peerage_network::{ETHERNET_MTU, Link, LinkKind, vxlan_overhead};
 
 use super::observe::{self, Host};
 use super::pass::Pass;

@@ -6,7 +6,7 @@ use peerage_base::descriptor::send_fd;
 use peerage_base::task::spawn_blocking;
 use peerage_engines::OutputSink;
 use peerage_guest::{EngineMigration, EngineSnapshot, GuestError, GuestOperation, GuestOutcome};
-use peerage_model::guests::{Action, Source};
+use peerage_inventory::{Action, Source};
 use peerage_types::features::Features;
 use tokio::net::UnixStream;
 use tokio::process::Child;

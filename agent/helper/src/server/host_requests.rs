@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::time::timeout;
 
 use peerage_engines::{EngineError, read_guest_log, read_journal};
-use peerage_model::helper::{BackupUpload, HostRequest, HostResponse, Layout, Storage, Volume};
-use peerage_model::logs::LogPage;
-use peerage_model::updates::{UPGRADE, UpdateReport};
+use peerage_helper_proto::{BackupUpload, HostRequest, HostResponse};
+use peerage_monitor_proto::logs::LogPage;
+use peerage_rollout_proto::updates::{UPGRADE, UpdateReport};
+use peerage_storage::{Layout, Storage, Volume};
 use tokio::net::UnixStream;
+use tokio::time::timeout;
 
 use super::{HelperServer, has_hung_up, respond};
 use crate::allowlist::Allowlist;
@@ -21,8 +22,9 @@ use crate::pool_records::reconcile_pool;
 use crate::unconfined::HostTask;
 use crate::updates::{DefaultCommand, PackageJob, refresh_record_path};
 use crate::vms::has_frozen_vm;
-use crate::{AllowlistEditor, Capability};
-use crate::{backups, boot_volumes, ceph, job, network, seen_mounts, updates};
+use crate::{
+    AllowlistEditor, Capability, backups, boot_volumes, ceph, job, network, seen_mounts, updates,
+};
 
 const LOG_TIMEOUT: Duration = Duration::from_secs(8);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use peerage_model::helper::{DnsChange, Request};
+use peerage_helper_proto::{DnsChange, Request};
 
 use super::{TestHelper, assert_refused};
 

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use futures_util::future::join_all;
-use peerage_model::helper::{CertFiles, Request};
+use peerage_helper_proto::{CertFiles, Request};
 
 use super::{TestHelper, assert_refused};
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerage_base::process::{RunError, Runner};
-use peerage_model::updates::{
+use peerage_rollout_proto::updates::{
     Transaction, UPGRADE, UPGRADE_PEERAGE, parse_apt_simulation, parse_dnf_check_update,
 };
 

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use peerage_base::blocking::run_isolated;
 use peerage_base::process::Runner;
-use peerage_model::updates::{Transaction, UpdateReport};
+use peerage_rollout_proto::updates::{Transaction, UpdateReport};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::manager::{DefaultCommand, PackageManager};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use peerage_model::updates::removals_error;
+use peerage_rollout_proto::updates::removals_error;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

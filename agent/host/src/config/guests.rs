@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use figment::value::Value;
-use peerage_model::guests::Engine;
+use peerage_inventory::Engine;
 
 /// The value that disables one engine or all engines.
 const OFF: &str = "off";

@@ -16,6 +16,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+pub use address::{Listen, WebListen};
 use figment::Figment;
 use figment::value::Value;
 use ipnet::IpNet;
@@ -23,14 +24,12 @@ use layers::DEFAULTS;
 use links::RawLink;
 use peerage_api::SOCKET_PATH_BYTES_MAX;
 use peerage_cluster::roster::{NameError, NodeName};
-use peerage_model::guests::Engine;
+use peerage_inventory::Engine;
 use peerage_swim::overlay::{ACTIVE_VIEW_MAX, ACTIVE_VIEW_MIN};
 use peerage_types::links::Link;
 use peerage_types::redact::redact;
 use serde::Deserialize;
 use tower_http::csrf::CsrfLayer;
-
-pub use address::{Listen, WebListen};
 
 /// The default configuration file, which need not exist.
 pub const FILE: &str = "/etc/peerage/peerage.toml";

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use peerage_model::network::{HOST_GROUP, VNET_GROUP};
+use peerage_network::{HOST_GROUP, VNET_GROUP};
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{

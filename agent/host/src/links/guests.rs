@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use peerage_model::network::VNET_GROUP;
+use peerage_network::VNET_GROUP;
 
 use super::devices::{Device, query_devices};
 

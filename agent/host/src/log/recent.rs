@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use peerage_model::logs::{LogLine, LogPage, LogQuery};
+use peerage_monitor_proto::logs::{LogLine, LogPage, LogQuery};
 use peerage_types::redact::redact;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::FormatFields;

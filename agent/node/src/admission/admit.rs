@@ -7,6 +7,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use peerage_access_proto::succession::replacement_edits;
+use peerage_backups::jobs::retarget_edits;
 use peerage_base::log_throttle::KeyedLogThrottle;
 use peerage_base::resolver::Resolver;
 use peerage_cluster::admission::exchange::{JoinerFrame, MemberFrame, join_batch_delay};
@@ -18,7 +20,6 @@ use peerage_crdt::sync::{ProvenVector, chunks, watermark_fragments};
 use peerage_crdt::{Actor, Replica, ReplicaSnapshot};
 use peerage_host::clock::Clock;
 use peerage_mesh::{PendingJoin, widen_window_for_snapshot};
-use peerage_model::succession::{replacement_edits, retarget_edits};
 use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
 use quinn::{Connection, RecvStream, SendStream};

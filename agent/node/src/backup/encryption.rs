@@ -4,8 +4,8 @@
 use std::fs::File;
 use std::io::{self, BufWriter};
 
+use peerage_access_proto::Access;
 use peerage_base::age;
-use peerage_model::access::Access;
 use peerage_store as store;
 use peerage_types::identity::Keypair;
 

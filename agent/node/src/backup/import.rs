@@ -2,10 +2,10 @@
 
 use std::slice;
 
+use peerage_access_proto::AuditStamp;
 use peerage_crdt::{
     COMMIT_BYTES_MAX, DOCUMENT_BYTES_MAX, Edit, Outputs, Path, Replica, WriteError,
 };
-use peerage_model::access::AuditStamp;
 use peerage_types::time::Now;
 
 use super::{Backup, ClusterRestorePlan};

@@ -13,17 +13,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use encryption::encrypt;
+pub(crate) use import::Import;
+use peerage_access_proto::Access;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Replica, SignedChange};
-use peerage_model::access::Access;
+pub use peerage_store::BackupReadError;
 use peerage_store::{self as store, RecoveredCluster, RecoveredState};
 use peerage_types::identity::Keypair;
 use peerage_types::time::Now;
-
-pub use peerage_store::BackupReadError;
-
-pub(crate) use encryption::encrypt;
-pub(crate) use import::Import;
 pub use restore::ClusterRestorePlan;
 
 /// A parsed and verified backup.

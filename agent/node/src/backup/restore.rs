@@ -1,13 +1,12 @@
 //! Restores a backup into a new cluster.
 
+use peerage_access_proto::{Access, AuditStamp, approval, succession};
+use peerage_backups::jobs::BackupJob;
+use peerage_backups::schedule::BackupSchedule;
 use peerage_cluster::roster::{Roster, is_same_name};
 use peerage_crdt::{Document, Edit, Path};
-use peerage_model::access::{Access, AuditStamp};
-use peerage_model::backup_schedule::BackupSchedule;
-use peerage_model::guests::record_keys;
-use peerage_model::settings::documents_with_nodes;
-use peerage_model::vm_backups::BackupJob;
-use peerage_model::{approval, network, succession};
+use peerage_inventory::record_keys;
+use peerage_settings::documents_with_nodes;
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 
@@ -47,7 +46,7 @@ impl Backup {
         let takes_place = |node: &NodeId| (Some(*node) == old_member).then_some(me);
         let access = Access::plan_restore(&self.access, &self.roster, takes_place, audit_stamp);
         let mut edits = Vec::from_iter(
-            ["", network::RECORDS, record_keys::RECORDS]
+            ["", peerage_network::RECORDS, record_keys::RECORDS]
                 .into_iter()
                 .flat_map(|prefix| self.replica.documents(prefix))
                 .map(to_edit)
@@ -84,8 +83,16 @@ impl Backup {
         for (id, job) in &jobs {
             let mut job = BackupJob { enabled: false, requested_ms: 0, ..job.clone() };
             if let Some(old) = old_member {
-                job = succession::retarget_job(job, &old.to_string(), &me.to_string());
-                job = succession::retarget_job(job, &self.roster.name_of(&old), name);
+                job = peerage_backups::jobs::retarget::retarget_job(
+                    job,
+                    &old.to_string(),
+                    &me.to_string(),
+                );
+                job = peerage_backups::jobs::retarget::retarget_job(
+                    job,
+                    &self.roster.name_of(&old),
+                    name,
+                );
             }
             edits.push(job.edit(id));
         }

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
+use peerage_access_proto::{Access, REALM_RECORDS, Subject};
+use peerage_certs_proto::{Source, StoredCertificate};
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::{Edit, Field, Path, Replica};
-use peerage_model::access::{Access, REALM_RECORDS, Subject};
-use peerage_model::certs::{Source, StoredCertificate};
-use peerage_model::guests::record_keys;
+use peerage_inventory::record_keys;
 use peerage_types::hash::sha256;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;

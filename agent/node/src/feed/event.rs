@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use peerage_access_proto::Access;
 use peerage_cluster::roster::{MembershipStamp, Roster, RosterEvent};
 use peerage_crdt::{Path, SignedChange};
-use peerage_model::access::Access;
 use peerage_swim::liveness::{LivenessEvent, RecoveryKind, State, StateReason};
 use peerage_types::id::NodeId;
 use peerage_types::redact::redact;

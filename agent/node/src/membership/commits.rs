@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use peerage_access_proto::{Access, approval};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::SignedChange;
 use peerage_host::clock::Clock;
-use peerage_model::access::Access;
-use peerage_model::approval;
 use tokio::sync::{Notify, watch};
 
 use super::outbound::MeshOutbox;

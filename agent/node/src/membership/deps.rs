@@ -7,7 +7,7 @@ use peerage_crdt::{Replica, SignedChange};
 use peerage_host::clock::Clock;
 use peerage_host::links::NetworkStateFn;
 use peerage_mesh::Mesh;
-use peerage_model::node_meta::NodeMeta;
+use peerage_monitor_proto::node_meta::NodeMeta;
 use peerage_types::address::Address;
 use peerage_types::features::Features;
 use peerage_types::identity::Keypair;

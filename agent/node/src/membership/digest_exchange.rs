@@ -10,7 +10,7 @@ use data_encoding::HEXLOWER;
 use peerage_cluster::wire::StreamKind;
 use peerage_crdt::sync_trigger::{DigestMismatches, SyncTarget};
 use peerage_mesh::{Mesh, Message};
-use peerage_model::node_meta::ChangeCount;
+use peerage_monitor_proto::node_meta::ChangeCount;
 use peerage_types::id::NodeId;
 use rand::seq::IndexedRandom;
 use tokio::sync::{Semaphore, watch};

@@ -40,39 +40,37 @@ mod tasks;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clock_skew::ClockSkewStatus;
+pub use deps::MembershipDeps;
+pub use end::MembershipEnd;
+pub use events::EventSink;
+pub use gc::GcCoordinator;
+use hello::HelloState;
+pub use inbound::{Inbound, SharedReceiver};
+pub use isolation::IsolationDetector;
+pub use lag::LagTracker;
+use liveness::LivenessHandle;
+pub use members::Members;
+use node_meta::NodeMetaHandle;
+use notices::MEMBER_NOTICE_KINDS;
+pub use notices::{name_clash, pending_removal_notice};
+pub use notify_removed::RemovalNotifier;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::wire::Hello;
+use peerage_inventory::Labels;
 use peerage_mesh::Mesh;
-use peerage_model::guests::Labels;
 use peerage_types::features::Feature;
 use peerage_types::id::{DataCenterId, NodeId};
+pub use rejections::{MembershipRejectionReason, MembershipRejections, RejectionReport};
+pub use sessions::Sessions;
+pub use stalls::describe_black_hole;
+pub use start::MembershipStartup;
+use tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 
 use crate::admission::PendingAdmissions;
 use crate::notices::Notices;
 use crate::replica::ReplicaHandle;
-
-pub use deps::MembershipDeps;
-pub use end::MembershipEnd;
-pub use events::EventSink;
-pub use gc::GcCoordinator;
-pub use inbound::{Inbound, SharedReceiver};
-pub use isolation::IsolationDetector;
-pub use lag::LagTracker;
-pub use members::Members;
-pub use notices::{name_clash, pending_removal_notice};
-pub use notify_removed::RemovalNotifier;
-pub use rejections::{MembershipRejectionReason, MembershipRejections, RejectionReport};
-pub use sessions::Sessions;
-pub use stalls::describe_black_hole;
-pub use start::MembershipStartup;
-
-use clock_skew::ClockSkewStatus;
-use hello::HelloState;
-use liveness::LivenessHandle;
-use node_meta::NodeMetaHandle;
-use notices::MEMBER_NOTICE_KINDS;
-use tasks::Tasks;
 
 /// Timeout for pushing the last writes at shutdown.
 const FLUSH_MAX: Duration = Duration::from_millis(250);

@@ -5,13 +5,13 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use peerage_access_proto::AuditStamp;
 use peerage_api::backup::BackupContents;
 use peerage_base::age;
 use peerage_base::task::spawn_blocking;
 use peerage_cluster::roster::{Roster, datacenter_name, datacenter_path, member_path};
 use peerage_crdt::{Actor, Replica};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::AuditStamp;
 use peerage_store::{
     RecoveredState, Upload, Write, backup_upload_dir, forget_received, keep_received,
 };

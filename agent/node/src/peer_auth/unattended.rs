@@ -11,7 +11,7 @@ use std::time::Duration;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_cluster::roster::NodeName;
 use peerage_host::config::JoinSource;
-use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_types::backoff::Backoff;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use peerage_types::redact::redact;

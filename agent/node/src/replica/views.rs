@@ -7,13 +7,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use peerage_access_proto::{Access, approval};
+use peerage_certs_proto::Catalog;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{Epochs, is_epoch};
 use peerage_crdt::{Path, Replica};
-use peerage_model::access::Access;
-use peerage_model::approval;
-use peerage_model::certs::Catalog;
-use peerage_model::guests::{Labels, PveHosts};
+use peerage_inventory::{Labels, PveHosts};
 
 /// A value derived from documents.
 pub trait View: PartialEq + Sized {

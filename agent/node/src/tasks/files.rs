@@ -4,13 +4,12 @@
 //! flood of one cannot push out another. Running tasks are in the file `running`: those that it has
 //! at a start were interrupted, unless they have a checkpoint.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use peerage_base::atomic_file::Replacement;
-use peerage_model::tasks::{TaskEntry, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskEntry, TaskStatus};
 
 use super::segments::{Segments, scan};
 use super::{Retention, StoredEvent};

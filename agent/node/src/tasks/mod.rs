@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use peerage_base::task::{spawn, spawn_blocking};
 use peerage_host::clock::Clock;
-use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
 use peerage_types::time::is_in_future;
 pub use running::RunningTask;

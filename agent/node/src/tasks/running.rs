@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use peerage_model::tasks::{TaskEntry, TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskEntry, TaskRecord, TaskStatus};
 
 use super::{TaskLog, lock};
 

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use peerage_access_proto::Caller;
 use peerage_api::alerts::{AcknowledgeAlert, Alert, AlertKind, ListAlerts};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::Caller;
 
 use super::{Agent, Serve, Target};
 

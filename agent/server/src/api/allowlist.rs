@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::allowlist::{AllowlistVerdict, CheckAllowlist};
 use peerage_crdt::Path;
-use peerage_model::access::Caller;
-use peerage_model::helper::HostRequest;
+use peerage_helper_proto::HostRequest;
 use tokio::time::timeout;
 
 use super::failure::bad_name_error;

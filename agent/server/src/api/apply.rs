@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use peerage_access_proto::Caller;
 use peerage_api::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::settings::{Document, WrittenChange};
 use peerage_api::{ApiError, ApiResult, WaitOutcome};
+use peerage_apply::HostUnderlay;
 use peerage_crdt::{Edit, EditOutcome, Path, Replica, SignedChange};
-use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::{Edits, Views, WriteFailure};
-use peerage_services::apply::HostUnderlay;
 use peerage_types::sealing::is_sealed;
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};

@@ -1,13 +1,12 @@
 //! Handlers that report the apply status of a document on each node, and that test notification and
 //! metric targets.
 
+use peerage_access_proto::{Caller, approval};
 use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::path::PATH_BYTES_MAX;
 use peerage_crdt::{Document, Path, Replica};
-use peerage_model::access::Caller;
-use peerage_model::approval;
-use peerage_model::settings::{Section, TYPE};
+use peerage_settings::{Section, TYPE};
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::redaction::HIDDEN;

@@ -1,13 +1,13 @@
 //! Handlers that list and approve pending secret destinations. A secret is not sent to a
-//! destination until that is approved (`peerage_model::approval`).
+//! destination until that is approved (`peerage_access_proto::approval`).
 
+use peerage_access_proto::approval::Pending;
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
 use peerage_api::settings::WriteOutcome;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_certs_proto::{CERTS, Entry, Slot};
 use peerage_crdt::{Path, Replica, WriteError};
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::approval::Pending;
-use peerage_model::certs::{CERTS, Entry, Slot};
 use peerage_node::replica::{Views, WriteFailure};
 use tokio::sync::oneshot;
 

@@ -1,5 +1,6 @@
 //! The audit log of one node, based on the changes that it signed. Lists and reverts those changes.
 
+use peerage_access_proto::{Access, Caller, Privilege, REALM_RECORDS, Resource, Subject, approval};
 use peerage_api::audit::{
     AuditEntry, AuditEntryKind, ListAuditEntries, NodeRevertOutcome, RevertNodeChanges,
 };
@@ -10,8 +11,6 @@ use peerage_cluster::roster::{
 };
 use peerage_crdt::{AuditScope, Edit, Path, Replica, SignedChange, UndoPlan};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Access, Caller, Privilege, REALM_RECORDS, Resource, Subject};
-use peerage_model::approval;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::{InviteId, NodeId};
 

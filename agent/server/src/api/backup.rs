@@ -3,11 +3,11 @@
 use std::fs::File;
 
 use data_encoding::BASE64;
+use peerage_access_proto::{Caller, Privilege, Rank, is_allowed_everywhere};
 use peerage_api::backup::{
     BackupSent, MakeBackup, MakeEncryptedBackup, PART_BYTES_MAX, Restore, Restored, SendBackup,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode, Named};
-use peerage_model::access::{Caller, Privilege, Rank, is_allowed_everywhere};
 use peerage_node::node::NodeError;
 
 use super::agent::run_to_completion;

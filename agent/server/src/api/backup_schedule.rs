@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use peerage_access_proto::{Caller, Privilege};
 use peerage_api::backup_schedule::{
     GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule, StoredBackup,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
+use peerage_backups::schedule::{BackupSchedule, BackupStorage, LastBackup};
 use peerage_base::age;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Caller, Privilege};
-use peerage_model::backup_schedule::{BackupSchedule, BackupStorage, LastBackup};
 use peerage_node::replica::{Edits, Views};
 use peerage_types::notice::NoticeTopic;
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
+use peerage_access_proto::{CallHead, Caller, Forwarded};
 use peerage_api::encoding::{EncodedRequest, encode_error};
 use peerage_api::members::MemberState;
 use peerage_api::{
@@ -18,9 +19,8 @@ use peerage_api::{
 };
 use peerage_base::http::HttpConnection;
 use peerage_cluster::wire::{StreamCode, StreamKind};
+use peerage_inventory::Engine;
 use peerage_mesh::{FrameError, Mesh, Session, read_frame, write_frame};
-use peerage_model::access::{CallHead, Caller, Forwarded};
-use peerage_model::guests::Engine;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::NodeId;
 use quinn::{RecvStream, SendStream};

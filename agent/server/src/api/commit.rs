@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use peerage_access_proto::Policy;
 use peerage_api::settings::WriteOutcome;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Span, Wait, WaitOutcome};
 use peerage_cluster::roster::{Member, Roster};
 use peerage_crdt::{EditOutcome, Replica};
-use peerage_model::access::Policy;
 use peerage_node::membership::{Members, describe_black_hole};
 use peerage_node::node::Node;
 use peerage_node::replica::{AcknowledgedWrite, Edits, TransactionError, Views};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use peerage_access_proto::Caller;
 use peerage_api::commit_confirm::ConfirmTrial;
 use peerage_api::settings::{Fields, WriteOutcome, WrittenChange};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt as replica;
 use peerage_crdt::{Field, Path, Replica, SignedChange};
-use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
 

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Privilege, Requirement, Resource};
 use peerage_api::consoles::{
     ConsoleRequest, GuestConsole, ListConsoles, OpenGuestConsole, OpenNodeShell, console_error,
 };
@@ -16,10 +17,9 @@ use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
 use peerage_console::{MessageSocket, RelayEnd, Role, SocketError, Traffic, relay};
 use peerage_helper::ConsoleTarget;
 use peerage_host::config::WEB_LIBRARIES;
+use peerage_inventory::{Engine, GuestKey};
 use peerage_jobs::JobSpec;
-use peerage_model::access::{Caller, Privilege, Requirement, Resource};
-use peerage_model::guests::{Engine, GuestKey};
-use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
 use tokio::time::{sleep, timeout};
 

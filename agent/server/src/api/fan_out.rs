@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use peerage_access_proto::Caller;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::{ApiError, Listed, Operation, Output, Restricted};
-use peerage_model::access::Caller;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::calls::RemoteOperation;

@@ -1,10 +1,10 @@
 //! Handler that lists the documents which name former members.
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::former_nodes::{FormerNodes, ListFormerNodes};
 use peerage_crdt::Replica;
-use peerage_model::access::Caller;
-use peerage_model::settings::{documents_with_nodes, former_nodes};
+use peerage_settings::{documents_with_nodes, former_nodes};
 
 use super::failure::write_error_to_api;
 use super::{Agent, List, Serve};

@@ -7,7 +7,7 @@ use std::path::Path;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::atomic_file::Replacement;
 use peerage_base::task::spawn_blocking;
-use peerage_model::host_setup::Part;
+use peerage_datacenter::host_setup::Part;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "setup.json";

@@ -9,8 +9,8 @@ use peerage_api::vms::VmHost;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn;
 use peerage_guest::vm::VmContext;
-use peerage_model::guests::Kind;
-use peerage_services::vms::Vms;
+use peerage_inventory::Kind;
+use peerage_vms::Vms;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 

@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Process};
 use peerage_api::host_setup::{HostRegistration, RegisterHost, RegisteredPart, RegistrationAction};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_apply::HostUnderlay;
 use peerage_crdt::Replica;
-use peerage_model::access::{Caller, Process};
-use peerage_model::host_setup::{
+use peerage_datacenter::host_setup::{
     Action, Part, Registrant, Registration, RegistrationError, actor, merge_edits, parse_routes,
 };
 use peerage_node::membership::Membership;
 use peerage_node::replica::{Edits, TransactionError, Views};
-use peerage_services::apply::HostUnderlay;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use peerage_access_proto::Caller;
 use peerage_api::invites::{
     self as api, CreateInvite, CreatedInvite, Inspect, Inspection, Invite, ListInvites,
     RevokeInvite,
@@ -12,7 +13,6 @@ use peerage_cluster::roster::{InviteRecord, Roster, invite_path};
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
 use peerage_host::links::{Origin, OwnLinks, default_route_addresses};
-use peerage_model::access::Caller;
 use peerage_node::membership::Members;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;

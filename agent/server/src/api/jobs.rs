@@ -1,13 +1,13 @@
 //! Handlers that follow and cancel a task. Any node passes them on to the node in the task's ID.
 
+use peerage_access_proto::Caller;
 use peerage_api::jobs::{CancelTask, FollowTask, TaskCancellation};
 use peerage_api::members::Member;
 use peerage_api::migration::MigrationResult;
 use peerage_api::tasks::Task;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_jobs::CancelError;
-use peerage_model::access::Caller;
-use peerage_model::tasks::{JobState, TaskEntry, TaskStatus};
+use peerage_monitor_proto::tasks::{JobState, TaskEntry, TaskStatus};
 use peerage_types::id::NodeId;
 use serde::Deserialize as _;
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_access_proto::{Caller, Resource, decide};
 use peerage_api::links::{
     ConfirmLinks, GetLinks, GetNodeLinks, Links, ListReach, OwnLink, PeerLinks, Reach, Reached,
     RequestedLink, ResetLinks, SetLinks,
@@ -14,7 +15,6 @@ use peerage_api::{ApiError, ApiResult, ErrorCode, Operation};
 use peerage_host::clock::rfc3339;
 use peerage_host::links::{LinksError, LinksHandle, Origin};
 use peerage_mesh::PeerStatus;
-use peerage_model::access::{Caller, Resource, decide};
 use peerage_node::node::Node;
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;

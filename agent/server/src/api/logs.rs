@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Privilege};
 use peerage_api::logs::{GetAgentLog, GetGuestLog};
 use peerage_api::{ApiError, ApiResult, ErrorCode, JsonResponse, Operation, Since};
+use peerage_helper_proto::{HostRequest, HostResponse};
 use peerage_host::log;
-use peerage_model::access::{Caller, Privilege};
-use peerage_model::guests::GuestKey;
-use peerage_model::helper::{HostRequest, HostResponse};
-use peerage_model::logs::{LINES_MAX, LogLine, LogPage, LogQuery};
+use peerage_inventory::GuestKey;
+use peerage_monitor_proto::logs::{LINES_MAX, LogLine, LogPage, LogQuery};
 use peerage_types::redact::redact;
 use tokio::time::timeout;
 

@@ -4,15 +4,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberState, relayed_path};
 use peerage_api::node::MemberCounts;
 use peerage_cluster::roster::{self, MembershipState, Roster};
 use peerage_host::clock::rfc3339;
+use peerage_inventory::Labels;
 use peerage_mesh::{Path, PeerStatus};
-use peerage_model::access::Caller;
-use peerage_model::guests::Labels;
-use peerage_model::node_meta::NodeMeta;
+use peerage_monitor_proto::node_meta::NodeMeta;
 use peerage_node::feed::reason;
 use peerage_node::membership::clock_skew::member_warning;
 use peerage_node::membership::liveness::MemberStatuses;

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::migration::{
     ListMigrations, MigrateGuest, MigrationCandidate, MigrationList, MigrationTask,
     ResolveMigration, ResolvedMigration, explain_no_target,
 };
 use peerage_api::vms::vm_resource;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::guests::{Engine, GuestKey};
-use peerage_services::vms::{MigrationOrder, Search};
+use peerage_inventory::{Engine, GuestKey};
 use peerage_types::id::NodeId;
+use peerage_vms::{MigrationOrder, Search};
 
 use super::agent::run_to_completion;
 use super::failure::require_membership;

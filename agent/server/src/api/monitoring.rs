@@ -6,10 +6,10 @@ use std::time::Duration;
 use peerage_api::ApiResult;
 use peerage_api::members::Member;
 use peerage_api::node::Status;
+use peerage_apply::{ConsumerCounts, MirrorCounts, NotifyCounts};
+use peerage_guests::PowerCounts;
+use peerage_inventory::Inventory;
 use peerage_mesh::Totals;
-use peerage_model::guests::Inventory;
-use peerage_services::apply::{ConsumerCounts, MirrorCounts, NotifyCounts};
-use peerage_services::guests::PowerCounts;
 use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
 

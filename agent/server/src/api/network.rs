@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::network::{
     AttachedGuests, Interface, LinkState, ListAttachedGuests, ListInterfaces,
 };
@@ -10,8 +11,7 @@ use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::task::spawn_blocking;
 use peerage_crdt::{Path, Replica};
 use peerage_host::links::{Device, learned_macs, list_devices};
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::network::{Host, SECTION, guest_bridges, read_documents};
+use peerage_network::{Host, SECTION, guest_bridges, read_documents};
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::rights::authorize;

@@ -1,9 +1,9 @@
 //! Adds the records that fix a vnet's MTU and address family to the write that creates the vnet.
 
+use peerage_apply::HostUnderlay;
 use peerage_crdt::Replica;
-use peerage_model::network::{Documents, SECTION, record_edits};
+use peerage_network::{Documents, SECTION, record_edits};
 use peerage_node::replica::{Edits, Views};
-use peerage_services::apply::HostUnderlay;
 
 use super::validation::fields_after_edit;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Path, Replica};
-use peerage_model::network::{Documents, SECTION, find_conflicts};
+use peerage_network::{Documents, SECTION, find_conflicts};
 use serde_json::Value;
 
 use super::VisibilityFilter;

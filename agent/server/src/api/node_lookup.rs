@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use peerage_access_proto::{Caller, Privilege, PrivilegeArea, Resource, decide};
 use peerage_api::members::MemberState;
 use peerage_api::target::Target;
 use peerage_cluster::roster::member_path;
 use peerage_crdt::{Field, Replica};
-use peerage_model::access::{Caller, Privilege, PrivilegeArea, Resource, decide};
-use peerage_model::guests::Guest;
+use peerage_inventory::Guest;
 
 use super::Agent;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerage_api::settings::Fields;
 use peerage_crdt::{Path, Replica};
-use peerage_model::settings::effective_fields;
+use peerage_settings::effective_fields;
 use tokio::time::timeout;
 
 use super::Agent;

@@ -1,9 +1,9 @@
 //! Quota usage of the settings on this node, and compaction.
 
+use peerage_access_proto::Caller;
 use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::Replica;
-use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_node::replica::ReplicaHandle;
 

@@ -1,7 +1,7 @@
 //! Passes an administrator's changes under `trust/` on to the realms.
 
+use peerage_access_proto::{Privilege, Resource};
 use peerage_crdt::{Edit, Path, Replica};
-use peerage_model::access::{Privilege, Resource};
 use peerage_node::replica::Edits;
 use serde_json::Value;
 

@@ -3,10 +3,10 @@
 //! [`VisibilityFilter::is_visible`] filters whole items. This module covers everything else that can reveal a path
 //! which the caller did not supply: errors, dry runs, notices and their events.
 
+use peerage_access_proto::{Privilege, Resource, decide, is_allowed_everywhere};
 use peerage_api::audit::{LostField, RevertedDocument};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Field, Path, WriteError};
-use peerage_model::access::{Privilege, Resource, decide, is_allowed_everywhere};
 use peerage_node::replica::WriteFailure;
 use peerage_types::notice::{NoticeTopic, SharedNotice};
 

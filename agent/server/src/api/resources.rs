@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use peerage_access_proto::Caller;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::resources::{
     GetClusterHistory, GetGuestHistory, GetHost, GetNodeHistory, GetStorageHistory, Host,
@@ -11,10 +12,9 @@ use peerage_api::resources::{
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode, JsonResponse, Operation, Output};
 use peerage_base::task::spawn;
-use peerage_model::access::Caller;
-use peerage_model::guests::GuestKey;
-use peerage_model::resources::{Figure, Figures, FileSystem, Record};
-use peerage_services::resources::{Measurement, Subject};
+use peerage_inventory::GuestKey;
+use peerage_monitor::resources::{Measurement, Subject};
+use peerage_monitor_proto::resources::{Figure, Figures, FileSystem, Record};
 use tokio::time::timeout;
 
 use super::calls::RemoteOperation;

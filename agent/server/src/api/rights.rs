@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use peerage_api::{ApiError, ErrorCode, Operation, Restricted};
-use peerage_model::access::{
+use peerage_access_proto::{
     Caller, Decision, Forwarded, Policy, Privilege, Requirement, Resource, decide,
 };
+use peerage_api::{ApiError, ErrorCode, Operation, Restricted};
 use peerage_types::id::NodeId;
 
 /// Checks that the caller has a privilege.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_access_proto::{Caller, approval};
 use peerage_api::rollback::{
     RevertSettings, RollbackOutcome, Verified, VerifyHistory, WrongChange,
 };
@@ -13,8 +14,6 @@ use peerage_crdt::{
     SignedChange, TrialMode, take_one_commit,
 };
 use peerage_host::clock::rfc3339;
-use peerage_model::access::Caller;
-use peerage_model::approval;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::NodeId;
 

@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::members::{
     AcceptMember, Accepted, MemberState, RemoveMember, Removed, RenameMember, Renamed,
 };
 use peerage_api::node::{RenameDataCenter, RenamedDataCenter};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Named};
+use peerage_backups::jobs::retarget_edits;
 use peerage_cluster::roster::{
     self, Member, MembershipState, NodeName, Roster, datacenter_name, datacenter_path, member_path,
 };
 use peerage_crdt::Replica;
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::succession::retarget_edits;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
 use peerage_types::id::NodeId;

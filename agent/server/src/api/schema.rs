@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use peerage_access_proto::Caller;
 use peerage_api::schema::{ListSections, SectionInfo};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::Caller;
-use peerage_model::settings::{SECTIONS, Section};
+use peerage_settings::{SECTIONS, Section};
 use serde_json::json;
 
 use super::{Agent, List, Serve};

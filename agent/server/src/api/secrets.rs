@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_access_proto::approval::{Author, DeniedError, Secret, approval_record_edits};
+use peerage_access_proto::{Caller, Privilege, Resource, Subject};
 use peerage_api::secrets::{ExposedSecret, ListExposed, USER_PATH_PREFIX};
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{self, DecryptError, Sealer, SecretExposure};
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
-use peerage_model::access::{Caller, Privilege, Resource, Subject};
-use peerage_model::approval::{Author, DeniedError, Secret, approval_record_edits};
-use peerage_model::settings::{self, Section};
-use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_node::feed::FeedEvent;
 use peerage_node::replica::Edits;
+use peerage_settings::Section;
 use peerage_types::redact::split_proxy_password;
 use peerage_types::sealing::is_sealed;
 use serde_json::{Value, json};
@@ -99,7 +99,7 @@ fn is_secret(
     has_any_secrets: bool,
 ) -> bool {
     match Section::of(path.as_str()) {
-        Some(_) => settings::is_secret(path.as_str(), field.as_str()),
+        Some(_) => peerage_settings::is_secret(path.as_str(), field.as_str()),
         None => {
             let mut history =
                 document.filter(|_| has_any_secrets).into_iter().flat_map(Document::history);

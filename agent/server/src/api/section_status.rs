@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_access_proto::Caller;
 use peerage_api::apply_status::Use;
 use peerage_api::section_status::{
     DocumentOnNode, DocumentState, DocumentStatus, ListSectionStatus,
@@ -9,9 +10,7 @@ use peerage_api::section_status::{
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Path, Replica};
-use peerage_model::access::Caller;
-use peerage_model::network;
-use peerage_model::settings::{Section, TYPE, effective_fields};
+use peerage_settings::{Section, TYPE, effective_fields};
 use serde_json::Value;
 
 use super::apply_status::{STORED_ONLY, redact_hidden_documents};
@@ -50,8 +49,8 @@ impl Serve<ListSectionStatus> for Agent {
                 )
             }));
             if section.name == "network" {
-                let all = network::read_documents(replica, &members);
-                let nodes = network::nodes_by_document(&all);
+                let all = peerage_network::read_documents(replica, &members);
+                let nodes = peerage_network::nodes_by_document(&all);
                 documents
                     .iter_mut()
                     .for_each(|(path, _, fields)| inherit_scope(path, fields, &nodes, section));

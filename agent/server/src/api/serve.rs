@@ -5,11 +5,11 @@ use std::future::Future;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::events::StreamEntry;
 use peerage_api::{
     ApiResult, JsonResponse, Large, Listed, Operation, Part, Raw, Restricted, Shape, Streamed,
 };
-use peerage_model::access::Caller;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::{Lazy, List};

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::commit_confirm::UnconfirmedChange;
 use peerage_api::settings::{
     Conflict, Document, Edit, FieldMeta, Fields, GetDocument, GetHistory, HistoryEntry,
@@ -11,16 +12,14 @@ use peerage_api::settings::{
     StampedDocument, WriteOutcome, WrittenChange,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
+use peerage_apply::HostUnderlay;
 use peerage_cluster::roster::Roster;
 use peerage_crdt as replica;
 use peerage_crdt::change::INLINE_BYTES_MAX;
 use peerage_crdt::{Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, TrialMode};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::Caller;
-use peerage_model::settings;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
-use peerage_services::apply::HostUnderlay;
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
@@ -157,10 +156,10 @@ pub(super) fn document_to_api(
     let document = replica.document(&path).filter(|document| document.exists());
     let found = document.and_then(|document| {
         let stamp = document.stamp()?.to_string();
-        let in_force = settings::last_valid_state(&path, document);
+        let in_force = peerage_settings::last_valid_state(&path, document);
         let mut wrong = validation::dangling_references(replica, &path, document);
         wrong.extend(
-            settings::validate_by_custom_schema(replica, &path, document)
+            peerage_settings::validate_by_custom_schema(replica, &path, document)
                 .iter()
                 .map(ToString::to_string),
         );
@@ -610,7 +609,7 @@ fn edit_to_api(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
         value: change
             .set
             .get(field)
-            .map(|v| settings::display_value(&change.path, field, v, roster)),
+            .map(|v| peerage_settings::display_value(&change.path, field, v, roster)),
         writer: roster.name_of(&change.dot.writer.node),
         actor: change.actor.who.clone(),
         at: rfc3339(change.at.wall_ms()),
@@ -710,7 +709,7 @@ pub(super) fn fields_to_api<'f>(
     let fields = fields.into_iter();
     fields
         .map(|(field, value)| {
-            (field.to_string(), settings::display_value(path, field, value, roster))
+            (field.to_string(), peerage_settings::display_value(path, field, value, roster))
         })
         .collect()
 }

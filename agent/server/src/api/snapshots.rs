@@ -1,12 +1,12 @@
 //! Handlers for the snapshots of guests. The guest's node authorizes each request and runs its job.
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::snapshots::{
     AcceptedJob, AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SnapshotList,
 };
 use peerage_api::{ApiResult, Operation as _};
 use peerage_guest::vm::snapshot::SnapshotChange;
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::guests::GuestKey;
+use peerage_inventory::GuestKey;
 
 use super::{Agent, Serve, Target};
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::node::{
     self as api, CheckJoin, ClockStatus, CreateDataCenter, Created, Departure, GetStatus,
     IdentityReset, Join, JoinCheck, JoinChecks, JoinStep, Joined, Leave, Meet, Notice,
@@ -12,7 +13,6 @@ use peerage_cluster::admission::check::Check;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_crdt::Actor;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::Caller;
 use peerage_node::admission::join::JoinError;
 use peerage_node::admission::steps::Step;
 use peerage_node::node::{self, Node, NodeError, SeedReconnectResult};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::storage::{ListStorage, StorageOnNode, StorageState, StorageStatus};
 use peerage_cluster::roster::{Member, Roster};
 use peerage_crdt::{Document, Path, Replica};
-use peerage_model::access::Caller;
-use peerage_model::settings::{TYPE, applies_to_node, effective_fields};
+use peerage_settings::{TYPE, applies_to_node, effective_fields};
 use peerage_types::id::NodeId;
 
 use super::failure::{require_membership, write_error_to_api};

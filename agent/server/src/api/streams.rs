@@ -5,12 +5,12 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::events::{Event, FollowEvents, StreamEntry, WatchSettings, WatchedChange};
 use peerage_api::{ApiResult, Span};
 use peerage_base::task::spawn;
 use peerage_crdt::SignedChange;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::Caller;
 use peerage_node::feed::{FeedEntry, FeedEvent, FeedMessage, FeedSubscription};
 use peerage_node::node::Node;
 use peerage_node::tasks::StoredEvent;

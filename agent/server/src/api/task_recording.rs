@@ -8,9 +8,9 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use peerage_access_proto::{Caller, Privilege, PrivilegeArea, Requirement, Resource, decide};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, TaskSpec};
-use peerage_model::access::{Caller, Privilege, PrivilegeArea, Requirement, Resource, decide};
-use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_node::tasks::RunningTask;
 use serde::Serialize;
 use serde_json::Value;

@@ -1,9 +1,9 @@
 //! Decides what a caller sees of a task. Some tasks concern more than their subject.
 
-use peerage_model::access::{
+use peerage_access_proto::{
     Caller, Privilege, Requirement, Resource, decide, is_allowed_everywhere,
 };
-use peerage_model::tasks::{TaskEntry, TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskEntry, TaskRecord, TaskStatus};
 
 use super::VisibilityFilter;
 

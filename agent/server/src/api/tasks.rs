@@ -4,12 +4,12 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use peerage_access_proto::{Caller, Privilege, Resource, decide};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Since};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Caller, Privilege, Resource, decide};
-use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -3,9 +3,9 @@
 //! This cannot be part of the transaction, because untrusted templates are compiled in a subprocess.
 
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_apply::find_syntax_error;
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_node::node::Node;
-use peerage_services::apply::find_syntax_error;
 use serde_json::Value;
 
 use super::failure::{require_membership, write_error_to_api};

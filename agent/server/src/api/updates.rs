@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
+use peerage_access_proto::{Caller, Resource};
 use peerage_api::members::Member;
 use peerage_api::updates::{GetUpdates, ListUpdates, NODES_TIMEOUT, NodeUpdates};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
-use peerage_model::access::{Caller, Resource};
-use peerage_model::helper::{HostRequest, HostResponse};
+use peerage_helper_proto::{HostRequest, HostResponse};
 use tokio::time::timeout;
 
 use super::failure::require_membership;

@@ -8,9 +8,9 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
-use peerage_model::settings::{self, FieldProblem, Section, Violation, ViolationKind};
-use peerage_model::validation::{find_problems, usability_problems};
+use peerage_datacenter::validation::{find_problems, usability_problems};
 use peerage_node::replica::Edits;
+use peerage_settings::{FieldProblem, Section, Violation, ViolationKind};
 use peerage_types::id::NodeId;
 use serde_json::Value;
 
@@ -56,7 +56,7 @@ pub(super) fn prepare_edits(
     for (path, _) in of_sections() {
         let before = replica.document(path).map(document_fields).unwrap_or_default();
         let now = borrow_fields(&after[path]);
-        let mut violations = settings::new_violations(path.as_str(), &before, &now);
+        let mut violations = peerage_settings::new_violations(path.as_str(), &before, &now);
         match options.revert {
             RevertScope::None => {}
             RevertScope::OneField => {
@@ -67,7 +67,7 @@ pub(super) fn prepare_edits(
                         unfixed.remove(fault.place.as_str());
                     }
                 }
-                violations = settings::new_violations(path.as_str(), &unfixed, &now);
+                violations = peerage_settings::new_violations(path.as_str(), &unfixed, &now);
                 violations.retain(|fault| !matches!(fault.wrong, ViolationKind::Fixed { .. }));
             }
             RevertScope::Whole => violations.clear(),
@@ -124,14 +124,15 @@ fn referrers_by_path(
     after: &FieldsAfterWrite,
 ) -> BTreeMap<String, BTreeSet<Path>> {
     let mut referrers: BTreeMap<String, BTreeSet<Path>> = BTreeMap::new();
-    let mut note = |path: &Path, fields: &settings::Fields| {
-        for one in settings::references(path.as_str(), fields) {
+    let mut note = |path: &Path, fields: &peerage_settings::Fields| {
+        for one in peerage_settings::references(path.as_str(), fields) {
             referrers.entry(one.path).or_default().insert(path.clone());
         }
     };
-    let names_any =
-        |section: &&Section| settings::SECTIONS.iter().any(|other| section.can_reference(other));
-    for section in settings::SECTIONS.iter().filter(names_any) {
+    let names_any = |section: &&Section| {
+        peerage_settings::SECTIONS.iter().any(|other| section.can_reference(other))
+    };
+    for section in peerage_settings::SECTIONS.iter().filter(names_any) {
         let documents = replica.documents(section.name);
         for (path, document) in documents.filter(|(path, _)| !after.contains_key(*path)) {
             note(path, &document_fields(document));
@@ -149,16 +150,18 @@ fn referrers_by_path(
 /// Returns a violation for each reference that the write adds to a missing document.
 fn missing_references(
     path: &Path,
-    before: &settings::Fields,
-    now: &settings::Fields,
+    before: &peerage_settings::Fields,
+    now: &peerage_settings::Fields,
     replica: &Replica,
     after: &FieldsAfterWrite,
 ) -> Vec<Violation> {
-    let known: Vec<_> =
-        settings::references(path.as_str(), before).into_iter().map(|one| one.path).collect();
-    let is_there = |one: &settings::Reference| {
-        let is_type = |fields: &settings::Fields| {
-            let of_type = fields.get(settings::TYPE).and_then(|name| name.as_str());
+    let known: Vec<_> = peerage_settings::references(path.as_str(), before)
+        .into_iter()
+        .map(|one| one.path)
+        .collect();
+    let is_there = |one: &peerage_settings::Reference| {
+        let is_type = |fields: &peerage_settings::Fields| {
+            let of_type = fields.get(peerage_settings::TYPE).and_then(|name| name.as_str());
             !fields.is_empty()
                 && (one.types.is_empty() || of_type.is_some_and(|name| one.types.contains(&name)))
         };
@@ -170,7 +173,7 @@ fn missing_references(
             }
         }
     };
-    let named = settings::references(path.as_str(), now).into_iter();
+    let named = peerage_settings::references(path.as_str(), now).into_iter();
     let missing = named.filter(|one| !known.contains(&one.path) && !is_there(one));
     missing
         .map(|one| {
@@ -192,7 +195,7 @@ pub(super) fn dangling_references(
 ) -> Vec<String> {
     let violations = missing_references(
         path,
-        &settings::Fields::new(),
+        &peerage_settings::Fields::new(),
         &document_fields(document),
         replica,
         &FieldsAfterWrite::new(),
@@ -203,9 +206,10 @@ pub(super) fn dangling_references(
 /// Validates edits against user-defined schemas, including schemas that the same write sets.
 /// Violations that a document already had are tolerated.
 fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> ApiResult<()> {
-    let is_own = |path: &Path| !path.is_reserved() && settings::may_hold_schema(path.as_str());
+    let is_own =
+        |path: &Path| !path.is_reserved() && peerage_settings::may_hold_schema(path.as_str());
     let own = || edits.iter().filter(|(path, _)| is_own(path));
-    let Ok(field) = Field::named(settings::SCHEMA) else { return Ok(()) };
+    let Ok(field) = Field::named(peerage_settings::SCHEMA) else { return Ok(()) };
     let touches =
         |edit: &Edit| edit.remove || edit.set.contains_key(&field) || edit.unset.contains(&field);
     let holders: BTreeMap<&str, &Edit> =
@@ -219,27 +223,28 @@ fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Ap
                 );
                 return Err(ApiError::new(ErrorCode::BadRequest, message).hint("omit `--secret`"));
             }
-            let violations = settings::schema_violations(schema);
+            let violations = peerage_settings::schema_violations(schema);
             if !violations.is_empty() {
                 return Err(validation_error(path, &violations));
             }
         }
         let stored = |above: &str| replica.document(&above.parse().ok()?);
-        let schema =
-            settings::schemas_above(path.as_str()).find_map(|above| match holders.get(above) {
-                Some(edit) => fields_after_edit(stored(above), edit).remove(settings::SCHEMA),
-                None => stored(above)?.value(settings::SCHEMA).cloned(),
-            });
+        let schema = peerage_settings::schemas_above(path.as_str()).find_map(|above| match holders
+            .get(above)
+        {
+            Some(edit) => fields_after_edit(stored(above), edit).remove(peerage_settings::SCHEMA),
+            None => stored(above)?.value(peerage_settings::SCHEMA).cloned(),
+        });
         let (Some(schema), document) = (schema, replica.document(path)) else { continue };
         let now = fields_after_edit(document, edit);
         if now.is_empty() {
             continue;
         }
-        let mut violations = settings::custom_violations(&schema, &borrow_fields(&now));
+        let mut violations = peerage_settings::custom_violations(&schema, &borrow_fields(&now));
         if let Some(document) = document.filter(|document| document.exists()) {
-            let known = settings::custom_violations(&schema, &document_fields(document));
+            let known = peerage_settings::custom_violations(&schema, &document_fields(document));
             violations.retain(|fault| {
-                settings::is_violation_list_complete(&known) && !known.contains(fault)
+                peerage_settings::is_violation_list_complete(&known) && !known.contains(fault)
             });
         }
         if !violations.is_empty() {
@@ -252,13 +257,13 @@ fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Ap
 /// Returns a violation for each unknown node name that the write adds.
 pub(super) fn unknown_nodes(
     path: &Path,
-    before: &settings::Fields,
-    now: &settings::Fields,
+    before: &peerage_settings::Fields,
+    now: &peerage_settings::Fields,
 ) -> Vec<Violation> {
     let known: BTreeSet<String> =
-        settings::nodes(path.as_str(), before).into_iter().map(|(_, name)| name).collect();
+        peerage_settings::nodes(path.as_str(), before).into_iter().map(|(_, name)| name).collect();
     // Known names have already been replaced with IDs, so any remaining name is unknown.
-    let named = settings::nodes(path.as_str(), now).into_iter();
+    let named = peerage_settings::nodes(path.as_str(), now).into_iter();
     let unknown = named.filter(|(_, id)| id.parse::<NodeId>().is_err() && !known.contains(id));
     unknown
         .map(|(place, name)| Violation {
@@ -273,10 +278,10 @@ pub(super) fn unknown_nodes(
 fn check_usable(
     replica: &Replica,
     path: &Path,
-    before: &settings::Fields,
-    now: &settings::Fields,
+    before: &peerage_settings::Fields,
+    now: &peerage_settings::Fields,
 ) -> ApiResult<()> {
-    let problems_of = |fields: &settings::Fields| {
+    let problems_of = |fields: &peerage_settings::Fields| {
         // The placeholders of a webhook need the names of its secrets, but not their values.
         let opened = fields
             .get("secret")
@@ -307,11 +312,11 @@ pub(super) fn stored_problems(path: &Path, document: &Document, roster: &Roster)
             Some(_) => "another node now has that name: set the field again to refer to that node",
             None => "replace it with a current member, or remove it from the field",
         };
-        let place = settings::describe_place(&place);
+        let place = peerage_settings::describe_place(&place);
         Some(format!("{place} names {name} ({short}), which is no longer a member; {remedy}"))
     };
     let former_members =
-        settings::nodes(path.as_str(), &fields).into_iter().filter_map(former_member);
+        peerage_settings::nodes(path.as_str(), &fields).into_iter().filter_map(former_member);
     usability_problems(path.as_str(), &fields).into_iter().chain(former_members).collect()
 }
 
@@ -326,7 +331,7 @@ pub(super) fn normalize_edit(
         let stored = replica.document(path).map(document_fields).unwrap_or_default();
         let set = std::mem::take(&mut edit.set).into_iter();
         let mut set = set.map(|(field, value)| (field.to_string(), value)).collect();
-        settings::normalize_fields(path.as_str(), &stored, &mut set);
+        peerage_settings::normalize_fields(path.as_str(), &stored, &mut set);
         edit.set = set
             .into_iter()
             .filter_map(|(name, value)| Some((Field::named(&name).ok()?, value)))
@@ -349,7 +354,9 @@ fn normalize_stored_edit(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
         if let Some(rule) = section.and_then(|section| section.rule(field.as_str())) {
             *value = rule.kind.coerce(value.take());
         }
-        if let Some(by_id) = settings::map_node_refs(path.as_str(), field.as_str(), value, &id_of) {
+        if let Some(by_id) =
+            peerage_settings::map_node_refs(path.as_str(), field.as_str(), value, &id_of)
+        {
             *value = by_id;
         }
     }
@@ -363,14 +370,14 @@ pub(super) fn violation_messages(path: &str, fields: &Fields) -> Vec<String> {
         true => format!("{fault} (the value is kept, because a newer version may support it)"),
         false => fault.to_string(),
     };
-    settings::section_violations(path, &fields).iter().map(describe).collect()
+    peerage_settings::section_violations(path, &fields).iter().map(describe).collect()
 }
 
-pub(super) fn document_fields(document: &Document) -> settings::Fields<'_> {
+pub(super) fn document_fields(document: &Document) -> peerage_settings::Fields<'_> {
     document.fields().map(|(field, value, _)| (field.as_str(), value)).collect()
 }
 
-pub(super) fn borrow_fields(fields: &BTreeMap<String, Value>) -> settings::Fields<'_> {
+pub(super) fn borrow_fields(fields: &BTreeMap<String, Value>) -> peerage_settings::Fields<'_> {
     fields.iter().map(|(name, value)| (name.as_str(), value)).collect()
 }
 
@@ -402,7 +409,9 @@ pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
     };
     let hint = match Section::of(path.as_str()) {
         Some(section) => format!("`peerage settings schema {}` shows the fields", section.name),
-        None => format!("see the settings guide for schemas in the field {}", settings::SCHEMA),
+        None => {
+            format!("see the settings guide for schemas in the field {}", peerage_settings::SCHEMA)
+        }
     };
     let error = ApiError::new(ErrorCode::BadRequest, format!("{listed}{more}"))
         .in_document(path.as_str())

@@ -1,8 +1,8 @@
 //! Hides the VMs that a worker's error names, such as the users of an image, from callers who may
 //! not see them. A worker knows no permissions, and names a VM as `UUID` or `NODE/UUID`.
 
+use peerage_access_proto::Privilege;
 use peerage_api::vms::{VmId, vm_resource};
-use peerage_model::access::Privilege;
 use serde_json::Value;
 
 use super::VisibilityFilter;

@@ -11,10 +11,10 @@ use axum::http::header::{
 };
 use axum::middleware::Next;
 use axum::response::Response;
-use peerage_model::access::{COOKIE_NAME, TOKEN_PREFIX};
-use peerage_services::access::{
+use peerage_access::{
     ClientInfo, IssuedTicket, RequestContext, SignIn, SignInError, UnauthenticatedReason,
 };
+use peerage_access_proto::{COOKIE_NAME, TOKEN_PREFIX};
 
 use super::peer::{Peer, PeerIdentity};
 

@@ -9,7 +9,7 @@ use axum::extract::{Extension, State};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
-use peerage_services::access::RequestContext;
+use peerage_access::RequestContext;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::fair_limiter::{LimiterKey, LimiterPermit};

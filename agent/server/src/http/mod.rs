@@ -20,7 +20,7 @@ mod openapi;
 mod peer;
 mod request;
 mod response;
-mod router;
+pub mod router;
 mod security_headers;
 mod socket;
 mod stream;

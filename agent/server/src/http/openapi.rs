@@ -6,8 +6,8 @@ use axum::body::{Body, Bytes};
 use axum::extract::Extension;
 use axum::http::StatusCode;
 use axum::response::Response;
+use peerage_access::RequestContext;
 use peerage_api::openapi;
-use peerage_services::access::RequestContext;
 
 use super::json::{error_response, json_response, to_json_bytes};
 use super::request::require_caller;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use axum::http::HeaderMap;
 use ipnet::IpNet;
-use peerage_model::access::{Caller, Process};
-use peerage_services::access::HostUser;
+use peerage_access::HostUser;
+use peerage_access_proto::{Caller, Process};
 use tokio::net::UnixStream;
 
 use super::fair_limiter::LimiterKey;

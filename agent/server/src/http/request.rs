@@ -10,13 +10,13 @@ use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
 use http_body_util::BodyExt;
+use peerage_access::{RequestContext, SignIn, UnauthenticatedReason};
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::values::JsonInputError;
 use peerage_api::{
     ApiError, BODY_BYTES_MAX, ErrorCode, IF_MATCH, LAST_EVENT_ID, Method, Operation, Outline, ROOT,
     text, values,
 };
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_services::access::{RequestContext, SignIn, UnauthenticatedReason};
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 

@@ -9,6 +9,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use axum::routing::{MethodFilter, get, on};
 use futures_util::future::BoxFuture;
+use peerage_access_proto::Privilege;
 use peerage_api::archives::UploadArchive;
 use peerage_api::consoles::{OpenGuestConsole, OpenNodeShell};
 use peerage_api::images::{SendImage, UploadImage};
@@ -17,7 +18,6 @@ use peerage_api::vm_import::UploadVm;
 use peerage_api::{
     ApiError, ApiResult, ErrorCause, ErrorCode, Method, Operation, Outline, ROOT, operations,
 };
-use peerage_model::access::Privilege;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tower_http::CompressionLevel;

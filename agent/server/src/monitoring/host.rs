@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use peerage_api::vm_statistics::VmStatistics;
-use peerage_model::resources::disks::{DiskReport, Health};
-use peerage_model::resources::{Figure, FileSystem, StorageUsage};
-use peerage_services::resources::{Measurement, Resources};
+use peerage_monitor::resources::{Measurement, Resources};
+use peerage_monitor_proto::resources::disks::{DiskReport, Health};
+use peerage_monitor_proto::resources::{Figure, FileSystem, StorageUsage};
 
 /// A label, which is empty if the metric has none, and a value.
 pub(super) type Sample = (String, String);

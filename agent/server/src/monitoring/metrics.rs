@@ -7,9 +7,9 @@
 use std::fmt::Write;
 
 use peerage_api::members::{Member, MemberState};
-use peerage_model::guests::{Health, State};
-use peerage_model::metrics;
-use peerage_model::resources::Figure;
+use peerage_inventory::{Health, State};
+use peerage_monitor_proto::metrics;
+use peerage_monitor_proto::resources::Figure;
 use peerage_types::notice::NoticeTopic;
 
 use super::host::{HostSnapshot, Sample};

@@ -17,11 +17,12 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+pub use metrics::{METRICS, Metric, MetricKind};
+use peerage_access::RequestContext;
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::ApiError;
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::metrics::Report;
-use peerage_services::access::RequestContext;
-use peerage_services::apply::MetricsSource;
+use peerage_apply::MetricsSource;
+use peerage_monitor_proto::metrics::Report;
 use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -29,8 +30,6 @@ use tokio::time::Instant;
 use self::host::HostSnapshot;
 use crate::api::{Agent, MetricsSnapshot, VisibilityFilter, authorize};
 use crate::http::{error_response, require_caller};
-
-pub use metrics::{METRICS, Metric, MetricKind};
 
 /// Content type of the Prometheus text format.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";

@@ -3,12 +3,12 @@
 use axum::extract::Form;
 use axum::response::Response;
 use maud::html;
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::formats::parse_detecting_format;
 use peerage_api::impact::ListImpact;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::task::spawn_blocking;
-use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use super::{

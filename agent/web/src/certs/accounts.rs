@@ -10,7 +10,7 @@ use peerage_api::certs::{
 };
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::certs::open_directories;
+use peerage_certs_proto::open_directories;
 use serde::Deserialize;
 
 use super::status::{render_error_paragraph, render_relative_time};

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use peerage_api::certs::{
     Cost, GetCa, GetCert, Limit, ListAccounts, ListPlugins, Plan, PlanCert, SetCert,
 };
-use peerage_model::certs::CERTS as ROOT;
+use peerage_certs_proto::CERTS as ROOT;
 
 use super::status::render_error_paragraph;
 use super::submission::{CertEditQuery, section_of};

@@ -4,20 +4,18 @@
 use axum::extract::Query;
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::certs::CertState;
-use peerage_api::certs::{Cert, GetCa, ListCerts};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_api::certs::{Cert, CertState, GetCa, ListCerts};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::certs::CERTS as ROOT;
+use peerage_certs_proto::CERTS as ROOT;
 use serde::Deserialize;
 
-use super::modify_privilege;
 use super::status::{
     describe_use, format_cert_names, issuer_label, render_error_paragraph, render_relative_time,
     render_state_badge, state_class_and_label, string_field,
 };
 use super::submission::section_of;
-use super::{CA, CERTS, ca, edit, item_path, render_certs_tab};
+use super::{CA, CERTS, ca, edit, item_path, modify_privilege, render_certs_tab};
 use crate::filter::Filter;
 use crate::lists::{render_add_menu, render_type_links};
 use crate::page::with_inline_code;

@@ -14,13 +14,12 @@ use axum::Router;
 use axum::response::Response;
 use axum::routing::{get, post};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Requirement, Resource};
 use peerage_api::ApiError;
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Requirement, Resource};
-
-pub(super) use self::list::CertAlerts;
 use peerage_server::api::Agent;
 
+pub(super) use self::list::CertAlerts;
 use super::menu::Page;
 use super::page::with_error_status;
 use super::view::View;

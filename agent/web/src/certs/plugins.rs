@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use peerage_api::certs::{AcmePlugin, ListPlugins, RemovePlugin, SetPlugin, TestPlugin};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::certs::{DnsProvider, PLUGINS as ROOT};
+use peerage_certs_proto::{DnsProvider, PLUGINS as ROOT};
 
 use super::provider::{self, find_plugin};
 use super::status::render_preflight_results;

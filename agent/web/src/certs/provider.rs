@@ -7,8 +7,8 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::certs::{AcmePlugin, ListPlugins, SetPlugin};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::certs::{DnsProvider, ProviderVariable};
-use peerage_model::settings::{TYPE, is_provider_variable};
+use peerage_certs_proto::{DnsProvider, ProviderVariable};
+use peerage_settings::{TYPE, is_provider_variable};
 use serde_json::json;
 
 use super::submission::CertEditQuery;

@@ -1,6 +1,6 @@
 //! Reads the form of a certificate or a plugin.
 
-use peerage_model::settings::Section;
+use peerage_settings::Section;
 use serde::Deserialize;
 
 /// The query of a form: the name of what it edits, or the type of what it adds.

@@ -7,12 +7,12 @@ use axum::extract::{Form, Path};
 use axum::response::{Html, IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Requirement, Resource};
 use peerage_api::consoles::{
     ConsoleKind, GuestConsole, ListConsoles, UnsupportedError, console_error,
 };
 use peerage_api::guests::{Engine, GetGuest, Guest, State};
 use peerage_api::{ApiError, ApiResult, ROOT};
-use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_server::api::{Agent, authorize};
 use peerage_server::http::{ConsolePage, require_caller};
 

@@ -2,7 +2,7 @@
 
 use peerage_api::certs::{ListAccounts, ListPlugins};
 use peerage_api::settings::ListDocuments;
-use peerage_model::settings::{Kind, TYPE};
+use peerage_settings::{Kind, TYPE};
 
 use super::draft::Draft;
 use crate::view::View;

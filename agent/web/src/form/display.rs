@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use peerage_api::settings::Fields;
-use peerage_model::settings::{FieldGroup, Kind, Section, TYPE};
+use peerage_settings::{FieldGroup, Kind, Section, TYPE};
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! A document that is being added or edited.
 
 use peerage_api::settings::Fields;
-use peerage_model::settings::{FieldGroup, Rule, Section, TYPE, normalize_fields};
+use peerage_settings::{FieldGroup, Rule, Section, TYPE, normalize_fields};
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
@@ -155,7 +155,7 @@ impl Draft {
 
     /// Returns the schema of a field, which can be nested like `tag-style.shape`.
     pub(super) fn rule_at(&self, name: &str) -> Option<&'static Rule> {
-        use peerage_model::settings::Kind::{Group, List};
+        use peerage_settings::Kind::{Group, List};
         let mut names = name.split('.');
         let first = names.next()?;
         let outer = self.rules().into_iter().find(|rule| rule.name == first)?;

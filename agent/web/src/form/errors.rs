@@ -2,8 +2,8 @@
 
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::settings::{self, FieldProblem, Kind, Violation, ViolationKind, Widget};
-use peerage_model::validation::find_problems;
+use peerage_datacenter::validation::find_problems;
+use peerage_settings::{FieldProblem, Kind, Violation, ViolationKind, Widget};
 use serde_json::Value;
 
 use super::draft::{Changes, Draft};
@@ -54,15 +54,15 @@ impl FormErrors {
                 errors.add(rule.name, labels.bad_keys.to_owned());
             }
         }
-        let before: settings::Fields =
+        let before: peerage_settings::Fields =
             current.iter().map(|(name, value)| (name.as_str(), value)).collect();
         let mut after = before.clone();
         after.retain(|name, _| !changes.contains(name));
         after.extend(changes.set.iter().map(|(name, value)| (name.as_str(), value)));
         // A new document without any field would otherwise pass for a removal.
         let violations = match draft.is_new && draft.section.id.is_some() {
-            true => settings::section_violations(&draft.path(), &after),
-            false => settings::new_violations(&draft.path(), &before, &after),
+            true => peerage_settings::section_violations(&draft.path(), &after),
+            false => peerage_settings::new_violations(&draft.path(), &before, &after),
         };
         let is_id_wrong = violations.iter().any(|violation| violation.place.is_empty());
         for violation in violations {

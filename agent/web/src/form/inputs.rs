@@ -3,7 +3,7 @@
 //! A list repeats its name. A nested field is named `outer.inner`, and a map uses `NAME.key` and
 //! `NAME.value`. Values stay text here: the schema's normalization converts them later.
 
-use peerage_model::settings::{Kind, Rule, Widget};
+use peerage_settings::{Kind, Rule, Widget};
 use serde_json::{Map, Value};
 
 /// The prefix of the radio button that selects all nodes or some.

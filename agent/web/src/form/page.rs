@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_model::settings::{FieldGroup, Rule};
+use peerage_settings::{FieldGroup, Rule};
 
 use super::choices::Choices;
 use super::display::{field_label, type_label};

@@ -1,7 +1,7 @@
 //! Renders the control of a field.
 
 use maud::{Markup, html};
-use peerage_model::settings::{Kind, Rule, Widget};
+use peerage_settings::{Kind, Rule, Widget};
 
 use super::choices::Choices;
 use super::display::{describe_value, field_label};

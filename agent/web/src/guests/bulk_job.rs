@@ -3,13 +3,13 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Engine, Guest, Kind};
 use peerage_api::members::MemberState;
 use peerage_api::migration::MigrateGuest;
 use peerage_api::snapshots::{AddSnapshot, SNAPSHOT_ENGINES};
 use peerage_api::vm_backups::BackUpVm;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::Privilege;
 
 use super::batch::{self, ActionLabel, JobRequest};
 use super::components::{Rows, Statistics, TOPIC, guest_list_url, render_guest_table};

@@ -3,12 +3,12 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::Resource;
 use peerage_api::failover::{
     ArmFailover, DisarmFailover, FailoverNode, FailoverStatus, FailoverVm, GetFailover, LeaseState,
     WantedState, WatchdogState,
 };
 use peerage_api::{ApiError, Operation as _};
-use peerage_model::access::Resource;
 
 use crate::layout::Confirmation;
 use crate::menu::Page;

@@ -3,10 +3,10 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Engine, GetGuest, GuestDetail};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ByteSize};
-use peerage_model::access::Privilege;
 
 use super::health::render_guest_problems;
 use super::load::render_load;

@@ -4,10 +4,10 @@
 use axum::extract::Path;
 use axum::response::{Html, IntoResponse as _, Response};
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Engine, GetGuest, Guest, State};
 use peerage_api::migration::MIGRATING_STATUS;
 use peerage_api::text::url_encoded;
-use peerage_model::access::Privilege;
 
 use super::components::render_state_badge;
 use super::migrate::can_migrate;

@@ -3,10 +3,10 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Engine, Guest};
 use peerage_api::vm_health::{AcknowledgeVm, GetVmHealth, NodeVmProblem, VmProblemKind};
 use peerage_api::vms::vm_resource;
-use peerage_model::access::Privilege;
 
 use crate::page::VM_HEALTH_PATH;
 use crate::view::View;

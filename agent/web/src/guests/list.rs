@@ -3,12 +3,11 @@
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::guests::Branch;
-use peerage_api::guests::{Action, GetTree, Guest, Health, Kind, State};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_api::guests::{Action, Branch, GetTree, Guest, Health, Kind, State};
 use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 

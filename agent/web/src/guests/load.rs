@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use peerage_api::ByteSize;
 use peerage_api::guests::{GuestDetail, Sample};
-use peerage_model::guests::SAMPLES_MAX;
+use peerage_inventory::SAMPLES_MAX;
 
 use crate::view::View;
 

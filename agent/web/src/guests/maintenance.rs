@@ -4,10 +4,10 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::guests::{DrainNode, DrainReport, Engine, ResumeNode, StepOutcome};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use super::components::TOPIC;

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use axum::extract::{Form, Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::{Engine, GetGuest, Guest, Kind};
 use peerage_api::images::ListImageStorages;
 use peerage_api::migration::{
     CheckKind, CheckResult, MigrateGuest, MigrationCandidate, MigrationCheck, MigrationTask,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 

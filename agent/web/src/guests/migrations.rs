@@ -3,10 +3,10 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::ApiError;
 use peerage_api::migration::{ListMigrations, Migration, Resolution, ResolveMigration};
 use peerage_api::vms::vm_resource;
-use peerage_model::access::Privilege;
 
 use crate::layout::Confirmation;
 use crate::page::{MIGRATIONS_PATH, with_error_status};

@@ -1,9 +1,9 @@
 //! The parts of a node's page about its guests, engines, tags and maintenance.
 
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::{Branch, EngineStatus, GetTree, Health, Phase};
 use peerage_api::members::Member;
-use peerage_model::access::{Privilege, Resource};
 
 use super::components::{
     Rows, Statistics, render_guest_table, render_problems_notice, sorted_guests,

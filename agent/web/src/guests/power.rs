@@ -5,9 +5,9 @@ use std::time::Duration;
 use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Action, Guest, PowerRequirement, Powered};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::Privilege;
 
 use super::components::{
     Rows, Statistics, TOPIC, action_label, guest_list_url, render_guest_table,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Action, Guest, PowerRequirement, ResetGuest};
 use peerage_api::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::Privilege;
 use serde::Deserialize;
 
 use super::power_runner::{new_operation_id, run_on_one_guest};

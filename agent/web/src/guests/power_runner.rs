@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::guests::{Action, Guest, PowerGuest, Powered, StartPowerTask};
 use peerage_api::jobs::FollowTask;
 use peerage_api::tasks::TaskStatus;
 use peerage_base::task::spawn;
-use peerage_model::access::Caller;
 use peerage_server::api::Agent;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -3,9 +3,9 @@
 use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::{Engine, TagGuest, TagNode};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use crate::page::{render_field, render_panel};

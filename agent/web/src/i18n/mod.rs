@@ -66,7 +66,7 @@ mod vm_import;
 mod vm_recovery;
 mod vms;
 
-use peerage_model::settings::Help;
+use peerage_settings::Help;
 
 use self::translator::Translation;
 

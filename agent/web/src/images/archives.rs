@@ -6,13 +6,13 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use futures_util::future::join_all;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::archives::{
     ArchiveList, ArchiveName, ListArchiveStorages, ListArchives, RemoveArchive,
 };
 use peerage_api::images::{ImageLocation, ListImageStorages, StorageId};
 use peerage_api::jobs::FollowTask;
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::Agent;
 
 use super::forms::{UploadForm, render_upload};

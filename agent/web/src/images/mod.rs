@@ -12,6 +12,7 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::ApiError;
 use peerage_api::archives::{ArchiveList, ListArchives};
 use peerage_api::images::{
@@ -20,7 +21,6 @@ use peerage_api::images::{
 use peerage_api::jobs::FollowTask;
 use peerage_api::tasks::TaskStatus;
 use peerage_api::text::url_encoded;
-use peerage_model::access::Privilege;
 use peerage_server::api::{Agent, NodeOutline};
 
 use self::forms::DownloadForm;

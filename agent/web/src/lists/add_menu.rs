@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use peerage_api::text::url_encoded;
-use peerage_model::settings::{Section, Type};
+use peerage_settings::{Section, Type};
 
 use crate::form::type_label;
 use crate::icons::Icon;

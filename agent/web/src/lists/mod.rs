@@ -17,8 +17,8 @@ use maud::{Markup, html};
 use peerage_api::settings::{Document, ListDocuments, StampedDocument};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::settings::Section;
 use peerage_server::api::{Agent, FeedEvent};
+use peerage_settings::Section;
 
 use self::add_menu::render_add_button;
 pub(super) use self::add_menu::{add_url, render_add_menu, render_type_links};

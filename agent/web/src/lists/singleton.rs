@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use peerage_api::settings::Document;
-use peerage_model::settings::{FieldGroup, Section};
+use peerage_settings::{FieldGroup, Section};
 use serde_json::Value;
 
 use super::status::{self, Statuses};

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use peerage_api::members::MemberState;
 use peerage_api::section_status::{DocumentState, ListSectionStatus};
 use peerage_api::storage::{ListStorage, StorageState};
-use peerage_model::settings::Section;
+use peerage_settings::Section;
 
 use crate::view::View;
 

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use peerage_api::apply_status::TestTarget;
 use peerage_api::settings::Document;
 use peerage_api::text::url_encoded;
-use peerage_model::settings::{Section, TYPE};
+use peerage_settings::{Section, TYPE};
 use serde_json::Value;
 
 use super::add_menu::add_url;

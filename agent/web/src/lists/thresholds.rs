@@ -1,8 +1,8 @@
 //! The panel of alert thresholds, which are fields of `options`, on the Notifications page.
 
 use maud::{Markup, html};
-use peerage_model::resources::alerts::Threshold;
-use peerage_model::settings::Section;
+use peerage_monitor_proto::resources::alerts::Threshold;
+use peerage_settings::Section;
 use serde_json::Value;
 
 use super::load_documents;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::access::{ListGroups, ListTokens};
 use peerage_api::certs::ListCerts;
 use peerage_api::guests::GetTree;
 use peerage_api::pools::ListPools;
 use peerage_api::settings::ListDocuments;
-use peerage_model::access::Privilege;
 use tokio::task::yield_now;
 
 use crate::view::View;

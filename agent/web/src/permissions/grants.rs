@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use peerage_access_proto::{POOLS_PATH, Privilege, Resource};
 use peerage_api::access::{Grant, ListGrants, ListRoles};
-use peerage_model::access::{POOLS_PATH, Privilege, Resource};
 
 use super::choices::{PATHS, list_grantees};
 use super::confirm::AccessConfirmation;

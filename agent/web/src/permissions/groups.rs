@@ -2,9 +2,9 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{Group, ListGroups, User};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Privilege, Resource};
 
 use super::confirm::{AccessConfirmation, render_breadcrumbs};
 use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};

@@ -25,9 +25,9 @@ use axum::extract::{Form, Path, Query};
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{ListGroups, ListRoles, ListTokens, ListUsers};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use self::can_i::PermissionCheckQuery;

@@ -5,10 +5,10 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::get;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::{Guest, ListGuests};
 use peerage_api::pools::{GetPool, ListPools, POOLS_PATH, Pool, PoolGuest, pool_path};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::Agent;
 
 use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};

@@ -3,9 +3,9 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::access::{CreateToken, Token};
-use peerage_model::access::{Privilege, Resource};
 
 use super::choices::USERS;
 use super::confirm::AccessConfirmation;

@@ -2,11 +2,11 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{
     Group, ListGroups, ListSessions, ListTokens, ListUsers, Token, User, UserDetails,
 };
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Privilege, Resource};
 
 use super::confirm::render_breadcrumbs;
 use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};

@@ -1,8 +1,8 @@
 //! Users: the table, and the form that adds one.
 
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::{Group, User, UserDetails};
-use peerage_model::access::{Privilege, Resource};
 
 use super::confirm::AccessConfirmation;
 use super::draft::{FormRenderer, RejectedForm, TextInput};

@@ -3,10 +3,10 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::Resource;
 use peerage_api::Operation as _;
 use peerage_api::alerts::{AcknowledgeAlert, Alert, AlertLevel, AlertState, ListAlerts};
 use peerage_api::text::url_encoded;
-use peerage_model::access::Resource;
 use serde::Deserialize;
 
 use crate::view::View;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::ByteSize;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::resources::{FileSystem, GetHost, Host, ListUsage, NodeUsage};
-use peerage_model::access::{Privilege, Resource};
 
 use crate::gauge::{render_bar, render_ring, share};
 use crate::table::SortKey;

@@ -5,9 +5,9 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::settings::SetFields;
 use peerage_api::vm_backups::{BackupCoverage, GetBackupCoverage};
-use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -1,13 +1,13 @@
 //! The Health panel: offline nodes, notices from all nodes, certificate problems and conflicts.
 
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::ListUsers;
 use peerage_api::certs::ListCerts;
 use peerage_api::former_nodes::ListFormerNodes;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::node::Notice;
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Privilege, Resource};
 use peerage_types::notice::NoticeTopic;
 
 use super::guest_counts::ClusterGuests;

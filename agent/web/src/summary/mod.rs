@@ -6,8 +6,8 @@ mod health;
 
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::members::{ListMembers, Member, MemberState};
-use peerage_model::access::{Privilege, Resource};
 
 use self::guest_counts::{ClusterGuests, GuestCounts};
 use super::cluster::render_state_counts;

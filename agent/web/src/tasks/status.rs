@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use peerage_api::jobs::CancelTask;
 use peerage_api::tasks::{Task, TaskStatus};
 use peerage_api::text::url_encoded;
-use peerage_model::tasks::warnings_in;
+use peerage_monitor_proto::tasks::warnings_in;
 use serde::de::IgnoredAny;
 
 use super::actions::action_label;

@@ -13,7 +13,7 @@ use peerage_api::Operation as _;
 use peerage_api::rollout::{GetRollout, StartRollout};
 use peerage_api::text::url_encoded;
 use peerage_api::updates::{GetUpdates, ListUpdates, NodeUpdates};
-use peerage_model::updates::list_removals;
+use peerage_rollout_proto::updates::list_removals;
 use peerage_server::api::Agent;
 
 pub(super) use self::node_power::render_power_buttons;

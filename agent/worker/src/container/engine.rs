@@ -8,7 +8,7 @@ use std::time::Duration;
 use peerage_engines::{EngineSite, IncusAdmin, IncusAnswer};
 use peerage_guest::vm::container::PROJECT;
 use peerage_guest::vm::{VmError, VmErrorKind, VmId};
-use peerage_model::guests::Engine as EngineKind;
+use peerage_inventory::Engine as EngineKind;
 use peerage_vm::container::{IdMap, InstanceConfig};
 use peerage_vm::{Result, fail};
 use serde::Deserialize;

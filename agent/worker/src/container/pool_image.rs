@@ -9,7 +9,7 @@ use std::path::Path;
 
 use peerage_base::atomic_file::Replacement;
 use peerage_helper::program::require_installed;
-use peerage_model::helper::GUEST_UNITS;
+use peerage_storage::GUEST_UNITS;
 use peerage_vm::Result;
 use peerage_vm::container::Location;
 use peerage_vm::spec::{FileRef, StorageDir};

@@ -6,7 +6,7 @@ use std::thread;
 
 use peerage_engines::EngineSite;
 use peerage_guest::vm::VmId;
-use peerage_model::guests::Engine;
+use peerage_inventory::Engine;
 use peerage_vm::Result;
 
 use super::Libvirt;

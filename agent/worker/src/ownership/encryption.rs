@@ -8,7 +8,7 @@ use std::path::Path;
 
 use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::VmId;
-use peerage_model::guests::record_keys::RecordKey;
+use peerage_inventory::record_keys::RecordKey;
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 
 use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::VmId;
-use peerage_model::guests::machine_id_hash;
+use peerage_inventory::machine_id_hash;
 use peerage_vm::Result;
 use peerage_vm::ownership::HostIdentity;
 use serde::de::DeserializeOwned;

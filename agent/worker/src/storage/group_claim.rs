@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use peerage_model::guests::machine_id_hash;
+use peerage_inventory::machine_id_hash;
 use peerage_vm::{Result, fail};
 
 const TAG_PREFIX: &str = "peerage-host=";

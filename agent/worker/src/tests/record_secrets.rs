@@ -3,7 +3,7 @@
 use std::fs;
 
 use peerage_guest::vm::VmId;
-use peerage_model::guests::record_keys::{RecordKey, RecordKeys};
+use peerage_inventory::record_keys::{RecordKey, RecordKeys};
 use serde_json::json;
 
 use super::{TestHost, pair, take_over};

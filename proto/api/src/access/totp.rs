@@ -1,6 +1,6 @@
 //! TOTP two-factor authentication.
 
-use peerage_model::access::{Privilege, Resource};
+use peerage_access_proto::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

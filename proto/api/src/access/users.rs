@@ -1,6 +1,6 @@
 //! Cluster users.
 
-use peerage_model::access::{Privilege, RealmUserState, Requirement, Resource};
+use peerage_access_proto::{Privilege, RealmUserState, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Operations on the cluster's internal CA.
 
-use peerage_model::access::{Privilege, Resource};
+use peerage_access_proto::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -9,9 +9,6 @@ mod status;
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 pub use accounts::{
     AccountState, AcmeAccount, AddAccount, DeactivateAccount, GetAccount, ListAccounts,
     RemoveAccount, RolloverAccount, UpdateAccount,
@@ -21,12 +18,14 @@ pub use orders::{
     GetCert, ImportCert, ListCerts, OrderCert, PlanCert, RemoveCert, RevocationReason, RevokeCert,
     SetCert,
 };
-pub use peerage_model::certs::{
+pub use peerage_certs_proto::{
     API_URL, Cost, DIRECTORIES, DnsProvider, Finding, Leaf, Limit, PLUGINS, Plan, Step,
     open_directories,
 };
-pub use peerage_model::settings::is_provider_variable;
+pub use peerage_settings::is_provider_variable;
 pub use plugins::{AcmePlugin, ListPlugins, PluginTest, RemovePlugin, SetPlugin, TestPlugin};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 pub use status::{Cert, CertInstance, CertState, Deployment};
 
 /// Timeout for operations that wait for a CA or for DNS.
@@ -48,7 +47,7 @@ pub fn check_provider_fields(
     mut fields: crate::settings::Fields,
 ) -> Result<(), String> {
     let path = format!("{PLUGINS}{}", provider.name());
-    peerage_model::settings::normalize_fields(&path, &Default::default(), &mut fields);
+    peerage_settings::normalize_fields(&path, &Default::default(), &mut fields);
     let data = fields.remove("data").and_then(|data| serde_json::from_value(data).ok());
     provider.check_data(&data.unwrap_or_default()).map_err(|error| error.to_string())
 }

@@ -1,7 +1,7 @@
 //! Derives a certificate's status from its replicated records, so that any node can report it for
 //! all nodes.
 
-use peerage_model::certs::{Catalog, CertCase, Fleet, Issuer, OrderBlocker, OrderBlockers, Reason};
+use peerage_certs_proto::{Catalog, CertCase, Fleet, Issuer, OrderBlocker, OrderBlockers, Reason};
 use peerage_types::id::NodeId;
 
 use super::{Cert, CertInstance, CertState, Deployment, Step};
@@ -179,7 +179,7 @@ fn deployment_on_node(case: &CertCase, node: NodeId) -> Deployment {
 
 #[cfg(test)]
 mod tests {
-    use peerage_model::certs::testing::{CertFixture, node};
+    use peerage_certs_proto::testing::{CertFixture, node};
     use serde_json::json;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Certificate status types. Times are in milliseconds since 1970.
 
-use peerage_model::access::{Privilege, Requirement, Resource};
+use peerage_access_proto::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

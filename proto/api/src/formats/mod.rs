@@ -186,7 +186,7 @@ fn to_fields(path: &str, node: Node) -> Result<Fields, String> {
     if fields.values().map(Node::count_values).sum::<usize>() > peerage_crdt::DOCUMENT_BYTES_MAX {
         return Err(format!("{path} is too large for one document: split it"));
     }
-    let section = peerage_model::settings::Section::of(path);
+    let section = peerage_settings::Section::of(path);
     let convert = |(field, node): (String, Node)| {
         // The field's own type reads the literal, so `mode = 0o640` does not become "416".
         let has_type = section.is_some_and(|section| section.rule(&field).is_some());

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::guests::{Action, DEADLINE, DEADLINE_MAX, Engine, Kind, State};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_inventory::{Action, DEADLINE, DEADLINE_MAX, Engine, Kind, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::guests::{Engine, Maintenance};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_inventory::{Engine, Maintenance};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

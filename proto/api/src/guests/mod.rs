@@ -11,7 +11,7 @@ pub use actions::{
     PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask, TagGuest, TagNode, Tagged,
 };
 pub use maintenance::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
-pub use peerage_model::guests::{
+pub use peerage_inventory::{
     Action, Engine, Health, Kind, Maintenance, Manager, ManagerKind, Moment, Phase,
     PowerRequirement, State, Summary,
 };

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
-use peerage_model::access::{Privilege, Requirement, Resource};
-use peerage_model::guests::{Engine, Health, Kind, Maintenance, Manager, Moment, State};
+use peerage_access_proto::{Privilege, Requirement, Resource};
+use peerage_inventory::{Engine, Health, Kind, Maintenance, Manager, Moment, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

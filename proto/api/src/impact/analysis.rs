@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use peerage_backups::schedule::UNPINNED_FIELDS;
 use peerage_guest::vm::{BridgeUsage, StorageBackend, StorageUse, VmStorage, VmUsage, VolumeUsage};
-use peerage_model::backup_schedule::UNPINNED_FIELDS;
-use peerage_model::network::{Documents, GuestBridge, Host, SECTION as NETWORKS, bridges_of_host};
+use peerage_network::{Documents, GuestBridge, Host, SECTION as NETWORKS, bridges_of_host};
 use serde::Deserialize as _;
 use serde_json::Value;
 

@@ -1,5 +1,5 @@
 use peerage_guest::vm::{BridgeUsage, VmUsage, VolumeUsage};
-use peerage_model::network::Host;
+use peerage_network::Host;
 use serde_json::{Value, from_value, json};
 
 use super::{Analysis, DocumentStates, Effect, ListImpact};

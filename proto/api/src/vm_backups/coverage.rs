@@ -1,8 +1,8 @@
 //! Backup coverage: which jobs select a VM, and whether its backups are up to date.
 
+use peerage_access_proto::{Privilege, Resource};
+use peerage_backups::jobs::{BackupJob, BackupRecord, JobRun};
 use peerage_guest::vm::VmId;
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::vm_backups::{BackupJob, BackupRecord, JobRun};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -227,7 +227,7 @@ fn is_allowed_term(term: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use peerage_model::vm_backups::BackupFailure;
+    use peerage_backups::jobs::BackupFailure;
 
     use super::BackupState::{Due, Failed, Overdue, Scheduled, Uncovered};
     use super::*;

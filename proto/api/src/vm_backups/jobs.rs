@@ -3,7 +3,7 @@
 //! A job can select any VM, so writing a job needs `guest.backup` on everything, and `settings.use`
 //! on the job's storage.
 
-use peerage_model::access::{Privilege, Resource};
+use peerage_access_proto::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -15,8 +15,8 @@ pub use jobs::{
     AddBackupJob, BackupJobDetails, JobOptions, ListBackupJobs, RemoveBackupJob, RunBackupJob,
     SetBackupJob,
 };
+pub use peerage_backups::jobs::{Retention, Schedule};
 pub use peerage_guest::vm::{
     BackupName, BackupRef, Consistency, DiskRestore, RestoreOptions, VmBackup,
 };
-pub use peerage_model::vm_backups::{Retention, Schedule};
 pub use peerage_types::time::is_in_future;

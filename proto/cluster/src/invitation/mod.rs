@@ -14,7 +14,7 @@
 
 mod error;
 mod header;
-mod progress;
+pub mod progress;
 mod secret;
 mod short;
 mod terms;
@@ -24,13 +24,11 @@ mod tests;
 use std::fmt;
 
 use data_encoding::BASE64URL_NOPAD;
-use peerage_types::codec;
-use peerage_types::text;
+use peerage_types::{codec, text};
 use sha2::{Digest, Sha256};
 
-use self::header::TokenFormat;
-
 pub use self::error::TokenError;
+use self::header::TokenFormat;
 pub use self::progress::{Progress, progress};
 pub use self::secret::Secret;
 pub use self::terms::{Invitation, SEEDS_MAX, Seed, TERMS_BYTES_MAX, Terms};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use peerage_model::vm_backups::Retention;
+use peerage_backups::jobs::Retention;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

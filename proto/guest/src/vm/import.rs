@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use peerage_model::guests::Kind;
-pub use peerage_model::guests::pve_origins::VMID_TAG_PREFIX;
+use peerage_inventory::Kind;
+pub use peerage_inventory::pve_origins::VMID_TAG_PREFIX;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

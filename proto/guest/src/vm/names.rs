@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use peerage_model::guests::{Engine, Kind, container_uuid_bits, is_container_uuid};
+use peerage_inventory::{Engine, Kind, container_uuid_bits, is_container_uuid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use peerage_model::guests::Kind;
+use peerage_inventory::Kind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

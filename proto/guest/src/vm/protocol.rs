@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use peerage_model::guests::Kind;
-use peerage_model::guests::record_keys::RecordKeys;
+use peerage_inventory::Kind;
+use peerage_inventory::record_keys::RecordKeys;
 use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupReport, BackupRequest};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_model::guests::mac;
+use peerage_inventory::mac;
 use peerage_types::text::strip_bom;
 use percent_encoding::percent_decode_str;
 

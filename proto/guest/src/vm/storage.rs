@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_model::helper::parse_block_size;
+use peerage_storage::parse_block_size;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

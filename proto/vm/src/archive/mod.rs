@@ -5,7 +5,7 @@
 
 mod clusters;
 pub mod firmware;
-mod gzip;
+pub mod gzip;
 mod input;
 pub mod lzop;
 pub mod manifest;
@@ -15,7 +15,8 @@ pub mod tar_limits;
 pub mod vma;
 pub mod vmdk;
 
-pub use crate::archive_error::ArchiveError;
 pub use clusters::ClusterSink;
 pub use gzip::gzip;
 pub use input::peek;
+
+pub use crate::archive_error::ArchiveError;

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use peerage_guest::vm::{BackupName, JobOrder};
-use peerage_model::zone::Zone;
+use peerage_settings::zone::Zone;
 
 use super::catalog::Catalog;
 

@@ -9,7 +9,7 @@ mod instance;
 mod pct;
 mod pending;
 mod plan;
-mod plan_change;
+pub mod plan_change;
 mod plan_copy;
 pub mod setup;
 mod spec;

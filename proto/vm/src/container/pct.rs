@@ -7,7 +7,7 @@ use peerage_guest::vm::container::{DEFAULT_DISK, DEFAULT_MEMORY};
 use peerage_guest::vm::import::{ImportOptions, NO_NETWORK, SourceNic, SourceVm};
 use peerage_guest::vm::pve_config::{Properties, PveConfig, parse_flag};
 use peerage_guest::vm::{ByteSize, CloudInitOptions, Difference, NicOptions, VmId, printable};
-use peerage_model::guests::mac as parse_mac;
+use peerage_inventory::mac as parse_mac;
 
 use super::plan::{ContainerHost, Draft, Plan};
 use super::plan_copy::parse_name;

@@ -10,7 +10,7 @@ use peerage_guest::vm::mac::{is_usable_prefix, random_mac};
 use peerage_guest::vm::{
     ByteSize, CloudInitOptions, NicOptions, Startup, VmId, VmName, VmOptions, printable,
 };
-use peerage_model::guests::mac as normalize_mac;
+use peerage_inventory::mac as normalize_mac;
 
 use super::spec::{Card, ContainerSpec, Location, RootDisk};
 use super::unsupported::refuse_rest;

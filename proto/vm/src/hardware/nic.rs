@@ -4,7 +4,7 @@ use peerage_guest::vm::hardware::PciLocation;
 use peerage_guest::vm::mac::is_usable_prefix;
 use peerage_guest::vm::options::VLAN_TAGS;
 use peerage_guest::vm::{NicOptions, OsType};
-use peerage_model::guests::mac as normalize_mac;
+use peerage_inventory::mac as normalize_mac;
 use roxmltree::Node;
 
 use super::pci_xml::parse_pci_address;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_backups::jobs::Retention;
 use peerage_guest::vm::{BackupName, BackupOrigin, ByteSize, JobOrder};
-use peerage_model::vm_backups::Retention;
-use peerage_model::zone::Zone;
+use peerage_settings::zone::Zone;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::{Value, from_value, json};

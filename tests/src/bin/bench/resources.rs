@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_model::resources::gossip::{exchange_interval, record_interval};
-use peerage_model::resources::{Figures, FileSystem, Record, StorageUsage, node_prefix};
-use peerage_services::resources::Gossip;
+use peerage_monitor::resources::Gossip;
+use peerage_monitor_proto::resources::gossip::{exchange_interval, record_interval};
+use peerage_monitor_proto::resources::{Figures, FileSystem, Record, StorageUsage, node_prefix};
 use peerage_tests::stats::quantile;
 use peerage_types::id::DataCenterId;
 use peerage_types::identity::Keypair;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Instant, UNIX_EPOCH};
 
-use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_tests::Fleet;
 use peerage_tests::stats::format_median_range;
 

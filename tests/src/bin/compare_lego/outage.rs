@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use peerage_model::certs::{Issued, Key, Leaf, Source, retry_delay_ms};
+use peerage_certs_proto::{Issued, Key, Leaf, Source, retry_delay_ms};
 
 use crate::Row;
 

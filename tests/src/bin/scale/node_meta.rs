@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use peerage_model::node_meta::NodeMeta;
+use peerage_monitor_proto::node_meta::NodeMeta;
 use peerage_node::membership::node_meta::{INBOX_LEN, NodeMetaHandle, ReceivedMessage};
 use peerage_swim::overlay::Ring;
 use peerage_tests::process::cpu_seconds;

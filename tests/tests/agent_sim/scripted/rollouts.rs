@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use peerage_api::rollout::{ContinueRollout, GetRollout};
 use peerage_crdt::Actor;
+use peerage_guests::Guests;
 use peerage_helper::HelperClient;
-use peerage_model::helper::{HostRequest, HostResponse};
-use peerage_model::rollout::{Control, Plan, Rollout, RolloutRecords, RolloutState};
-use peerage_model::updates::{JobStatus, REBOOT, UpdateReport};
+use peerage_helper_proto::{HostRequest, HostResponse};
 use peerage_node::node::Node;
-use peerage_services::guests::Guests;
-use peerage_services::rollout::{HostCondition, RolloutHost, Rollouts};
+use peerage_rollout::{HostCondition, RolloutHost, Rollouts};
+use peerage_rollout_proto::updates::{JobStatus, REBOOT, UpdateReport};
+use peerage_rollout_proto::{Control, Plan, Rollout, RolloutRecords, RolloutState};
 use peerage_swim::liveness::State;
 use peerage_tests::sim::rng::SimRng;
 use peerage_types::id::NodeId;

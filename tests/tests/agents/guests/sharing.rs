@@ -134,7 +134,7 @@ fn inventory_replication_cost_is_independent_of_cluster_size() {
 
 #[cfg(feature = "system")]
 mod system {
-    use peerage_model::guests::{REPLICA_COUNT, replica_holders};
+    use peerage_inventory::{REPLICA_COUNT, replica_holders};
     use peerage_types::id::NodeId;
 
     use super::*;

@@ -1,8 +1,9 @@
 //! Samples this host's load and memory usage.
 
-use peerage_model::resources::Figure;
-use peerage_model::resources::procfs::parse_memory;
 use std::time::Duration;
+
+use peerage_monitor_proto::resources::Figure;
+use peerage_monitor_proto::resources::procfs::parse_memory;
 
 use super::NodeMetaHandle;
 

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerage_base::task::spawn;
-use peerage_model::node_meta::{
+use peerage_monitor_proto::node_meta::{
     InvalidMessage, MetaExchangeOutcome, NodeMeta, NodeMetaTable, RETENTION,
 };
-use peerage_model::resources::deadband::has_usage_changed;
+use peerage_monitor_proto::resources::deadband::has_usage_changed;
 use peerage_swim::overlay::ActiveView;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::{DataCenterId, NodeId};

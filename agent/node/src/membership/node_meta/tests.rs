@@ -4,7 +4,7 @@ use std::sync::Mutex as StdMutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use peerage_model::node_meta::MESSAGE_MAX;
+use peerage_monitor_proto::node_meta::MESSAGE_MAX;
 
 use super::*;
 

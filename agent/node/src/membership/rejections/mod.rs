@@ -14,21 +14,20 @@ use std::time::Duration;
 
 use peerage_cluster::wire::RefusalCode;
 use peerage_mesh::{DialError, Mesh};
-use peerage_model::node_meta::OBJECTORS_MAX;
+use peerage_monitor_proto::node_meta::OBJECTORS_MAX;
 use peerage_types::backoff::Backoff;
 use peerage_types::id::NodeId;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::time::sleep;
 
+pub use self::messages::RejectionReport;
 use self::messages::describe_rejection;
+pub use self::table::MembershipRejectionReason;
 use self::table::RejectionTable;
 use super::members::Members;
 use super::node_meta::NodeMetaHandle;
 use super::tasks::Tasks;
 use crate::notices::Notices;
-
-pub use self::messages::RejectionReport;
-pub use self::table::MembershipRejectionReason;
 
 /// Backoff for redialling a rejecting node.
 const REDIAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(60));

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use peerage_access_proto::{
+    Caller, Grantee, KnownObjects, Privilege, Resource, is_mistyped_path, unmatched_path_warning,
+};
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants};
 use peerage_api::guests::Guest;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::Replica;
-use peerage_model::access::{
-    Caller, Grantee, KnownObjects, Privilege, Resource, is_mistyped_path, unmatched_path_warning,
-};
-use peerage_model::guests::{Engine, Health};
+use peerage_inventory::{Engine, Health};
 
 use crate::api::{Agent, List, Serve, VisibilityFilter};
 

@@ -1,13 +1,13 @@
 //! Handlers that add, list and remove grants.
 
+use peerage_access_proto::{
+    Access, BuiltInRole, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, ResourcePath,
+    RoleRef, Subject,
+};
 use peerage_api::access::{self as api, AddGrant, ListGrants, RemoveGrant};
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{
-    Access, BuiltInRole, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, ResourcePath,
-    RoleRef, Subject,
-};
 use peerage_types::id::GrantId;
 
 use super::write::{

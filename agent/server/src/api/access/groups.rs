@@ -1,14 +1,14 @@
 //! Handlers that list, add, change and remove groups and roles.
 
+use peerage_access_proto::{
+    Access, AccountUpdate, BuiltInRole, COMMENT_CHARS_MAX, Caller, CustomRole, Group, NESTING_MAX,
+    Policy, Privilege, PrivilegeSet, RoleRef, Subject,
+};
 use peerage_api::access::{
     self as api, AddGroup, AddRole, Gone, ListGroups, ListRoles, RemoveGroup, RemoveRole, SetGroup,
     SetRole,
 };
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
-use peerage_model::access::{
-    Access, AccountUpdate, BuiltInRole, COMMENT_CHARS_MAX, Caller, CustomRole, Group, NESTING_MAX,
-    Policy, Privilege, PrivilegeSet, RoleRef, Subject,
-};
 use peerage_node::replica::Edits;
 use peerage_types::id::{GroupId, RoleId};
 use peerage_types::time::Hlc;

@@ -1,11 +1,11 @@
 //! Lets a permission's path name a guest by its name. The stored path has its key, such as a VM's
 //! UUID, so the permission survives a rename and never passes to a namesake.
 
+use peerage_access_proto::Caller;
 use peerage_api::guests::Guest;
 use peerage_api::target::Target;
 use peerage_api::vms::VmId;
-use peerage_model::access::Caller;
-use peerage_model::guests::Engine;
+use peerage_inventory::Engine;
 
 use crate::api::Agent;
 

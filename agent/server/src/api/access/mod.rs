@@ -1,5 +1,5 @@
 //! Handlers for users, groups, roles, grants, pools, tokens and sessions. The access model is in
-//! `peerage_model::access`.
+//! `peerage_access_proto`.
 
 mod grant_warnings;
 mod grants;

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::guests::{Branch, Guest};
 use peerage_api::pools::{self as api, GetPool, ListPools, PoolGuest};
 use peerage_api::target::Target;
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::guests::State;
+use peerage_inventory::State;
 use peerage_types::id::{NodeId, PoolId};
 
 use super::write::not_found_error;

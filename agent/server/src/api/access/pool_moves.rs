@@ -3,10 +3,10 @@
 //! A move can change who may do what with the guest. It then needs `access.modify` wherever the same
 //! change would need it if it were made with grants, so it is no way around that privilege.
 
+use peerage_access_proto::{Caller, GuestPools, Policy, Privilege, Resource};
 use peerage_api::pools::{AddPoolGuest, PoolMove, RemovePoolGuest};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::{Caller, GuestPools, Policy, Privilege, Resource};
-use peerage_model::guests::{Engine, GuestKey};
+use peerage_inventory::{Engine, GuestKey};
 use peerage_node::replica::Edits;
 use peerage_types::id::{NodeId, PoolId};
 

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use peerage_access::SessionRecord;
+use peerage_access_proto::{
+    Access, Bearer, Caller, Privilege, Resource, SESSION_LIFETIME_MAX, Subject, decide,
+    is_allowed_everywhere,
+};
 use peerage_api::access::{
     self as api, CallerInfo, EndSession, GetSelf, HeldPrivilege, LinkMade, ListSessions, MakeLink,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{
-    Access, Bearer, Caller, Privilege, Resource, SESSION_LIFETIME_MAX, Subject, decide,
-    is_allowed_everywhere,
-};
-use peerage_services::access::SessionRecord;
 use peerage_types::address::Address;
 use peerage_types::id::{SessionId, UserId};
 use tracing::warn;

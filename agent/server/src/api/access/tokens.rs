@@ -1,10 +1,10 @@
 //! Handlers that create, list and revoke API tokens.
 
+use peerage_access_proto::{Access, ApiToken, Caller, Policy, SCOPES_MAX, Scope, Subject, Token};
 use peerage_api::access::{self as api, CreateToken, CreatedToken, ListTokens, RevokeToken};
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode, Span};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Access, ApiToken, Caller, Policy, SCOPES_MAX, Scope, Subject, Token};
 use peerage_types::id::TokenId;
 
 use super::write::{

@@ -1,12 +1,12 @@
 //! Enables and disables TOTP for users.
 
+use peerage_access::SignInError;
+use peerage_access_proto::{
+    Account, Caller, RECOVERY_CODES, Subject, TotpKey, TotpState, recovery_code,
+};
 use peerage_api::access::{SetTotp, TotpStatus};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::secrets::Sealer;
-use peerage_model::access::{
-    Account, Caller, RECOVERY_CODES, Subject, TotpKey, TotpState, recovery_code,
-};
-use peerage_services::access::SignInError;
 use serde_json::json;
 
 use super::users::{is_own_session, sign_out_update, user_edit};

@@ -2,6 +2,11 @@
 
 use std::mem;
 
+use peerage_access::SignInError;
+use peerage_access_proto::{
+    Access, Account, AccountUpdate, AuthMethod, COMMENT_CHARS_MAX, Caller, Decision, Policy,
+    Privilege, Resource, Subject, Token, User, access_name, check_password, decide,
+};
 use peerage_api::access::{
     self as api, AddUser, CanUser, Gone, PasswordChanged, RemoveUser, SetPassword, SetUser,
     SignOut, SignedOut, Verdict,
@@ -9,11 +14,6 @@ use peerage_api::access::{
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{
-    Access, Account, AccountUpdate, AuthMethod, COMMENT_CHARS_MAX, Caller, Decision, Policy,
-    Privilege, Resource, Subject, Token, User, access_name, check_password, decide,
-};
-use peerage_services::access::SignInError;
 use peerage_types::id::{NodeId, SessionId, UserId};
 
 use super::tokens;

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, Span};
-use peerage_crdt::Replica;
-use peerage_model::access::{
+use peerage_access_proto::{
     Access, Account, AuditStamp, BadName, Caller, Groups, Policy, Rank, Subject, access_name,
     same_name,
 };
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, Span};
+use peerage_crdt::Replica;
 use peerage_node::replica::{Edits, TransactionError};
 use peerage_types::id::GroupId;
 use peerage_types::time::Hlc;

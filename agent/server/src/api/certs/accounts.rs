@@ -1,17 +1,17 @@
 //! Handlers for ACME accounts.
 
+use peerage_access_proto::Caller;
 use peerage_api::certs::{
     AccountState, AcmeAccount, AddAccount, DeactivateAccount, Dropped, GetAccount, ListAccounts,
     RemoveAccount, RolloverAccount, UpdateAccount,
 };
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
-use peerage_crdt::Replica;
-use peerage_model::access::Caller;
-use peerage_model::certs::{
+use peerage_certs::acme::{AccountKey, AcmeError, Client, ExternalAccountBinding};
+use peerage_certs::{OrderError, x509};
+use peerage_certs_proto::{
     ACCOUNTS, Account, DIRECTORIES, KeyType, check_ca_is_open, open_directories,
 };
-use peerage_services::acme::{AccountKey, AcmeError, Client, ExternalAccountBinding};
-use peerage_services::certs::{OrderError, x509};
+use peerage_crdt::Replica;
 use serde_json::{Value, json};
 
 use super::documents::{

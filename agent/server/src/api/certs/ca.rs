@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use peerage_access_proto::Caller;
 use peerage_api::certs::{Ca, CaRoot, GetCa, InitCa, RotateCa};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_certs::ca::Root;
+use peerage_certs::x509;
+use peerage_certs_proto::{AUTHORITY, Authority, CERTS, Catalog, Fleet, Source};
 use peerage_cluster::secrets::{SecretExposure, exposed_secrets};
 use peerage_crdt::Replica;
-use peerage_model::access::Caller;
-use peerage_model::certs::{AUTHORITY, Authority, CERTS, Catalog, Fleet, Source};
 use peerage_node::replica::Edits;
-use peerage_services::certs::ca::Root;
-use peerage_services::certs::x509;
 use serde_json::{Value, json};
 
 use super::documents::{bad_request, document_path, failed_error, json_to_edit, refused_error};
@@ -220,10 +220,8 @@ fn require_internal_ca(fleet: &Fleet) -> ApiResult<&Authority> {
 
 fn generate_root_ca(fleet: &Fleet, permitted: Option<&[String]>) -> ApiResult<Root> {
     let permitted = permitted.unwrap_or_default();
-    let faults = peerage_model::settings::section_violations(
-        AUTHORITY,
-        &[("permitted", &json!(permitted))].into(),
-    );
+    let faults =
+        peerage_settings::section_violations(AUTHORITY, &[("permitted", &json!(permitted))].into());
     if let Some(fault) = faults.iter().find(|fault| fault.place.starts_with("permitted[")) {
         return Err(bad_request(fault.to_string()));
     }

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use peerage_access_proto::Caller;
 use peerage_api::certs::Dropped;
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Wait, is_sealed};
+use peerage_certs::CertContext;
 use peerage_crdt::{Edit, Field, Path, Replica};
-use peerage_model::access::Caller;
-use peerage_model::settings::{Section, TYPE};
 use peerage_node::replica::{Edits, Views};
-use peerage_services::certs::CertContext;
+use peerage_settings::{Section, TYPE};
 
 use crate::api::failure::{
     bad_name_error, require_membership, standalone_error, write_error_to_api,

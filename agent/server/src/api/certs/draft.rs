@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use peerage_access_proto::{Caller, Policy, Privilege, Resource};
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ApiResult, AtField as _};
+use peerage_certs_proto::{CERTS, Catalog, Fleet, Issuer, Spec};
 use peerage_crdt::{Edit, Path, Replica};
-use peerage_model::access::{Caller, Policy, Privilege, Resource};
-use peerage_model::certs::{CERTS, Catalog, Fleet, Issuer, Spec};
-use peerage_model::settings::{self, FieldProblem, TYPE, deserialize_document};
+use peerage_settings::{FieldProblem, TYPE, deserialize_document};
 use serde_json::Value;
 
 use super::documents::{bad_request, build_edit, document_path, refused_error};
@@ -70,8 +70,9 @@ impl Draft {
         let after = validation::fields_after_edit(document, &edit);
         let before = document.map(validation::document_fields).unwrap_or_default();
         let now = validation::borrow_fields(&after);
-        let mut faults = settings::new_violations(path.as_str(), &before, &now);
-        faults.retain(|fault| !matches!(fault.wrong, settings::ViolationKind::Fixed { .. }));
+        let mut faults = peerage_settings::new_violations(path.as_str(), &before, &now);
+        faults
+            .retain(|fault| !matches!(fault.wrong, peerage_settings::ViolationKind::Fixed { .. }));
         faults.extend(validation::unknown_nodes(&path, &before, &now));
         if !faults.is_empty() {
             return Err(validation::validation_error(&path, &faults));

@@ -1,13 +1,13 @@
 //! Imports a certificate that another program ordered. Its configuration and the certificate itself
 //! are written in one commit, so that no node starts a new order in between.
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::certs::{Cert, ImportCert};
+use peerage_certs::KeyAndChain;
+use peerage_certs::x509::Chain;
+use peerage_certs_proto::{Entry, Issued, Key, Shape, Slot, Source};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::Caller;
-use peerage_model::certs::{Entry, Issued, Key, Shape, Slot, Source};
-use peerage_services::certs::KeyAndChain;
-use peerage_services::certs::x509::Chain;
 use serde_json::json;
 
 use super::documents::{bad_request, failed_error, refused_error};

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::certs::{
     Cert, Dropped, GetCert, ListCerts, OrderCert, Plan, PlanCert, RemoveCert, RevokeCert, SetCert,
 };
 use peerage_api::settings::Fields;
 use peerage_base::task::spawn_blocking;
-use peerage_model::access::Caller;
-use peerage_model::certs::{
+use peerage_certs_proto::{
     CERTS, Catalog, Entry, Fleet, Issuer, Outcome, Revocation, Shape, Slot, Source, Spec,
 };
 use tokio::time::timeout;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
+use peerage_access_proto::Caller;
 use peerage_api::certs::{
     AcmePlugin, Dropped, ListPlugins, PluginTest, RemovePlugin, SetPlugin, TestPlugin,
 };
 use peerage_api::{ApiResult, AtField as _};
-use peerage_model::access::Caller;
-use peerage_model::certs::{Challenge, Issuer, PLUGINS, Plugin};
-use peerage_services::challenges::Claim;
+use peerage_certs::challenges::Claim;
+use peerage_certs_proto::{Challenge, Issuer, PLUGINS, Plugin};
 use peerage_types::address::HostName;
 
 use super::documents::{

@@ -3,10 +3,10 @@
 //! Credentials are not shortened automatically: a clock that is behind looks the same, and would
 //! end valid ones permanently.
 
+use peerage_access_proto::{Access, Caller, Privilege, Resource};
 use peerage_api::doctor::Finding;
 use peerage_crdt::{Replica, TRIAL_MAX};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Access, Caller, Privilege, Resource};
 use peerage_types::time::is_in_future;
 
 use crate::api::invites::is_invite_open;

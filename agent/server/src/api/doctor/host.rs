@@ -4,10 +4,10 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::alerts::{AlertKind, AlertLevel};
 use peerage_api::doctor::{Finding, Level};
 use peerage_base::blocking::run_isolated;
-use peerage_model::access::Caller;
 
 use crate::api::{Agent, WebStatus};
 

@@ -8,12 +8,12 @@ mod vms;
 use std::path::Path;
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::doctor::{CheckNode, Finding, Level};
 use peerage_api::node::{GetStatus, Status};
 use peerage_api::section_status::{DocumentState, ListSectionStatus};
 use peerage_helper::host_support;
-use peerage_model::access::Caller;
 use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
 

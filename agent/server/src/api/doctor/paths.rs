@@ -9,10 +9,10 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_access_proto::Caller;
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::tasks::GetTask;
-use peerage_model::access::Caller;
 use peerage_types::id::NodeId;
 use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
 use tokio::net::{UdpSocket, lookup_host};

@@ -1,9 +1,9 @@
 //! The checks of this node's libvirt VMs, and of the containers that peerage has created.
 
+use peerage_access_proto::{Caller, Privilege};
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::vm_health::{VM_HEALTH_HINT, VmProblem, VmProblemKind};
 use peerage_api::vms::vm_resource;
-use peerage_model::access::{Caller, Privilege};
 
 use crate::api::Agent;
 

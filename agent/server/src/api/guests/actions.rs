@@ -1,11 +1,11 @@
 //! Handlers for the tags of guests and nodes.
 
+use peerage_access_proto::{Caller, Privilege, Resource, decide, forwarded_label};
 use peerage_api::guests::{TagGuest, TagNode, Tagged};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
 use peerage_crdt::Replica;
-use peerage_model::access::{Caller, Privilege, Resource, decide, forwarded_label};
-use peerage_model::guests::pve_origins::VMID_TAG_PREFIX;
-use peerage_model::guests::{GuestKey, TagRules};
+use peerage_inventory::pve_origins::VMID_TAG_PREFIX;
+use peerage_inventory::{GuestKey, TagRules};
 use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 

@@ -1,14 +1,14 @@
 //! Handlers for node maintenance. Draining (stopping a node's guests) and resuming run on the
 //! affected node itself. Any node can set or clear another node's maintenance flag.
 
+use peerage_access_proto::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_api::guests::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Wait};
 use peerage_crdt::Replica;
+use peerage_guests::Drain;
+use peerage_inventory::{Maintenance, Phase};
 use peerage_jobs::JobWaiter;
-use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
-use peerage_model::guests::{Maintenance, Phase};
 use peerage_node::replica::Views;
-use peerage_services::guests::Drain;
 use peerage_types::id::NodeId;
 
 use super::power::validate_timeout;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::guests::{PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask};
 use peerage_api::snapshots::AcceptedJob;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Span};
-use peerage_model::access::Caller;
-use peerage_model::guests::{DEADLINE_MAX, GuestKey};
-use peerage_services::guests::PowerRequest;
+use peerage_guests::PowerRequest;
+use peerage_inventory::{DEADLINE_MAX, GuestKey};
 use peerage_types::id::NodeId;
 use serde_json::json;
 use tokio::time::sleep;

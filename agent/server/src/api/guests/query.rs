@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::events::StreamEntry;
 use peerage_api::guests::{
     Branch, GetGuest, GetTree, Guest, GuestChange, GuestDetail, Holder, ListGuests, Sample,
@@ -12,8 +13,7 @@ use peerage_api::guests::{
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
 use peerage_base::task::spawn;
-use peerage_model::access::Caller;
-use peerage_model::guests::{Action, GuestKey, PowerRequirement, mac};
+use peerage_inventory::{Action, GuestKey, PowerRequirement, mac};
 use peerage_types::id::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Policy, Privilege, Resource, decide};
 use peerage_api::guests::{Branch, EngineStatus, Guest, Host};
 use peerage_api::members::MemberState;
 use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_guests::NodeGuests;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Caller, Policy, Privilege, Resource, decide};
-use peerage_model::guests::{
-    self as rules, GuestKey, Health, Labels, Load, SourceStatus, State, hosts,
-};
-use peerage_services::guests::NodeGuests;
+use peerage_inventory as rules;
+use peerage_inventory::{GuestKey, Health, Labels, Load, SourceStatus, State, hosts};
 use peerage_types::id::NodeId;
 
 use crate::api::{Agent, members};

@@ -1,5 +1,6 @@
 //! Handlers for the archives of VMs on storages.
 
+use peerage_access_proto::{Caller, Privilege, is_allowed_everywhere};
 use peerage_api::ApiResult;
 use peerage_api::archives::{
     ArchiveList, InspectArchive, ListArchiveStorages, ListArchives, RemoveArchive, SourceVm,
@@ -10,8 +11,7 @@ use peerage_api::images::{ImageStorage, StorageId};
 use peerage_api::snapshots::AcceptedJob;
 use peerage_guest::vm::VmOutcome;
 use peerage_guest::vm::import::{ArchiveScope, ImportOptions, ImportRequest, ImportSource};
-use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
-use peerage_services::vms::unexpected_outcome;
+use peerage_vms::unexpected_outcome;
 
 use super::placement::FileKind;
 use super::{UploadRequest, UploadSource};

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use peerage_access_proto::{Caller, Process};
 use peerage_api::duplex::{Control, Message};
 use peerage_api::images::{
     Checksum, CopyImage, Image, ImageFormat, ImageRef, ImageTask, ListImages, SendImage,
@@ -15,9 +16,8 @@ use peerage_api::members::{Member, MemberState};
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_console::{MessageSocket, Traffic};
 use peerage_jobs::JobContext;
-use peerage_model::access::{Caller, Process};
-use peerage_services::images::ImageSource;
 use peerage_types::id::NodeId;
+use peerage_vms::images::ImageSource;
 use tokio::time::{Instant, timeout};
 
 use crate::api::failure::require_membership;

@@ -6,17 +6,16 @@ mod placement;
 mod send;
 mod upload;
 
+use peerage_access_proto::Caller;
+use peerage_api::ApiResult;
 use peerage_api::images::catalog::{CATALOG, CONTAINER_CATALOG};
 use peerage_api::images::{
     CatalogImage, DownloadImage, ImageList, ImageTask, ListCatalog, ListImages, RemoveImage,
     StorageId,
 };
-use peerage_model::access::Caller;
 
 pub(super) use self::copy::{RemoteImage, own_identity};
 pub(super) use self::upload::{UploadRequest, UploadSource};
-use peerage_api::ApiResult;
-
 use super::failure::require_membership;
 use super::{Agent, List, Serve, Target};
 

@@ -1,5 +1,6 @@
 //! Finds the storages that can hold images, and the nodes on which they are active.
 
+use peerage_access_proto::{Caller, Privilege, decide};
 use peerage_api::archives::ListArchiveStorages;
 use peerage_api::images::{ImageStorage, ListImageStorages, StorageId};
 use peerage_api::members::Member;
@@ -8,9 +9,8 @@ use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{StorageUse, VmError, VmStorage};
-use peerage_model::access::{Caller, Privilege, decide};
-use peerage_model::settings::{applies_to_node, effective_fields};
-use peerage_services::vms::vm_error;
+use peerage_settings::{applies_to_node, effective_fields};
+use peerage_vms::vm_error;
 use serde_json::Value;
 
 use crate::api::failure::{require_membership, write_error_to_api};

@@ -1,12 +1,12 @@
 //! The source's side of the copy of an image between two nodes.
 
+use peerage_access_proto::Caller;
 use peerage_api::consoles::Channel;
 use peerage_api::duplex::{Control, Message};
 use peerage_api::images::{SendImage, UPLOAD_WINDOW_BYTES};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_console::{MessageSocket, Traffic};
-use peerage_model::access::Caller;
-use peerage_services::images::ImageSource as _;
+use peerage_vms::images::ImageSource as _;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 

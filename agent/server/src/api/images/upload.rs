@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerage_access_proto::Caller;
 use peerage_api::duplex::{Control, Duplex, Message};
 use peerage_api::images::{UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES, UploadImage};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation};
 use peerage_console::{MessageSocket, RelayEnd, SocketError, Traffic, relay};
-use peerage_model::access::Caller;
-use peerage_services::images::ImageSource;
+use peerage_vms::images::ImageSource;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 

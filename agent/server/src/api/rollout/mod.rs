@@ -4,15 +4,15 @@ mod plan_notes;
 mod start;
 mod status;
 
+use peerage_access_proto::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_api::members::MemberState;
 use peerage_api::rollout::{
     CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutStatus, StoppedRollout,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, Span, Wait};
 use peerage_crdt::{Edit, Path, Replica};
-use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
-use peerage_model::rollout::{Progress, Rollout, RolloutRecords, RolloutState};
 use peerage_node::replica::Views;
+use peerage_rollout_proto::{Progress, Rollout, RolloutRecords, RolloutState};
 
 use self::start::check_reachable;
 use super::commit::commit_and_wait;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Privilege};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::rollout::{RolloutStatus, StartRollout};
 use peerage_api::target::Target;
@@ -10,11 +11,10 @@ use peerage_api::updates::NodeUpdates;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Actor, Replica};
-use peerage_model::access::{Caller, Privilege};
-use peerage_model::rollout::{Control, Plan, Rollout, RolloutRecords, RolloutState};
-use peerage_model::updates::{REBOOT, SHUTDOWN, UPGRADE, UPGRADE_PEERAGE};
 use peerage_node::membership::Membership;
 use peerage_node::replica::{TransactionError, Views};
+use peerage_rollout_proto::updates::{REBOOT, SHUTDOWN, UPGRADE, UPGRADE_PEERAGE};
+use peerage_rollout_proto::{Control, Plan, Rollout, RolloutRecords, RolloutState};
 use peerage_types::features::{UPGRADE_PATH, is_unsupported_version};
 use peerage_types::id::NodeId;
 use peerage_types::text::list_names;

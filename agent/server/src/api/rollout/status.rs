@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use peerage_api::rollout::{RolloutStatus, RolloutStep};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
-use peerage_model::rollout::{Rollout, RolloutRecords, RolloutState, StepPhase};
-use peerage_model::updates::SHUTDOWN;
+use peerage_rollout_proto::updates::SHUTDOWN;
+use peerage_rollout_proto::{Rollout, RolloutRecords, RolloutState, StepPhase};
 use peerage_types::id::NodeId;
 
 /// Returns the status of a rollout in which no node has begun.

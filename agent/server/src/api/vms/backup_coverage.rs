@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::guests::Guest;
 use peerage_api::pools::PooledGuest;
@@ -12,10 +13,9 @@ use peerage_api::target::Target;
 use peerage_api::vm_backups::{
     BackupCoverage, GetBackupCoverage, JobFilter, LastVmBackup, VmCoverage, assess,
 };
+use peerage_backups::jobs::{BackupJob, BackupRecord};
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::Caller;
-use peerage_model::vm_backups::{BackupJob, BackupRecord};
 use peerage_types::time::is_in_future;
 
 use crate::api::failure::{require_membership, write_error_to_api};

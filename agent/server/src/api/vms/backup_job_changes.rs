@@ -6,11 +6,11 @@ use std::fmt::Display;
 
 use peerage_api::vm_backups::{JobFilter, JobOptions};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_backups::jobs::{BackupJob, JOBS_MAX};
+use peerage_backups::schedule::BackupStorage;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{StorageUse, VmStorage};
-use peerage_model::backup_schedule::BackupStorage;
-use peerage_model::vm_backups::{BackupJob, JOBS_MAX};
 
 use super::backup_job_pools::with_pool_ids;
 use super::planner::storage_path;

@@ -3,11 +3,11 @@
 
 use std::convert::Infallible;
 
+use peerage_access_proto::Pools;
 use peerage_api::target::replace_pools;
 use peerage_api::vm_backups::JobFilter;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::Pools;
-use peerage_model::vm_backups::BackupJob;
+use peerage_backups::jobs::BackupJob;
 use peerage_types::id::PoolId;
 
 /// Returns a filter as a job stores it. A pattern keeps matching names.

@@ -4,14 +4,14 @@
 //! writes the current time into the job. Each node then notices that time, and backs up its own
 //! VMs. A [`VisibilityFilter`] holds the caller's permissions.
 
+use peerage_access_proto::{Caller, Privilege, is_allowed_everywhere};
 use peerage_api::vm_backups::{
     AddBackupJob, BackupJobDetails, ListBackupJobs, RemoveBackupJob, RunBackupJob, SetBackupJob,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
+use peerage_backups::jobs::BackupJob;
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
-use peerage_model::vm_backups::BackupJob;
 use peerage_node::replica::{Edits, Views};
 
 use super::AUDIT;

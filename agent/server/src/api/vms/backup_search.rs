@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::members::Member;
 use peerage_api::vm_backups::{ListVmBackups, VmBackup, VmBackupList};
 use peerage_guest::vm::{StorageUse, VmStorage};
-use peerage_model::access::Caller;
-use peerage_services::vms::VmSettings;
+use peerage_vms::VmSettings;
 
 use super::planner::storage_path;
 use crate::api::fan_out::{FanOut, MemberError};

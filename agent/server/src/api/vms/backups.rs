@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 
 use futures_util::future::join_all;
+use peerage_access_proto::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_api::snapshots::AcceptedJob;
 use peerage_api::vm_backups::{
     BackUpVm, BackupRef, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup, VmBackupList,
@@ -12,7 +13,6 @@ use peerage_api::vm_backups::{
 use peerage_api::vms::vm_resource;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{BackupOrder, BackupReport, BackupRequest, StorageUse};
-use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_types::id::NodeId;
 
 use super::AUDIT;

@@ -3,6 +3,7 @@
 //! Each runs on the VM's node. It authorizes the request, gets a plan of the resulting VM from a
 //! dry run, and starts the job. To adopt is to take over a libvirt VM that peerage did not create.
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::vms::{
     AdoptVm, ChangeVm, GetVm, ImageRef, NicOptions, RemoveVm, VmChanges, VmDetails, VmId, VmTask,
     vm_resource,
@@ -10,7 +11,6 @@ use peerage_api::vms::{
 use peerage_api::{ApiResult, Operation as _};
 use peerage_guest::vm::VmRequest;
 use peerage_guest::vm::snapshot::SnapshotChange;
-use peerage_model::access::{Caller, Privilege, Resource};
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};

@@ -1,9 +1,9 @@
 //! The handler that clones a VM or a template, on the node of that source.
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::vms::{CloneOptions, CloneVm, ImageRef, VmDetails, VmTask};
 use peerage_guest::vm::VmRequest;
-use peerage_model::access::Caller;
 
 use super::new_vm_pool::NewVm;
 use super::planner::{Planner, network_path, storage_path};

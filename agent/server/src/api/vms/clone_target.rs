@@ -1,13 +1,13 @@
 //! Clones a VM to another node: the job makes the clone beside its source, migrates it, and starts it.
 
 use futures_util::FutureExt as _;
+use peerage_access_proto::Caller;
 use peerage_api::vms::{CloneOptions, CloneVm, GetVm, GetVmHost, VmDetails, VmResult};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_inventory::Kind;
 use peerage_jobs::JobContext;
-use peerage_model::access::Caller;
-use peerage_model::guests::Kind;
-use peerage_services::vms::{Delivery, FollowUp};
 use peerage_types::id::NodeId;
+use peerage_vms::{Delivery, FollowUp};
 
 use super::planner::{Planner, storage_path};
 use crate::api::failure::require_membership;

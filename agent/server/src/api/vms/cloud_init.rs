@@ -4,7 +4,7 @@
 use peerage_api::ApiResult;
 use peerage_api::vms::{CloudInitOptions, CloudInitSetting, VmDetails};
 use peerage_guest::vm::VmRequest;
-use peerage_services::vms::DefaultDns;
+use peerage_vms::DefaultDns;
 
 use super::planner::Planner;
 use crate::api::Agent;

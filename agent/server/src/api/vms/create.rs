@@ -4,10 +4,10 @@
 //! A [`Planner`] checks the devices, gets the *plan* (the VM as it would be) from a dry run, and
 //! starts the job. Its *notes* are remarks for the user.
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::vms::{CreateVm, DiskOptions, ImageRef, VmOptions, VmTask};
 use peerage_guest::vm::{OsType, VmRequest, catalog};
-use peerage_model::access::{Caller, Privilege, Resource};
 
 use super::AUDIT;
 use super::new_vm_pool::{NewVm, any_guest};

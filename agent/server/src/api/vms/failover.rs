@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use peerage_access_proto::{Caller, Resource};
 use peerage_api::failover::{
     ArmFailover, DisarmFailover, Disarmament, FailoverNode, FailoverStatus, FailoverVm,
     GetFailover, LeaseState, NODE_TIMEOUT, TakeoverObstacle, WatchdogState,
@@ -13,11 +14,10 @@ use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
 use peerage_crdt::Replica;
 use peerage_guest::vm::failover::{FailoverRequest, LeaseReport, Obstacles};
 use peerage_guest::vm::{VmContext, VmOutcome, VmRequest};
-use peerage_model::access::{Caller, Resource};
-use peerage_model::failover::disarmament_edit;
+use peerage_inventory::failover::disarmament_edit;
 use peerage_node::replica::{Edits, Views};
-use peerage_services::vms::unexpected_outcome;
 use peerage_types::id::NodeId;
+use peerage_vms::unexpected_outcome;
 
 use super::AUDIT;
 use crate::api::commit::commit_boxed;

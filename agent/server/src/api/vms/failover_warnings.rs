@@ -1,10 +1,10 @@
 //! The warnings for whoever turns a VM's failover on: what else it puts at risk, and whether any
 //! node could take the VM.
 
+use peerage_access_proto::{Caller, Resource};
 use peerage_api::ApiResult;
 use peerage_api::vms::VmDetails;
-use peerage_model::access::{Caller, Resource};
-use peerage_model::guests::{Engine, Guest};
+use peerage_inventory::{Engine, Guest};
 use peerage_types::id::NodeId;
 
 use super::AUDIT;

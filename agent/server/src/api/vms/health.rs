@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use peerage_access_proto::{Caller, Resource};
 use peerage_api::vm_health::{AcknowledgeVm, GetVmHealth, NodeVmProblem, VmHealth, VmProblem};
 use peerage_api::vms::vm_resource;
 use peerage_api::{ApiResult, Operation as _};
-use peerage_model::access::{Caller, Resource};
 
 use super::AUDIT;
 use crate::api::fan_out::FanOut;

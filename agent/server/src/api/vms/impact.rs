@@ -1,13 +1,13 @@
 //! Handler that names the VMs and backup jobs that a change of storages and networks affects.
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::impact::{Analysis, DocumentStates, Impact, ListImpact, SECTIONS, concerns_vms};
 use peerage_api::vms::vm_resource;
+use peerage_backups::jobs::BackupJob;
+use peerage_backups::schedule::BackupSchedule;
 use peerage_crdt::Replica;
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::backup_schedule::BackupSchedule;
-use peerage_model::settings::effective_fields;
-use peerage_model::vm_backups::BackupJob;
+use peerage_settings::effective_fields;
 
 use super::AUDIT;
 use super::usage::{NodeUsage, UNNAMED};

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::consoles::Channel;
 use peerage_api::duplex::{Control, Message};
 use peerage_api::images::UPLOAD_CHUNK_BYTES;
@@ -14,9 +15,8 @@ use peerage_guest::vm::import::{
     NetworkMapping, SourceVm,
 };
 use peerage_guest::vm::{Difference, Startup, VmOutcome, printable};
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::guests::Kind;
-use peerage_services::vms::{ImportJob, unexpected_outcome};
+use peerage_inventory::Kind;
+use peerage_vms::{ImportJob, unexpected_outcome};
 
 use super::import_identity::Identity;
 use super::new_vm_pool::NewVm;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_access_proto::{Caller, ExpectedVm, Privilege, Resource, inherited_grants};
 use peerage_api::target::Target as Selector;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::Replica;
@@ -12,15 +13,14 @@ use peerage_guest::vm::import::{
     ImportOptions, ImportSource, NO_NETWORK, SourceVm, VMID_TAG_PREFIX,
 };
 use peerage_guest::vm::{Difference, VmId};
-use peerage_model::access::{Caller, ExpectedVm, Privilege, Resource, inherited_grants};
-use peerage_model::guests::import_reservations::ImportReservation;
-use peerage_model::guests::pve_origins::PveOrigin;
-use peerage_model::guests::{
+use peerage_guests::NodeGuests;
+use peerage_inventory::import_reservations::ImportReservation;
+use peerage_inventory::pve_origins::PveOrigin;
+use peerage_inventory::{
     Engine, Guest, GuestKey, Kind, Labels, TagRules, machine_id_hash, vm_index,
 };
-use peerage_services::guests::NodeGuests;
-use peerage_services::vms::Inheritance;
 use peerage_types::id::NodeId;
+use peerage_vms::Inheritance;
 
 use super::AUDIT;
 use super::import_leftovers::Leftovers;

@@ -2,10 +2,10 @@
 
 use peerage_api::ApiResult;
 use peerage_api::vm_backups::ListVmBackups;
+use peerage_backups::jobs::BackupRecord;
 use peerage_crdt::Replica;
 use peerage_guest::vm::VmId;
-use peerage_model::guests::Engine;
-use peerage_model::vm_backups::BackupRecord;
+use peerage_inventory::Engine;
 
 use crate::api::Agent;
 use crate::api::failure::{require_membership, write_error_to_api};

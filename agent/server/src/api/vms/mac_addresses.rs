@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_access_proto::{Caller, Resource};
 use peerage_api::target::Target as Selector;
 use peerage_guest::vm::mac::unused_macs;
 use peerage_guest::vm::{NicOptions, VmId};
-use peerage_model::access::{Caller, Resource};
-use peerage_model::guests::{Guest, mac as parse_mac};
-use peerage_services::guests::NodeGuests;
+use peerage_guests::NodeGuests;
+use peerage_inventory::{Guest, mac as parse_mac};
 use peerage_types::id::NodeId;
 
 use super::AUDIT;

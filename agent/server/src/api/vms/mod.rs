@@ -43,11 +43,11 @@ mod statistics;
 mod storage_move;
 mod usage;
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
 use peerage_guest::vm::VmRequest;
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::guests::Kind;
+use peerage_inventory::Kind;
 
 use self::planner::Planner;
 use super::{Agent, Serve, Target};

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_access_proto::Caller;
 use peerage_api::members::Member;
 use peerage_api::settings::GetDocument;
 use peerage_api::target::Target as Selector;
 use peerage_api::vm_backups::{ListVmBackups, VmBackup};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_backups::jobs::BackupRecord;
 use peerage_crdt::Replica;
 use peerage_guest::vm::StorageUse;
-use peerage_model::access::Caller;
-use peerage_model::vm_backups::BackupRecord;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 

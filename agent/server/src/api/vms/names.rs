@@ -3,11 +3,11 @@
 //! There is no registry of names. The check searches the nodes' inventories: their lists of guests,
 //! which this node fetches and caches.
 
+use peerage_access_proto::{Caller, Resource};
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::{Caller, Resource};
-use peerage_model::guests::{Engine, is_container_uuid};
+use peerage_inventory::{Engine, is_container_uuid};
 use peerage_types::id::NodeId;
 
 use super::AUDIT;

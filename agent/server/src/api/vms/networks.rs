@@ -9,8 +9,8 @@ use peerage_base::route::route_to;
 use peerage_base::task::spawn_blocking;
 use peerage_guest::vm::{BackupRequest, NicDetails, VmDetails, VmRequest};
 use peerage_host::links::{Device, list_devices};
-use peerage_model::network::{VNET_GROUP, VnetDhcp};
-use peerage_services::vms::VmSettings;
+use peerage_network::{VNET_GROUP, VnetDhcp};
+use peerage_vms::VmSettings;
 
 /// Where a guest on a network gets its address from. The best default for a new VM is first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,9 +2,9 @@
 //!
 //! `guest.create` on a pool allows creating its VMs on any node on which no rule denies that.
 
+use peerage_access_proto::{Caller, Pool, Privilege, Resource};
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
-use peerage_model::access::{Caller, Pool, Privilege, Resource};
-use peerage_model::guests::{Engine, Kind};
+use peerage_inventory::{Engine, Kind};
 use peerage_types::id::PoolId;
 
 use super::AUDIT;

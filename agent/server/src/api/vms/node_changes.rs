@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_access_proto::{Caller, Grantee, Privilege, Resource, ResourcePath, Scope};
 use peerage_api::guests::{Guest, TagGuest, TagNode, Tagged};
 use peerage_api::members::{RemoveMember, Removed, RenameMember, Renamed};
 use peerage_api::node::{Departure, Join, Joined, Leave};
@@ -12,10 +13,9 @@ use peerage_api::pools::PooledGuest;
 use peerage_api::target::{Key, PoolReading, Subject, Target};
 use peerage_api::vm_backups::JobFilter;
 use peerage_api::{ApiResult, WithVmWarnings};
+use peerage_backups::jobs::BackupJob;
 use peerage_cluster::roster::is_same_name;
-use peerage_model::access::{Caller, Grantee, Privilege, Resource, ResourcePath, Scope};
-use peerage_model::guests::{Engine, Health, Kind};
-use peerage_model::vm_backups::BackupJob;
+use peerage_inventory::{Engine, Health, Kind};
 use peerage_types::id::NodeId;
 use tracing::debug;
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
@@ -14,11 +15,10 @@ use peerage_api::vm_recovery::{OwnerState, RecoverableVm};
 use peerage_api::vms::{VmId, vm_resource};
 use peerage_cluster::roster::Roster;
 use peerage_guest::vm::{OwnershipRequest, StorageUse, StoredVm, VmOutcome, VmRequest};
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::guests::{Engine, GuestKey};
-use peerage_services::guests::NodeGuests;
-use peerage_services::vms::unexpected_outcome;
+use peerage_guests::NodeGuests;
+use peerage_inventory::{Engine, GuestKey};
 use peerage_types::id::NodeId;
+use peerage_vms::unexpected_outcome;
 
 use super::AUDIT;
 use super::planner::{ALL_STORAGES, storage_path};

@@ -1,12 +1,12 @@
 //! Lists the PCI and USB devices of a node, and decides who may give them to a VM.
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::devices::{HostDevices, ListHostDevices};
 use peerage_api::vms::vm_resource;
 use peerage_guest::vm::{VmOutcome, VmRequest};
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::guests::{Engine, Kind};
-use peerage_services::vms::unexpected_outcome;
+use peerage_inventory::{Engine, Kind};
+use peerage_vms::unexpected_outcome;
 
 use super::AUDIT;
 use super::new_vm_pool::any_guest;

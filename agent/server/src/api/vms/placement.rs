@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
+use peerage_access_proto::Caller;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::vms::{CloudInitOptions, CreateVm, GetVmHost, VmHost};
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
-use peerage_model::access::Caller;
-use peerage_model::guests::Kind;
+use peerage_inventory::Kind;
 use tokio::time::timeout;
 
 use super::create::named_storages;

@@ -9,15 +9,15 @@ mod images;
 
 use std::cmp::Reverse;
 
+use peerage_access_proto::Caller;
 use peerage_api::vms::{
     DiskOptions, ImageRef, NicDetails, NicOptions, VmDetails, VmHost, VmId, VmTask,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
-use peerage_model::access::Caller;
-use peerage_model::guests::Kind;
-use peerage_services::vms::{FollowUp, JobExtras, VmSettings, vm_error};
+use peerage_inventory::Kind;
 use peerage_types::id::PoolId;
+use peerage_vms::{FollowUp, JobExtras, VmSettings, vm_error};
 use tokio::sync::OnceCell;
 
 use self::images::ImageFetch;

@@ -1,11 +1,11 @@
 //! The handler that records the identities of Proxmox VE's VMs, for their later import.
 
+use peerage_access_proto::{Caller, ExpectedVm, Privilege};
 use peerage_api::vm_import::{PveVm, RECORDED_VMS_MAX, RecordPveVms};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
 use peerage_crdt::Replica;
-use peerage_model::access::{Caller, ExpectedVm, Privilege};
-use peerage_model::guests::pve_origins::PveOrigin;
-use peerage_model::guests::{mac, machine_id_hash};
+use peerage_inventory::pve_origins::PveOrigin;
+use peerage_inventory::{mac, machine_id_hash};
 
 use crate::api::commit::commit_and_wait;
 use crate::api::{Agent, Serve, Target};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
 use peerage_api::vm_recovery::{
@@ -10,7 +11,6 @@ use peerage_api::vm_recovery::{
 use peerage_api::vms::{ImageRef, VmDetails, VmId, VmTask, vm_resource};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{OwnershipRequest, Takeover, VmRequest};
-use peerage_model::access::{Caller, Privilege, Resource};
 
 use super::orphans::Candidate;
 use super::planner::{ALL_NETWORKS, Planner};

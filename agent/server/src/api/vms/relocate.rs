@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::storage_move::RelocateVm;
 use peerage_api::vms::VmTask;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
 use peerage_guest::vm::{RelocationStep, StorageBackend, VmContext, VmRequest};
-use peerage_model::access::{Caller, Privilege, Resource};
 use tokio::time::{Instant, sleep};
 
 use super::AUDIT;

@@ -2,13 +2,13 @@
 //!
 //! Permissions, tags, backups and consoles follow a VM's UUID. Only a backup job can name it.
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::guests::Guest;
 use peerage_api::target::Target;
 use peerage_api::vm_backups::JobFilter;
 use peerage_api::vms::{VmDetails, VmName};
-use peerage_model::access::Caller;
-use peerage_model::vm_backups::BackupJob;
+use peerage_backups::jobs::BackupJob;
 
 use crate::api::Agent;
 use crate::api::failure::write_error_to_api;

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use peerage_access_proto::{Caller, Privilege};
 use peerage_api::vm_backups::{BackupRef, RestoreVm};
 use peerage_api::vms::{DiskDetails, VmDetails, VmTask, vm_resource};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{BackupRequest, VmRequest};
-use peerage_model::access::{Caller, Privilege};
 use peerage_types::id::{NodeId, PoolId};
 
 use super::AUDIT;

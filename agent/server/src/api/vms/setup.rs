@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use peerage_access_proto::Caller;
 use peerage_api::vm_setup::{GetVmSetup, VmSetup};
 use peerage_api::vms::VmHost;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::links::Device;
-use peerage_model::access::Caller;
-use peerage_services::vms::VmSettings;
+use peerage_vms::VmSettings;
 use tokio::time::timeout;
 
 use super::networks::{AddressSource, HostDevices};

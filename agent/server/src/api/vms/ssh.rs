@@ -4,13 +4,13 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
 use futures_util::future::join_all;
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::vm_ssh::{GetVmSsh, SshAddress, VmSsh};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::ssh_banner::{SSH_PORT, ssh_answers};
 use peerage_base::task::spawn_blocking;
 use peerage_guest::vm::addresses::is_routable;
-use peerage_model::access::{Caller, Privilege, Resource};
-use peerage_model::guests::GuestKey;
+use peerage_inventory::GuestKey;
 
 use super::networks::HostDevices;
 use crate::api::members::list_members;

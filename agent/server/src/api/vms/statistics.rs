@@ -1,9 +1,9 @@
 //! The handler that lists the statistics of VMs.
 
+use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::members::Member;
 use peerage_api::vm_statistics::{ListVmStatistics, VmStatistics};
-use peerage_model::access::Caller;
 
 use crate::api::{Agent, List, Serve};
 

@@ -8,20 +8,20 @@
 use std::path::Path as FilePath;
 use std::time::Duration;
 
+use peerage_access_proto::{Caller, Privilege};
 use peerage_api::backup_schedule::SetBackupSchedule;
 use peerage_api::jobs::{CancelTask, FollowTask};
 use peerage_api::settings::{Fields, WriteOutcome};
 use peerage_api::storage_move::{MoveStorage, RelocateVm, StorageMove};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Span, Wait};
+use peerage_backups::jobs::BackupJob;
+use peerage_backups::schedule::BackupSchedule;
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_guest::vm::{RelocationStep, VmUsage};
 use peerage_jobs::{Completion, JobContext, JobSpec};
-use peerage_model::access::{Caller, Privilege};
-use peerage_model::backup_schedule::BackupSchedule;
-use peerage_model::settings::effective_fields;
-use peerage_model::tasks::{TaskRecord, TaskStatus, warning_line, warnings_in};
-use peerage_model::vm_backups::BackupJob;
+use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus, warning_line, warnings_in};
 use peerage_node::replica::{Edits, Views};
+use peerage_settings::effective_fields;
 use serde::Deserialize as _;
 use serde::de::IgnoredAny;
 use serde_json::Value;

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
+use peerage_access_proto::Caller;
 use peerage_api::impact::ListVmUsage;
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
 use peerage_api::vms::vm_resource;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{VmId, VmOutcome, VmRequest, VmUsage, VolumeUsage};
-use peerage_model::access::Caller;
-use peerage_model::guests::{Engine, Health, Inventory};
-use peerage_model::network::Host;
-use peerage_services::vms::unexpected_outcome;
+use peerage_inventory::{Engine, Health, Inventory};
+use peerage_network::Host;
+use peerage_vms::unexpected_outcome;
 use tokio::time::{Instant, timeout_at};
 
 use super::AUDIT;

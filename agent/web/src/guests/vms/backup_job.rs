@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::{Form, Query};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::Guest;
 use peerage_api::pools::{ListPools, Pool};
 use peerage_api::vm_backups::{
@@ -12,7 +13,6 @@ use peerage_api::vm_backups::{
     RunBackupJob, SetBackupJob,
 };
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Privilege, Resource};
 
 use super::backup_layout::render_page;
 use super::backup_readiness::load_notice;

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use peerage_api::guests::{Guest, ListGuests};
 use peerage_api::pools::Pool;
 use peerage_api::vm_backups::VmCoverage;
-use peerage_model::succession::FILTER_BYTES_MAX;
+use peerage_backups::jobs::FILTER_BYTES_MAX;
 
 use super::choices::Choices;
 use super::entries::{Entries, EntryError};

@@ -4,11 +4,11 @@
 //! made.
 
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::vm_backups::{
     BackupCoverage, BackupJobDetails, BackupState, GetBackupCoverage, ListBackupJobs, VmCoverage,
 };
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Privilege, Resource};
 
 use super::backup_job_schedule::describe_retention;
 use super::backup_job_selection::describe;

@@ -3,9 +3,9 @@
 use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::ApiResult;
 use peerage_api::vm_backups::{BackUpVm, ListVmBackups, VmBackupList};
-use peerage_model::access::Privilege;
 
 use super::backup_readiness::render_no_storage_warning;
 use super::backup_table::render_list;

@@ -7,8 +7,8 @@
 use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::vms::{CloneOptions, CloneVm, GetVmHost, VmHost};
-use peerage_model::access::Privilege;
 
 use super::choices::Choices;
 use super::cloud_init;

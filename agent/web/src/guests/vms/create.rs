@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use axum::extract::{Form, Query};
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::Kind;
 use peerage_api::vms::fields::VM_FIELDS;
 use peerage_api::vms::{CreateVm, GetVmHost, ImageRef, VmOptions};
-use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 

@@ -6,9 +6,9 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::vms::{ChangeVm, VmChanges};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::Privilege;
 
 use super::edit_fields::render_fields;
 use super::edit_kind::{EditKind, FormLabels};

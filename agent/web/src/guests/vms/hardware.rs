@@ -5,18 +5,17 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::devices::DeviceKind;
 use peerage_api::guests::Guest;
 use peerage_api::text::url_encoded;
 use peerage_api::vms::fields::fields_in_row;
 use peerage_api::vms::hardware::NEWEST_REVISION;
 use peerage_api::vms::{HardwareItem, PendingChange, VmDetails};
-use peerage_model::access::Privilege;
 
-use super::details::find_mount;
 use super::details::{
-    Row, VmStage, cloud_init_rows, cloud_init_title, hardware_rows, option_rows, rare_rows,
-    render_warnings,
+    Row, VmStage, cloud_init_rows, cloud_init_title, find_mount, hardware_rows, option_rows,
+    rare_rows, render_warnings,
 };
 use super::edit_kind::from_template_label;
 use super::fields::item_label;

@@ -4,12 +4,12 @@
 use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::archives::{InspectArchive, ListArchiveStorages, SourceVm};
 use peerage_api::text::url_encoded;
 use peerage_api::vm_import::{ImportOptions, ImportVm, NO_NETWORK, NetworkMapping, VmSource};
 use peerage_api::vms::{GetVmHost, VmHost};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_model::access::{Privilege, Resource};
 
 use super::choices::Choices;
 use super::entries::{Entries, EntryError};

@@ -15,7 +15,7 @@ use peerage_api::migration::MigrationResult;
 use peerage_api::tasks::Task;
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ApiResult};
-use peerage_model::tasks::warnings_in;
+use peerage_monitor_proto::tasks::warnings_in;
 use serde::de::IgnoredAny;
 use tokio::time::{sleep, timeout};
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::Kind;
 use peerage_api::images::catalog::{CATALOG, CONTAINER_CATALOG, CatalogEntry};
 use peerage_api::images::{ImageList, ImageStorage, ListImageStorages, ListImages};
 use peerage_api::text::url_encoded;
 use peerage_api::vms::VmHost;
-use peerage_model::access::{Privilege, Resource};
 use tokio::time::timeout;
 
 use super::widgets::{render_advice, render_warning};

@@ -1,11 +1,11 @@
 //! The fields of Create VM and of the Hardware page for the PCI and USB devices of a VM's host.
 
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::devices::{
     DeviceDetails, DeviceKind, DeviceName, DeviceOptions, ListHostDevices, NamedDevice,
 };
-use peerage_model::access::{Privilege, Resource};
 
 use super::choices::Choices;
 use super::entries::{Entries, EntryError};

@@ -1,7 +1,7 @@
 //! The choice of a new VM's pool.
 
 use maud::Markup;
-use peerage_model::access::{Privilege, Resource};
+use peerage_access_proto::{Privilege, Resource};
 
 use super::choices::Choices;
 use super::widgets::Widgets;

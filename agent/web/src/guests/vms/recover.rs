@@ -5,14 +5,14 @@
 use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::Guest;
 use peerage_api::members::MemberState;
 use peerage_api::text::url_encoded;
 use peerage_api::vm_recovery::{
     ListRecoverableVms, OwnerState, RecoverVm, RecoverableVm, RecoverableVms, TakeoverOptions,
 };
-use peerage_model::access::{Privilege, Resource};
-use peerage_model::guests::Engine;
+use peerage_inventory::Engine;
 use peerage_server::api::NodeOutline;
 
 use super::choices::Choices;

@@ -3,8 +3,8 @@
 use axum::extract::Form;
 use axum::response::Response;
 use maud::html;
+use peerage_access_proto::Privilege;
 use peerage_api::vms::RemoveVm;
-use peerage_model::access::Privilege;
 
 use super::details::render_removed_disk;
 use super::entries::{Entries, EntryError};

@@ -3,10 +3,10 @@
 use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::html;
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Guest, ListGuests};
 use peerage_api::vm_backups::{DiskRestore, RestoreOptions, RestoreVm};
 use peerage_api::vms::{GetVmHost, TEMPLATE_STATUS};
-use peerage_model::access::Privilege;
 
 use super::backup_layout::RestorePage;
 use super::choices::Choices;

@@ -3,12 +3,12 @@
 use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Engine, GetGuest, Guest};
 use peerage_api::snapshots::{
     AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, Snapshot, SnapshotList,
     format_time_ms,
 };
-use peerage_model::access::Privilege;
 
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;

@@ -2,10 +2,10 @@
 
 use futures_util::stream::{self, StreamExt as _};
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::{Branch, GetTree};
 use peerage_api::impact::ListVmUsage;
 use peerage_api::vm_backups::ListVmBackups;
-use peerage_model::access::{Privilege, Resource};
 use tokio::time::timeout;
 
 use super::backup_table::render_titled_list;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Guest, Kind};
 use peerage_api::vm_statistics::{ListVmStatistics, VmStatistics};
 use peerage_api::vms::{GetVm, VmDetails};
-use peerage_model::access::Privilege;
 use tokio::time::timeout;
 
 use super::fields::item_label;

@@ -4,10 +4,10 @@ use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access_proto::Privilege;
 use peerage_api::guests::{Engine, GetGuest, Guest};
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
-use peerage_model::access::Privilege;
 use peerage_server::api::Agent;
 use serde::Deserialize;
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use axum::extract::{Form, Query};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access::realms::{redirect_url, web_origin};
 use peerage_api::realms::{
     AddRealm, GroupRule, RealmDetails, RealmOptions, RealmType, SetRealm, realm_name,
 };
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
-use peerage_services::realms::{redirect_url, web_origin};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Requirement, Resource};
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::realms::{ListRealms, RealmDetails, RealmType};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Privilege, Requirement, Resource};
 
 use crate::page::with_error_status;
 use crate::permissions::confirm::AccessConfirmation;

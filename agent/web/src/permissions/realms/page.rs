@@ -3,11 +3,11 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
+use peerage_access::realms::redirect_url;
 use peerage_api::ApiError;
 use peerage_api::access::ListUsers;
 use peerage_api::doctor::Finding;
 use peerage_api::realms::{LinkUser, RealmDetails, SyncRealm, TestRealm};
-use peerage_services::realms::redirect_url;
 
 use super::form::option_texts;
 use super::list::{

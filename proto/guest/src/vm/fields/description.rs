@@ -1,7 +1,7 @@
 //! The types that describe a hardware field, such as a VM's memory. The CLI builds its flags from
 //! these descriptions, and the web UI its forms. A [`Help`] is a text in English and Chinese.
 
-use peerage_model::settings::Help;
+use peerage_settings::Help;
 
 use crate::vm::details::{VmDetails, VmHost};
 use crate::vm::hardware::ValueError;

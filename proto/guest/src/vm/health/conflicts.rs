@@ -1,6 +1,6 @@
 //! Decides whether another VM conflicts with a VM of this node.
 
-use peerage_model::guests::{Engine, Guest, Health, Inventory};
+use peerage_inventory::{Engine, Guest, Health, Inventory};
 
 use crate::vm::names::VmId;
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_model::guests::{Guest, State};
+use peerage_inventory::{Guest, State};
 use serde::{Deserialize, Serialize};
 
 use super::observations::{HostObservation, StartProgress};

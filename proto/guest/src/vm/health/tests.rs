@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_model::guests::{
+use peerage_inventory::{
     Engine, Guest, Health, IN_DOUBT_STATUS, Inventory, Kind, MIGRATING_STATUS, Manager,
     ManagerKind, SourceStatus, State,
 };

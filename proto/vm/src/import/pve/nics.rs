@@ -3,7 +3,7 @@
 use peerage_guest::vm::Difference;
 use peerage_guest::vm::import::SourceNic;
 use peerage_guest::vm::mac::is_usable_prefix;
-use peerage_model::guests::mac as parse_mac;
+use peerage_inventory::mac as parse_mac;
 
 use super::{Translation, parse_number};
 use crate::Result;

@@ -7,7 +7,7 @@
 
 use peerage_guest::vm::options::VLAN_TAGS;
 use peerage_guest::vm::{ByteSize, CheckKind, Firmware, ImageRef, MigrationCheck, VmId};
-use peerage_model::guests::mac;
+use peerage_inventory::mac;
 
 use super::checklist::Checklist;
 use super::cpu::{check_host_cpu, check_vendor, has_all_flags};

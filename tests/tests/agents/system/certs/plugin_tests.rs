@@ -4,7 +4,7 @@
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::{fs, thread};
 
-use peerage_model::certs::Finding;
+use peerage_certs_proto::Finding;
 use peerage_tests::acme::{AcmeSite, Nginx, SiteOptions};
 use peerage_tests::require_programs;
 use peerage_tests::wait::LATER;

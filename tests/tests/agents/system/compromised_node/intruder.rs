@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use peerage_access_proto::{CallHead, Local, OriginalCaller, Rank};
 use peerage_cluster::invitation::{Invitation, Terms};
 use peerage_cluster::roster::{Roster, datacenter_path, invite_path, member_path};
 use peerage_cluster::wire::{CloseCode, Refusal, RefusalCode, RelayMessage, StreamKind};
@@ -17,8 +18,7 @@ use peerage_crdt::{
     Writer,
 };
 use peerage_mesh::{read_frame, write_frame};
-use peerage_model::access::{CallHead, Local, OriginalCaller, Rank};
-use peerage_model::node_meta::{NodeMeta, NodeMetaTable};
+use peerage_monitor_proto::node_meta::{NodeMeta, NodeMetaTable};
 use peerage_swim::liveness::{Liveness, Outputs};
 use peerage_swim::overlay::{ACTIVE_VIEW_MAX, Ring};
 use peerage_tests::compromised::{

@@ -1,8 +1,8 @@
 //! A compromised member attacks the resource records of the others.
 
 use peerage_cluster::wire::StreamKind;
-use peerage_model::resources::gossip::{Message, MessageKind};
-use peerage_model::resources::{Figure, Figures, Record, SignedRecord, node_prefix};
+use peerage_monitor_proto::resources::gossip::{Message, MessageKind};
+use peerage_monitor_proto::resources::{Figure, Figures, Record, SignedRecord, node_prefix};
 use peerage_tests::Fleet;
 use peerage_tests::compromised::received_bytes;
 use peerage_tests::process::rss_bytes;

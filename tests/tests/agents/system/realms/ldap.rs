@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::thread;
 use std::time::SystemTime;
 
-use peerage_model::access::TotpKey;
+use peerage_access_proto::TotpKey;
 use peerage_tests::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, eventually};
 use serde_json::json;

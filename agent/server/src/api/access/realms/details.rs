@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_access::realms::{RealmError, redirect_url, web_origin};
+use peerage_access_proto::{Access, Caller, Realm, RealmStatus};
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::realms::{GroupRule, ListRealms, RealmDetails};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Access, Caller, Realm, RealmStatus};
-use peerage_services::realms::{RealmError, redirect_url, web_origin};
 
 use crate::api::access::write::not_found_error;
 use crate::api::members::list_members;

@@ -1,12 +1,12 @@
 //! Links users to realms, and lists users with their links.
 
+use peerage_access_proto::{
+    Access, Account, Caller, Groups, Identity, Privilege, Realm, Resource, access_name,
+};
 use peerage_api::access::{ListUsers, UserDetails, UserRealm};
 use peerage_api::realms::{LinkUser, UnlinkUser};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{
-    Access, Account, Caller, Groups, Identity, Privilege, Realm, Resource, access_name,
-};
 
 use super::details::{bad_request, find_realm, provider_error};
 use super::write::with_users;

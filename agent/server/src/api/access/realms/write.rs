@@ -1,14 +1,14 @@
 //! Adds, changes and removes realms.
 
-use peerage_api::realms::{AddRealm, GroupRule, RealmDetails, RemoveRealm, SetRealm};
-use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
-use peerage_cluster::secrets::Sealer;
-use peerage_model::access::{
+use peerage_access::realms::check_realm_syntax;
+use peerage_access_proto::{
     Access, BoundSecret, Caller, MappingRule, REALMS_MAX, RULES_MAX, Realm, RealmTrust, RealmUsers,
     realm_name, same_name,
 };
+use peerage_api::realms::{AddRealm, GroupRule, RealmDetails, RemoveRealm, SetRealm};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
+use peerage_cluster::secrets::Sealer;
 use peerage_node::replica::Edits;
-use peerage_services::realms::check_realm_syntax;
 use serde_json::json;
 
 use super::details::{bad_request, find_realm};

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use peerage_access_proto::Privilege;
 use peerage_api::images::catalog::{self, CatalogEntry};
 use peerage_api::images::{ImageFormat, ImageRef, StorageId};
 use peerage_api::vms::{VmDetails, VmOptions};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{ByteSize, ExpectedImage, StorageUse, VmRequest};
+use peerage_inventory::Kind;
 use peerage_jobs::JobContext;
-use peerage_model::access::Privilege;
-use peerage_model::guests::Kind;
-use peerage_services::images::catalog_mirror;
+use peerage_vms::images::catalog_mirror;
 use tokio::time::timeout;
 
 use super::{Planner, unavailable_here};

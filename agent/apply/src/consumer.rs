@@ -1,0 +1,465 @@
+//! A consumer applies part of the settings to the host. Changes are debounced, and failures are
+//! retried with backoff.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerage_crdt::{Path, Stamp};
+use peerage_helper_proto::{CommandError, HostConfigKind};
+use peerage_monitor_proto::metrics;
+use peerage_monitor_proto::tasks::TaskRecord;
+use peerage_node::command_output::mask_secrets;
+use peerage_node::tasks::RunningTask;
+use peerage_settings::deserialize_document;
+use peerage_storage::Usage;
+use peerage_types::backoff::Backoff;
+use rand::RngExt;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::context::ApplyContext;
+use super::file_group::RenderPermit;
+use super::hook::Hook;
+use super::network::{NETWORK, NetworkConsumer};
+use super::queue::DirtyPaths;
+use super::section;
+use super::snapshot::Fields;
+use super::status::{ConsumerDescription, ConsumerStatus};
+use super::storage::{self, PROBE_INTERVAL, STORAGES, SWEEP, StorageConsumer};
+use super::template::Template;
+
+/// Path prefix of hook documents.
+pub(super) const HOOKS: &str = "hooks/";
+pub(super) const TEMPLATES: &str = "templates/";
+
+/// Backoff before a failed consumer is retried.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
+
+/// The kinds of task that apply settings to the host.
+#[derive(Debug)]
+enum ConsumerKind {
+    Hook(Hook),
+    Template(Template),
+    Section(HostConfigKind),
+    Storage(StorageConsumer),
+    Network(Box<NetworkConsumer>),
+    /// Unmounts storages that were removed.
+    Sweep,
+    /// Sends this node's metrics to a server.
+    Metrics(metrics::Schedule),
+}
+
+impl ConsumerKind {
+    /// Determines the kind of consumer from its path and fields.
+    fn from_document(path: &Path, fields: &Fields) -> Result<Self, Arc<str>> {
+        let value = || Value::Object(fields.clone().into_iter().collect());
+        if let Some(followed) =
+            HostConfigKind::ALL.into_iter().find(|one| section::consumer_path(*one) == *path)
+        {
+            Ok(Self::Section(followed))
+        } else if path.as_str() == SWEEP {
+            Ok(Self::Sweep)
+        } else if path.begins_with(STORAGES) {
+            Ok(Self::Storage(StorageConsumer::new(fields)))
+        } else if path.as_str() == NETWORK {
+            Ok(Self::Network(Box::default()))
+        } else if path.begins_with(metrics::SECTION) {
+            Ok(Self::Metrics(deserialize_document(path.as_str(), fields.clone())?))
+        } else if path.begins_with(HOOKS) {
+            Deserialize::deserialize(value())
+                .map(Hook::new)
+                .map(Self::Hook)
+                .map_err(invalid_document_error)
+        } else {
+            Deserialize::deserialize(value())
+                .map(Template::new)
+                .map(Self::Template)
+                .map_err(invalid_document_error)
+        }
+    }
+
+    /// Returns the interval at which the consumer runs even without a change.
+    fn repeat_interval(&self) -> Option<Duration> {
+        match self {
+            Self::Storage(_) => Some(PROBE_INTERVAL),
+            Self::Metrics(schedule) => Some(Duration::from_secs(schedule.interval)),
+            _ => None,
+        }
+    }
+
+    /// Waits until the host may no longer match the settings, though they have not changed.
+    async fn wait_for_drift(&self, context: &ApplyContext) {
+        match self {
+            Self::Storage(storage) => storage.wait_for_drift(context).await,
+            Self::Network(network) => network.wait_for_drift().await,
+            _ => std::future::pending().await,
+        }
+    }
+
+    async fn apply_once(
+        &self,
+        consumer_path: &Path,
+        permit: RenderPermit,
+        context: &ApplyContext,
+    ) -> Result<ConsumerStatus, CommandError> {
+        let result = match self {
+            Self::Hook(hook) => {
+                hook.run_for_changed_paths(consumer_path, context).await.map(ConsumerStatus::Done)
+            }
+            Self::Template(template) => {
+                return template
+                    .render_and_install(consumer_path, permit, context)
+                    .await
+                    .map(ConsumerStatus::Done);
+            }
+            Self::Section(followed) => {
+                section::apply_section(*followed, consumer_path, context).await
+            }
+            Self::Storage(storage) => storage.activate(consumer_path, context).await,
+            Self::Network(network) => network.apply(context).await,
+            Self::Sweep => storage::unmount_removed_storages(context).await,
+            Self::Metrics(_) => context
+                .sender
+                .send_metrics(consumer_path)
+                .await
+                .map(|()| ConsumerStatus::Done(None)),
+        };
+        Ok(result?)
+    }
+}
+
+/// The debounce settings of a consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct DebounceConfig {
+    /// Time without changes that must pass before a run.
+    quiet_period: Duration,
+    /// Maximum delay of a run while changes continue.
+    max_delay: Duration,
+    /// Maximum random extra delay, which spreads the runs of different nodes.
+    splay: Duration,
+}
+
+/// A hook, template, section, storage or metrics target on this node, with its status.
+#[derive(Debug)]
+pub(super) struct Consumer {
+    path: Path,
+    pub(super) description: ConsumerDescription,
+    kind: Result<ConsumerKind, Arc<str>>,
+    debounce: DebounceConfig,
+    /// Whether anything has changed since the last run.
+    due: AtomicBool,
+    wakeup: Notify,
+    status: Mutex<ConsumerStatus>,
+}
+
+impl Consumer {
+    /// Creates the consumer that a document describes. If the consumer that it replaces had failed,
+    /// it keeps that status until its own first run. A storage does not, because a mount can take long.
+    pub(super) fn new(
+        path: Path,
+        description: ConsumerDescription,
+        previous_status: Option<ConsumerStatus>,
+    ) -> Self {
+        let fields = &description.fields;
+        let kind = match &description.rejection {
+            Some(why) => Err(why.as_str().into()),
+            None => ConsumerKind::from_document(&path, fields),
+        };
+        // Debounce the kinds that run commands, so that a burst of changes causes one run.
+        let debounces = matches!(
+            kind,
+            Ok(ConsumerKind::Hook(_) | ConsumerKind::Template(_) | ConsumerKind::Section(_))
+        );
+        let seconds =
+            |name: &str| fields.get(name).and_then(Value::as_u64).map(Duration::from_secs);
+        let quiet = seconds("wait").unwrap_or(Duration::from_secs(debounces.into()));
+        let pace = DebounceConfig {
+            quiet_period: quiet,
+            max_delay: seconds("wait-max").unwrap_or(Duration::from_secs(10)).max(quiet),
+            splay: seconds("splay").unwrap_or_default(),
+        };
+        let status = match (&kind, previous_status) {
+            (Err(why), _) => ConsumerStatus::Failed(Arc::clone(why)),
+            (Ok(ConsumerKind::Storage(_)), _) => ConsumerStatus::Pending,
+            (Ok(_), Some(ConsumerStatus::Failed(why))) => ConsumerStatus::Failed(why),
+            (Ok(_), _) => ConsumerStatus::Pending,
+        };
+        let due = AtomicBool::new(true);
+        Self {
+            path,
+            description,
+            kind,
+            debounce: pace,
+            due,
+            wakeup: Notify::new(),
+            status: Mutex::new(status),
+        }
+    }
+
+    /// Notifies the consumer of changed documents.
+    pub(super) fn on_change(&self, changed: &DirtyPaths) {
+        let concerns = changed.paths.iter().any(|path| self.watches(path));
+        // Retry a failed consumer whenever its own document is touched. An approval, for example,
+        // changes no field but can resolve the failure, or give a template more secrets.
+        let retries = changed.paths.contains(&self.path)
+            && (matches!(self.status(), ConsumerStatus::Failed(_))
+                || matches!(self.kind, Ok(ConsumerKind::Template(_))));
+        if !concerns && !retries && !changed.all {
+            return;
+        }
+        self.due.store(true, Relaxed);
+        let mut status = self.lock_status();
+        if concerns && matches!(&*status, ConsumerStatus::Done(_)) {
+            *status = ConsumerStatus::Pending;
+        }
+        self.wakeup.notify_one();
+    }
+
+    /// Makes a storage or the network observe the host again. It is pending until it has.
+    pub(super) fn observe_again(&self) {
+        if !matches!(self.kind, Ok(ConsumerKind::Storage(_) | ConsumerKind::Network(_))) {
+            return;
+        }
+        self.due.store(true, Relaxed);
+        let mut status = self.lock_status();
+        if matches!(&*status, ConsumerStatus::Done(_)) {
+            *status = ConsumerStatus::Pending;
+        }
+        self.wakeup.notify_one();
+    }
+
+    /// Returns the paths of its storage or networks that have not been seen to work or to fail yet.
+    pub(super) fn pending_paths(&self) -> Vec<String> {
+        match (&self.kind, self.status()) {
+            (
+                Ok(ConsumerKind::Storage(_) | ConsumerKind::Network(_)),
+                ConsumerStatus::Pending | ConsumerStatus::Running,
+            ) => vec![self.path.to_string()],
+            (Ok(ConsumerKind::Network(network)), _) => network.pending_paths(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns whether the consumer watches the document at `path`.
+    pub(super) fn watches(&self, path: &Path) -> bool {
+        match &self.kind {
+            Ok(ConsumerKind::Hook(hook)) => hook.watches(path),
+            Ok(ConsumerKind::Template(template)) => template.watches(path),
+            Ok(ConsumerKind::Section(followed)) => section::section_contains(*followed, path),
+            Ok(ConsumerKind::Sweep) => path.begins_with(STORAGES),
+            Ok(ConsumerKind::Network(_)) => path.begins_with(peerage_network::SECTION),
+            Ok(ConsumerKind::Storage(_) | ConsumerKind::Metrics(_)) | Err(_) => false,
+        }
+    }
+
+    /// Returns the consumer's destination: a command, file, directory or server.
+    pub(super) fn destination(&self) -> String {
+        let field = |name| {
+            self.description.fields.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
+        };
+        match &self.kind {
+            Ok(ConsumerKind::Hook(hook)) => hook.destination().to_owned(),
+            Ok(ConsumerKind::Template(template)) => template.destination(),
+            Ok(ConsumerKind::Section(_) | ConsumerKind::Sweep | ConsumerKind::Network(_)) => {
+                "this host".to_owned()
+            }
+            Ok(ConsumerKind::Storage(_)) => {
+                let mut sources =
+                    ["path", "vgname", "target", "datastore", "pool"].map(field).into_iter();
+                sources.find(|source| !source.is_empty()).unwrap_or_else(|| "this host".to_owned())
+            }
+            Ok(ConsumerKind::Metrics(_)) => field("server"),
+            Err(_) => String::new(),
+        }
+    }
+
+    /// Returns the stamp of the latest applied change to the document at `path`. `latest` is the
+    /// stamp of the latest change that the consumer's last run covered.
+    pub(super) fn applied_stamp(&self, path: &Path, latest: Option<Stamp>) -> Option<Stamp> {
+        let describes = *path == self.path && self.description.stamp.is_some();
+        if describes { self.description.stamp } else { latest }
+    }
+
+    /// Returns the current status.
+    pub(super) fn status(&self) -> ConsumerStatus {
+        self.lock_status().clone()
+    }
+
+    /// Returns the status of the document at `path`, whose latest change is `stamp`.
+    pub(super) fn status_of(&self, path: &Path, stamp: Option<Stamp>) -> ConsumerStatus {
+        match &self.kind {
+            Ok(ConsumerKind::Network(network)) => network.status_of(path, stamp),
+            _ => self.status(),
+        }
+    }
+
+    /// Returns the paths under which `settings status` shows its failures.
+    pub(super) fn failed_paths(&self) -> Vec<String> {
+        match (&self.kind, self.status()) {
+            (Ok(ConsumerKind::Network(network)), _) => network.failed_paths(),
+            (_, ConsumerStatus::Failed(_)) => vec![self.path.to_string()],
+            _ => Vec::new(),
+        }
+    }
+
+    pub(super) fn as_network(&self) -> Option<&NetworkConsumer> {
+        if let Ok(ConsumerKind::Network(network)) = &self.kind { Some(network) } else { None }
+    }
+
+    /// Returns the usage of a storage that has been active.
+    pub(super) fn usage(&self) -> Option<Usage> {
+        if let Ok(ConsumerKind::Storage(storage)) = &self.kind { storage.usage() } else { None }
+    }
+
+    /// Returns what an active storage cannot do.
+    pub(super) fn limitation(&self) -> Option<String> {
+        if let Ok(ConsumerKind::Storage(storage)) = &self.kind {
+            storage.limitation()
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether this is a storage that all nodes share.
+    pub(super) fn is_shared_storage(&self) -> bool {
+        matches!(&self.kind, Ok(ConsumerKind::Storage(storage)) if storage.is_shared)
+    }
+
+    /// Applies changes in a loop until the task is aborted.
+    pub(super) async fn run_apply_loop(&self, context: &ApplyContext) {
+        let Ok(kind) = &self.kind else { return };
+        let template =
+            if let ConsumerKind::Template(template) = kind { Some(template) } else { None };
+        let group = context.file_groups.for_command(template.and_then(Template::program));
+        group.has_secrets.fetch_or(template.is_some_and(Template::has_secrets), Relaxed);
+        context.secret_commands.add(
+            template
+                .filter(|template| template.has_secrets())
+                .into_iter()
+                .flat_map(Template::commands),
+        );
+        let mut failures = 0;
+        let mut is_woken_by_group = false;
+        let mut last_error = None;
+        loop {
+            let period = kind
+                .repeat_interval()
+                .filter(|_| !matches!(self.status(), ConsumerStatus::Off(_)))
+                .unwrap_or(Duration::MAX);
+            let is_due = tokio::select! {
+                biased;
+                waited = timeout(period, self.wait_until_due()) => waited.is_ok(),
+                () = kind.wait_for_drift(context) => false,
+            };
+            let permit = group.clone().acquire().await;
+            let is_retry = failures > 0 || is_woken_by_group;
+            if !std::mem::take(&mut is_woken_by_group) {
+                group.retry.notify_waiters();
+            }
+            if is_due {
+                // A retry has waited already, and must not delay the other files of its group.
+                if !is_retry {
+                    self.wait_for_quiet_period().await;
+                }
+                self.due.store(false, Relaxed);
+                self.set_status(ConsumerStatus::Running, context);
+            }
+            let task = self.begin_task(kind, is_due && failures == 0, context);
+            let result = kind.apply_once(&self.path, permit, context).await;
+            // It is created now, so that a wakeup during the masking is not lost.
+            let group_retry = group.retry.notified();
+            let result = mask_secrets(&context.membership, result).await;
+            // Retries and periodic checks are only recorded if their result differs.
+            let error = result.as_ref().err().cloned();
+            let is_news = (is_due && error.is_none()) || error != last_error;
+            last_error = error;
+            match task {
+                Some(task) if is_news && !matches!(result, Ok(ConsumerStatus::Off(_))) => {
+                    task.end_with(&result)
+                }
+                Some(task) => task.discard(),
+                None => {}
+            }
+            match result {
+                Ok(status) => {
+                    failures = 0;
+                    let is_due =
+                        self.due.load(Relaxed) && !matches!(status, ConsumerStatus::Off(_));
+                    self.set_status(if is_due { ConsumerStatus::Pending } else { status }, context);
+                }
+                Err(why) => {
+                    self.due.store(true, Relaxed);
+                    self.set_status(ConsumerStatus::Failed(why.into()), context);
+                    // Retry before the backoff ends if the settings change, since that could fix
+                    // the failure.
+                    tokio::select! {
+                        () = self.wakeup.notified() => failures = 0,
+                        () = kind.wait_for_drift(context) => {}
+                        () = group_retry => is_woken_by_group = true,
+                        () = sleep(RETRY_BACKOFF.wait(failures).min(period)) => failures += 1,
+                    }
+                }
+            }
+        }
+    }
+
+    /// Begins the task for a consumer that changes the host. A hook records its own runs.
+    fn begin_task(
+        &self,
+        kind: &ConsumerKind,
+        is_listed: bool,
+        context: &ApplyContext,
+    ) -> Option<RunningTask> {
+        let action = match kind {
+            ConsumerKind::Storage(_) => "storage.mount",
+            ConsumerKind::Network(_) => "network.apply",
+            _ => return None,
+        };
+        let task = TaskRecord::new(action, self.path.as_str(), format!("settings/{}", self.path));
+        Some(if is_listed { context.tasks.begin(task) } else { context.tasks.begin_unlisted(task) })
+    }
+
+    async fn wait_until_due(&self) {
+        while !self.due.load(Relaxed) {
+            self.wakeup.notified().await;
+        }
+    }
+
+    /// Waits until no change has arrived for the quiet period. Then adds a random delay.
+    async fn wait_for_quiet_period(&self) {
+        let latest = Instant::now() + self.debounce.max_delay;
+        while Instant::now() < latest {
+            let quiet = latest.min(Instant::now() + self.debounce.quiet_period);
+            if timeout_at(quiet, self.wakeup.notified()).await.is_err() {
+                break;
+            }
+        }
+        let share: f64 = rand::rng().random();
+        sleep(self.debounce.splay.mul_f64(share)).await;
+    }
+
+    /// Updates the status. A failed or disabled consumer keeps that status while it runs.
+    fn set_status(&self, new: ConsumerStatus, context: &ApplyContext) {
+        let mut status = self.lock_status();
+        let stays = matches!(
+            (&*status, &new),
+            (ConsumerStatus::Failed(_) | ConsumerStatus::Off(_), ConsumerStatus::Running)
+        );
+        if !stays && *status != new {
+            *status = new;
+            context.changed.notify_one();
+        }
+    }
+
+    fn lock_status(&self) -> MutexGuard<'_, ConsumerStatus> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn invalid_document_error(error: serde_json::Error) -> Arc<str> {
+    format!("its document is invalid: {error}").into()
+}

@@ -1,0 +1,215 @@
+//! Installs the files of one program together, and reloads the program once.
+//!
+//! Templates with the same `reload` command, or else the same `check`, form a group. Each holds a
+//! read lock on its group from the moment that it is due until it has rendered. It then stages its
+//! file and takes the write lock, which waits for the other templates that the same change affects.
+//! The first to get the write lock installs everything that is staged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use peerage_base::task::spawn;
+use peerage_crdt::Path;
+use peerage_helper::HelperClient;
+use peerage_helper_proto::{CommandError, FilesRequest, GeneratedFile, REQUEST_BYTES_MAX, Request};
+use tokio::sync::{Notify, OwnedRwLockReadGuard, RwLock, oneshot};
+
+use super::checkpoint::CheckpointStore;
+
+/// Maximum size of the files in one request to the helper, in bytes of JSON.
+const BATCH_BYTES_MAX: usize = REQUEST_BYTES_MAX as usize - 1024;
+
+/// The groups that have a running template, by command.
+#[derive(Debug, Default)]
+pub(super) struct FileGroups(Mutex<BTreeMap<String, Weak<FileGroup>>>);
+
+impl FileGroups {
+    /// Returns the group for a command, or a group of its own for a template without one.
+    pub(super) fn for_command(&self, command: Option<&str>) -> Arc<FileGroup> {
+        let Some(command) = command else { return Arc::default() };
+        let mut groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        groups.retain(|_, group| group.strong_count() > 0);
+        let group = groups.get(command).and_then(Weak::upgrade).unwrap_or_default();
+        groups.insert(command.to_owned(), Arc::downgrade(&group));
+        group
+    }
+}
+
+/// The commands that templates with secrets have named since the agent started. Their output is hidden
+/// from everyone who runs them.
+#[derive(Debug, Default)]
+pub(super) struct SecretCommands(Mutex<BTreeSet<String>>);
+
+impl SecretCommands {
+    pub(super) fn add<'c>(&self, commands: impl Iterator<Item = &'c String>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(commands.cloned());
+    }
+
+    pub(super) fn contains(&self, command: &str) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(command)
+    }
+}
+
+type ResultSender = oneshot::Sender<Result<(), CommandError>>;
+
+/// The templates of one program.
+#[derive(Debug, Default)]
+pub(super) struct FileGroup {
+    rendering: Arc<RwLock<()>>,
+    staged: Mutex<Vec<(StagedFile, ResultSender)>>,
+    /// Wakes the templates that wait to retry, since their files may only be valid together with
+    /// another one's.
+    pub(super) retry: Notify,
+    /// Whether any of the files has secrets, which the commands could print even if that file has
+    /// not changed.
+    pub(super) has_secrets: AtomicBool,
+}
+
+/// A rendered file that waits to be installed.
+#[derive(Debug)]
+pub(super) struct StagedFile {
+    pub(super) template: Path,
+    pub(super) file: GeneratedFile,
+    pub(super) reload: Option<String>,
+    /// The template's checkpoint once the file is installed and loaded.
+    pub(super) digest: String,
+}
+
+/// Keeps a group from being installed while one of its templates is due.
+pub(super) struct RenderPermit {
+    group: Arc<FileGroup>,
+    guard: OwnedRwLockReadGuard<()>,
+}
+
+impl FileGroup {
+    pub(super) async fn acquire(self: Arc<Self>) -> RenderPermit {
+        RenderPermit { guard: self.rendering.clone().read_owned().await, group: self }
+    }
+}
+
+impl RenderPermit {
+    pub(super) fn group_has_secrets(&self) -> bool {
+        self.group.has_secrets.load(Relaxed)
+    }
+
+    /// Stages a file, and waits until it is installed and loaded.
+    pub(super) async fn install(
+        self,
+        file: StagedFile,
+        helper: &HelperClient,
+        checkpoints: &CheckpointStore,
+    ) -> Result<(), CommandError> {
+        let Self { group, guard } = self;
+        let (sender, result) = oneshot::channel();
+        group.staged.lock().unwrap_or_else(PoisonError::into_inner).push((file, sender));
+        drop(guard);
+        let exclusive = group.rendering.clone().write_owned().await;
+        let mut staged =
+            mem::take(&mut *group.staged.lock().unwrap_or_else(PoisonError::into_inner));
+        staged.retain(|(_, sender)| !sender.is_closed());
+        let helper = helper.clone();
+        let checkpoints = checkpoints.clone();
+        // A task of its own, so that an edit of this template does not interrupt the others' files.
+        spawn(async move {
+            let (files, senders): (Vec<_>, Vec<_>) = staged.into_iter().unzip();
+            let results = install_and_reload(&files, &helper, &checkpoints).await;
+            senders.into_iter().zip(results).for_each(|(sender, result)| drop(sender.send(result)));
+            drop(exclusive);
+        });
+        result.await.map_err(|_| "the agent is stopping".to_owned())?
+    }
+}
+
+async fn install_and_reload(
+    files: &[StagedFile],
+    helper: &HelperClient,
+    checkpoints: &CheckpointStore,
+) -> Vec<Result<(), CommandError>> {
+    // For each file: whether the program must load it, or why it was not installed.
+    let mut results: Vec<Result<bool, CommandError>> = Vec::new();
+    for batch in split_by_size(files) {
+        results.extend(install_batch(batch, helper, checkpoints).await);
+    }
+    let is_due = |(file, result): &(&StagedFile, &Result<bool, CommandError>)| {
+        file.reload.is_some() && **result == Ok(true)
+    };
+    let mut reloaded = Ok(());
+    if let Some((file, _)) = files.iter().zip(&results).find(is_due) {
+        let run = Request::Run {
+            command: file.reload.clone().unwrap_or_default(),
+            input: String::new(),
+            has_secrets: files.iter().any(|staged| staged.file.hides_output),
+            loads: Some(file.file.file.path.clone()),
+        };
+        reloaded = helper.run(&run).await;
+    }
+    let mut outcomes = Vec::new();
+    for (file, result) in files.iter().zip(&results) {
+        let outcome =
+            if is_due(&(file, result)) { reloaded.clone() } else { result.clone().map(drop) };
+        if outcome.is_ok() {
+            checkpoints.save(&file.template, &file.digest).await;
+        }
+        outcomes.push(outcome);
+    }
+    outcomes
+}
+
+/// Installs files. Returns for each whether it must be loaded.
+async fn install_batch(
+    files: &[StagedFile],
+    helper: &HelperClient,
+    checkpoints: &CheckpointStore,
+) -> Vec<Result<bool, CommandError>> {
+    // Remove the checkpoints first, so that the next run repeats everything if the agent stops
+    // before the reload finishes.
+    let mut previous = Vec::new();
+    for file in files {
+        previous.push(checkpoints.load::<String>(&file.template).await);
+        checkpoints.remove(&file.template).await;
+    }
+    let request =
+        FilesRequest::InstallFiles(files.iter().map(|staged| staged.file.clone()).collect());
+    let written = match helper.request_files(&request).await {
+        Err(unknown) => return vec![Err(unknown.into()); files.len()],
+        Ok(Err(refused)) => vec![Err(refused.into()); files.len()],
+        Ok(Ok(outcome)) => {
+            let rejection = outcome.error();
+            let or_rejected = |result: Result<bool, String>| match (result, &rejection) {
+                (Ok(true), Some(why)) => Err(why.clone()),
+                (result, _) => Ok(result?),
+            };
+            outcome.files.into_iter().map(or_rejected).collect()
+        }
+    };
+    let mut results = Vec::new();
+    for ((file, previous), result) in files.iter().zip(previous).zip(written) {
+        if let (Err(_), Some(previous)) = (&result, &previous) {
+            // The file is unchanged, so reverting the setting must cause no reload.
+            checkpoints.save(&file.template, previous).await;
+        }
+        // Without a checkpoint, an earlier run could have been interrupted before its reload.
+        results.push(result.map(|is_changed| is_changed || previous.is_none()));
+    }
+    results
+}
+
+/// Splits files into runs that each fit into one request.
+fn split_by_size(files: &[StagedFile]) -> Vec<&[StagedFile]> {
+    let mut batches = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
+    for (at, staged) in files.iter().enumerate() {
+        let size = serde_json::to_vec(&staged.file).map_or(0, |json| json.len() + 1);
+        if bytes + size > BATCH_BYTES_MAX && at > start {
+            batches.push(&files[start..at]);
+            (start, bytes) = (at, 0);
+        }
+        bytes += size;
+    }
+    batches.extend((start < files.len()).then(|| &files[start..]));
+    batches
+}

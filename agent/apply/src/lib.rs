@@ -1,0 +1,332 @@
+//! Applies the settings to this host and its programs.
+//!
+//! This is level-triggered reconciliation: it follows the current state of the settings, not
+//! individual changes, so anything missed while the agent was down or a disk was full is caught up
+//! by the next pass. Failed work is retried, and the last good result stays in place until then.
+//! [`Programs::uses`] reports each document's apply status on this host.
+
+mod checkpoint;
+mod consumer;
+mod consumers;
+mod context;
+mod credentials;
+mod deferred_mail;
+mod delivery;
+mod file_group;
+mod folder;
+mod hook;
+mod jinja;
+mod mirror;
+mod network;
+mod notifier;
+pub mod overdue_trials;
+mod permissions;
+mod queue;
+mod render;
+mod routes;
+pub mod scheduled_backups;
+mod section;
+mod snapshot;
+mod status;
+mod storage;
+mod template;
+
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::path::{Path as File, PathBuf};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use peerage_access::Rights;
+use peerage_api::apply_status::{TestTarget, Use};
+use peerage_api::storage::{StorageOnNode, StorageState};
+use peerage_base::task::spawn;
+use peerage_crdt::{Path, Stamp};
+use peerage_egress::Egress;
+use peerage_helper::HelperClient;
+use peerage_host::config::MirrorConfig;
+use peerage_mesh::Message;
+use peerage_monitor_proto::metrics;
+use peerage_monitor_proto::resources::StorageUsage;
+use peerage_node::node::Node;
+use tokio::sync::{Notify, mpsc, watch};
+
+use self::checkpoint::CheckpointStore;
+pub use self::consumers::ConsumerCounts;
+use self::consumers::Consumers;
+pub use self::delivery::MetricsSource;
+use self::delivery::{TargetSender, with_timeout};
+use self::mirror::Mirror;
+pub use self::mirror::MirrorCounts;
+pub use self::network::HostUnderlay;
+use self::network::NetworkConsumer;
+pub use self::network::NetworkState;
+pub use self::notifier::NotifyCounts;
+use self::notifier::{Notifier, NotifierStatus};
+pub use self::render::{RENDER, find_syntax_error, render_main};
+use self::status::ConsumerStatus;
+
+/// Subdirectory of the data directory that records what each hook, template and other consumer of
+/// settings last applied.
+const CHECKPOINTS_DIR: &str = "consumers";
+
+/// Subdirectory of the data directory for queued notifications.
+const OUTBOXES_DIR: &str = "notifications";
+
+/// All services that apply settings to this host's programs. Cheap to clone; clones share state.
+#[derive(Clone)]
+pub struct Programs {
+    /// The directory in which settings are mirrored as files, or `None` if mirroring is disabled.
+    mirror: Option<Mirror>,
+    consumers: Consumers,
+    /// The socket on which systemd fetches credentials for units, or `None` if it is disabled.
+    credentials: Option<PathBuf>,
+    helper: HelperClient,
+    outboxes: CheckpointStore,
+    notifications: watch::Sender<NotifierStatus>,
+    /// The sender for notifications and metrics, while the node is in a cluster.
+    sender: watch::Sender<Option<TargetSender>>,
+}
+
+impl Programs {
+    /// Creates the services from the configuration, the helper client and the data directory.
+    /// Nothing runs until they are [started](Self::start).
+    pub fn new(
+        mirror: Option<MirrorConfig>,
+        credentials: Option<PathBuf>,
+        helper: HelperClient,
+        data: &File,
+    ) -> Self {
+        let mirror = mirror.map(Mirror::new);
+        let consumers = Consumers::new(&data.join(CHECKPOINTS_DIR), mirror.clone());
+        let outboxes = CheckpointStore::new(data.join(OUTBOXES_DIR));
+        let (notifications, sender) = Default::default();
+        Self { mirror, consumers, credentials, helper, outboxes, notifications, sender }
+    }
+
+    /// Spawns the tasks that apply the settings. `dispatches` receives the messages with which
+    /// members coordinate who sends each notification.
+    pub fn start(
+        &self,
+        node: &Arc<Node>,
+        rights: &Rights,
+        metrics_source: MetricsSource,
+        dispatches: mpsc::Receiver<Message>,
+    ) {
+        if let Some(mirror) = self.mirror.clone() {
+            spawn(mirror.keep_in_sync(node.clone(), rights.clone()));
+        }
+        if let Some(socket) = self.credentials.clone() {
+            spawn(credentials::serve_credentials(
+                socket,
+                node.clone(),
+                self.consumers.units.clone(),
+            ));
+        }
+        spawn(self.clone().run_consumers_and_notifier(node.clone(), metrics_source, dispatches));
+    }
+
+    /// Runs the hooks, templates and other consumers, and the notifier. Restarts them whenever the
+    /// node joins or leaves a cluster.
+    async fn run_consumers_and_notifier(
+        self,
+        node: Arc<Node>,
+        metrics_source: MetricsSource,
+        mut dispatches: mpsc::Receiver<Message>,
+    ) {
+        let mut memberships = node.watch_membership();
+        let egress = Egress::default();
+        let mut from = None;
+        loop {
+            let sender = memberships.borrow_and_update().clone().map(|membership| TargetSender {
+                egress: egress.for_cluster(membership.replica.clone()),
+                membership,
+                helper: self.helper.clone(),
+                metrics_paused_until: Arc::default(),
+                metrics_source: metrics_source.clone(),
+            });
+            self.sender.send_replace(sender.clone());
+            let following = async {
+                if let Some(sender) = sender {
+                    let outboxes = self.outboxes.clone();
+                    let shown = self.notifications.clone();
+                    let notifier = Notifier::new(node.clone(), sender.clone(), outboxes, shown);
+                    let routes = Notify::new();
+                    tokio::join!(
+                        self.consumers.follow_settings(&node, sender, &routes),
+                        notifier.run(from, &routes, &mut dispatches),
+                    );
+                }
+                pending().await
+            };
+            let changed = tokio::select! {
+                never = following => never,
+                changed = memberships.changed() => changed,
+            };
+            self.consumers.clear();
+            // Skip all events so far, so that the next cluster's notification targets get none from
+            // before this node joined it.
+            from = Some(node.events().latest());
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Immediately sends the metrics, or a test notification on behalf of the user `who`, to a
+    /// target.
+    ///
+    /// # Errors
+    /// A message that says why delivery failed.
+    pub async fn test_target(&self, target: &Path, who: &str, at_ms: u64) -> Result<(), String> {
+        let sender = self.sender.borrow().clone().ok_or("this node is not in a cluster")?;
+        if target.begins_with(metrics::SECTION) {
+            return with_timeout(TestTarget::TIMEOUT, sender.send_metrics(target)).await;
+        }
+        let letter = sender.test_message(target, who, at_ms);
+        sender.deliver_notifications(target, &[letter], None).await.failure().map_or(Ok(()), Err)
+    }
+
+    /// Connects to the server of each notification target that `is_wanted`, and sends nothing. Returns
+    /// those that fail, with the reason.
+    pub async fn unreachable_targets(
+        &self,
+        is_wanted: impl Fn(&Path) -> bool,
+    ) -> Vec<(Path, String)> {
+        let sender = self.sender.borrow().clone();
+        let Some(sender) = &sender else { return Vec::new() };
+        let paths = Vec::from_iter(
+            self.notifications.borrow().uses.keys().filter(|path| is_wanted(path)).cloned(),
+        );
+        let check = |path: Path| async move {
+            sender.connect_to_target(&path).await.err().map(|why| (path, why))
+        };
+        join_all(paths.into_iter().map(check)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the apply status of a document for each service that uses it. `stamp` identifies the
+    /// document's latest change on this node, and `exists` is false if it was removed.
+    pub fn uses(&self, path: &Path, stamp: Option<Stamp>, exists: bool) -> Vec<Use> {
+        // Omit the mirror entry if the document was removed and its files are gone too.
+        let shown = self.mirror.as_ref().map(|mirror| mirror.status_of(path));
+        let shown = shown.filter(|shown| exists || shown.stamp.is_some()).map(|shown| Use {
+            by: "mirror".to_owned(),
+            at: shown.file.display().to_string(),
+            stamp: shown.stamp.map(|stamp| stamp.to_string()),
+            why: shown.why,
+        });
+        let given = self.consumers.for_document(path).into_iter().filter_map(|(own, consumer)| {
+            let why = match consumer.status_of(path, stamp) {
+                ConsumerStatus::Off(why) => Some(why.filter(|_| exists)?),
+                ConsumerStatus::Done(latest) if stamp <= consumer.applied_stamp(path, latest) => {
+                    None
+                }
+                ConsumerStatus::Done(_) | ConsumerStatus::Pending => Some(Use::QUEUED.to_owned()),
+                ConsumerStatus::Running => Some(Use::RUNNING.to_owned()),
+                ConsumerStatus::Failed(why) => Some(why.to_string()),
+            };
+            let stamp = stamp.filter(|_| why.is_none()).map(|stamp| stamp.to_string());
+            Some(Use { by: own.to_string(), at: consumer.destination(), stamp, why })
+        });
+        let warning = self.network(|network| network.warning_of(path)).flatten().map(|at| Use {
+            by: Use::WARNING.to_owned(),
+            at,
+            stamp: stamp.map(|stamp| stamp.to_string()),
+            why: None,
+        });
+        let notified = self.notifications.borrow().uses.get(path).cloned();
+        shown
+            .into_iter()
+            .chain(given.filter(|one| exists || one.why.is_some()))
+            .chain(warning)
+            .chain(notified)
+            .chain(self.consumers.units.unit_statuses(path, stamp))
+            .collect()
+    }
+
+    /// Returns the names of the devices that the network settings create or use on this host.
+    pub fn network_devices(&self) -> BTreeSet<String> {
+        self.network(NetworkConsumer::devices).unwrap_or_default()
+    }
+
+    /// Returns the state of a network document that applies to this node, given its `stamp`.
+    pub fn network_state(&self, path: &Path, stamp: Option<Stamp>) -> NetworkState {
+        match self.network(|network| network.status_of(path, stamp)) {
+            Some(ConsumerStatus::Done(_)) => NetworkState::Active,
+            Some(ConsumerStatus::Failed(why)) => NetworkState::Failed(why.to_string()),
+            _ => NetworkState::Pending,
+        }
+    }
+
+    fn network<T>(&self, read: impl FnOnce(&NetworkConsumer) -> T) -> Option<T> {
+        self.consumers.get(network::NETWORK)?.as_network().map(read)
+    }
+
+    /// Returns the state of the storage at `path` on this node, whose name is `node`.
+    pub fn storage_status(&self, path: &str, node: String) -> StorageOnNode {
+        let consumer = self.consumers.get(path);
+        let usage = consumer.as_ref().and_then(|consumer| consumer.usage()).unwrap_or_default();
+        let pending = StorageOnNode::new(node, StorageState::Pending, None);
+        match consumer.as_ref().map(|consumer| (consumer.status(), consumer.usage().is_some())) {
+            Some((ConsumerStatus::Failed(why), _)) => StorageOnNode {
+                state: StorageState::Failed,
+                reason: Some(why.to_string()),
+                ..pending
+            },
+            Some((_, true)) => StorageOnNode {
+                state: StorageState::Active,
+                total: usage.total,
+                used: usage.used,
+                reason: consumer.and_then(|consumer| consumer.limitation()),
+                ..pending
+            },
+            _ => pending,
+        }
+    }
+
+    /// Returns the IDs of the storages that apply to this node, once the settings have been read.
+    pub fn storage_ids(&self) -> Option<BTreeSet<String>> {
+        let storages = self.consumers.storages()?.into_iter();
+        Some(storages.map(|(path, _)| storage::storage_id(&path)).collect())
+    }
+
+    /// Probes the storages and networks again.
+    pub fn observe_again(&self) {
+        self.consumers.all().iter().for_each(|consumer| consumer.observe_again());
+    }
+
+    /// Returns the paths of the storages and networks whose state is not known yet.
+    pub fn pending_paths(&self) -> Vec<String> {
+        match &self.consumers.all()[..] {
+            [] => vec![storage::SWEEP.to_owned()],
+            all => all.iter().flat_map(|consumer| consumer.pending_paths()).collect(),
+        }
+    }
+
+    /// Returns the paths of the storages and networks that have failed.
+    pub fn failed_host_paths(&self) -> Vec<String> {
+        let sections = [storage::STORAGES, peerage_network::SECTION];
+        let failed = self.consumers.all().into_iter().flat_map(|consumer| consumer.failed_paths());
+        failed.filter(|path| sections.iter().any(|section| path.starts_with(section))).collect()
+    }
+
+    /// Returns the usage of the storages that are active on this node.
+    pub fn storage_usage(&self) -> Vec<StorageUsage> {
+        self.consumers.storage_usage()
+    }
+
+    /// Returns the document counts of the mirror directory, or `None` if it is disabled.
+    pub fn mirror_counts(&self) -> Option<MirrorCounts> {
+        self.mirror.as_ref().map(Mirror::counts)
+    }
+
+    /// Returns this node's notification counts.
+    pub fn notify_counts(&self) -> NotifyCounts {
+        self.notifications.borrow().counts
+    }
+
+    /// Returns this node's consumer counts by status.
+    pub fn consumer_counts(&self) -> ConsumerCounts {
+        self.consumers.counts()
+    }
+}

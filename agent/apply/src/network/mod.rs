@@ -1,0 +1,204 @@
+//! Applies the `network/` settings to this host, watches them, and keeps the status of each document.
+
+mod reconciler;
+mod rollback;
+mod underlay;
+mod witnesses;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+use peerage_crdt::{Path, Replica, Stamp};
+use peerage_network::{SECTION, read_documents};
+use tokio::time::{Instant, sleep_until};
+use tracing::warn;
+
+use self::reconciler::Reconciler;
+pub use self::underlay::HostUnderlay;
+use super::context::ApplyContext;
+use super::queue::query_replica;
+use super::status::ConsumerStatus;
+
+/// Path that identifies the task which applies the network. No document has this path.
+pub(super) const NETWORK: &str = "network";
+
+/// Interval at which the devices are compared with their state after the last round. This needs no
+/// privileges and starts no process, so it is shorter than the interval of the rounds.
+const DRIFT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Whether a network document is in effect on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NetworkState {
+    Active,
+    Pending,
+    Failed(String),
+}
+
+/// The consumer of all network documents.
+#[derive(Debug, Default)]
+pub(super) struct NetworkConsumer {
+    reconciler: tokio::sync::Mutex<Reconciler>,
+    last_round: Mutex<LastRound>,
+}
+
+/// What a round has observed. The keys are the IDs of documents.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Observation {
+    /// The documents that apply to this node.
+    documents: BTreeSet<String>,
+    /// Those that have not been seen to work or to fail yet.
+    pending: BTreeSet<String>,
+    problems: BTreeMap<String, String>,
+    warnings: BTreeMap<String, String>,
+    /// The guests' ports that have lost their bridge.
+    detached: BTreeMap<String, Vec<String>>,
+    /// The devices that the plan names.
+    devices: BTreeSet<String>,
+}
+
+#[derive(Debug, Default)]
+struct LastRound {
+    /// The stamp of the latest change that it covered.
+    latest: Option<Stamp>,
+    observation: Observation,
+    device_state: BTreeSet<String>,
+    /// When the next round is due, if there is anything to watch.
+    next_at: Option<Instant>,
+}
+
+pub(super) fn consumer_path() -> Path {
+    NETWORK.parse().expect("a word is a path")
+}
+
+fn id_of(path: &Path) -> &str {
+    path.as_str().strip_prefix(SECTION).unwrap_or_default()
+}
+
+impl NetworkConsumer {
+    /// Returns the status of one document, given its `stamp`.
+    pub(super) fn status_of(&self, path: &Path, stamp: Option<Stamp>) -> ConsumerStatus {
+        let round = self.lock();
+        let id = id_of(path);
+        let Observation { documents, pending, problems, detached, .. } = &round.observation;
+        match problems.get(id).cloned().or_else(|| Some(describe_detached(id, detached.get(id)?))) {
+            _ if stamp > round.latest => ConsumerStatus::Pending,
+            Some(why) => ConsumerStatus::Failed(why.into()),
+            None if pending.contains(id) => ConsumerStatus::Running,
+            None if documents.contains(id) => ConsumerStatus::Done(round.latest),
+            None => ConsumerStatus::Off(None),
+        }
+    }
+
+    /// Returns what users should know about a document that does take effect.
+    pub(super) fn warning_of(&self, path: &Path) -> Option<String> {
+        self.lock().observation.warnings.get(id_of(path)).cloned()
+    }
+
+    /// Returns the names of the devices that the plan creates or uses.
+    pub(super) fn devices(&self) -> BTreeSet<String> {
+        self.lock().observation.devices.clone()
+    }
+
+    /// Returns the paths of the documents that are not in effect.
+    pub(super) fn failed_paths(&self) -> Vec<String> {
+        self.lock().observation.problems.keys().map(|id| format!("{SECTION}{id}")).collect()
+    }
+
+    /// Returns the paths of the documents that have not been seen to work or to fail yet.
+    pub(super) fn pending_paths(&self) -> Vec<String> {
+        self.lock().observation.pending.iter().map(|id| format!("{SECTION}{id}")).collect()
+    }
+
+    /// Returns the paths of the removed bridges whose guests have no network.
+    pub(super) fn paths_with_detached_guests(&self) -> Vec<String> {
+        self.lock().observation.detached.keys().map(|id| format!("{SECTION}{id}")).collect()
+    }
+
+    /// Waits until the next round is due, or something else has changed a device of the plan.
+    pub(super) async fn wait_for_drift(&self) {
+        let Some(next_at) = self.lock().next_at else { return std::future::pending().await };
+        loop {
+            sleep_until(next_at.min(Instant::now() + DRIFT_INTERVAL)).await;
+            let round = self.lock();
+            if Instant::now() >= next_at
+                || device_state(&round.observation.devices) != round.device_state
+            {
+                return;
+            }
+        }
+    }
+
+    pub(super) async fn apply(&self, context: &ApplyContext) -> Result<ConsumerStatus, String> {
+        let roster = context.membership.roster();
+        let read = move |replica: &Replica| {
+            let latest = replica
+                .stored_documents(SECTION)
+                .filter_map(|(_, document)| document.stamp())
+                .max();
+            (latest, read_documents(replica, &roster))
+        };
+        let (latest, documents) =
+            query_replica(&context.membership, read).await.ok_or("the agent is stopping")?;
+        let mark_pending = |ids: BTreeSet<String>| self.lock().observation.pending.extend(ids);
+        let (observation, next_at) =
+            self.reconciler.lock().await.run_round(&documents, context, &mark_pending).await;
+        let status = match observation.problems.first_key_value() {
+            Some((id, why)) => Err(format!("{SECTION}{id}: {why}")),
+            None if observation.documents.is_empty() => Ok(ConsumerStatus::Off(None)),
+            None => Ok(ConsumerStatus::Done(latest)),
+        };
+        let device_state = device_state(&observation.devices);
+        let mut round = self.lock();
+        if round.observation != observation {
+            let is_new = |(id, _): &(&String, _)| !round.observation.warnings.contains_key(*id);
+            observation
+                .warnings
+                .iter()
+                .filter(is_new)
+                .for_each(|(id, text)| warn!("{SECTION}{id}: {text}"));
+            context.changed.notify_one();
+        }
+        *round = LastRound { latest, observation, device_state, next_at };
+        status
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LastRound> {
+        self.last_round.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Only counts the ports, since their names can reveal guests.
+fn describe_detached(bridge: &str, ports: &[String]) -> String {
+    format!(
+        "the bridge {bridge} was removed, and {} of its guests' ports have no network: restore it to \
+         reattach them, or move the guests to another bridge",
+        ports.len()
+    )
+}
+
+/// Describes whether each of these devices exists and is up, and its addresses.
+fn device_state(devices: &BTreeSet<String>) -> BTreeSet<String> {
+    if devices.is_empty() {
+        return BTreeSet::new();
+    }
+    let all = getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter(|interface| devices.contains(&interface.interface_name));
+    let is_automatic = |address: &nix::sys::socket::SockaddrStorage| {
+        address.as_sockaddr_in6().is_some_and(|address| address.ip().is_unicast_link_local())
+    };
+    let configured = all.filter(|interface| !interface.address.as_ref().is_some_and(is_automatic));
+    let describe = |interface: nix::ifaddrs::InterfaceAddress| {
+        let address = interface.address.map(|address| address.to_string()).unwrap_or_default();
+        format!(
+            "{} {} {address}",
+            interface.interface_name,
+            interface.flags.contains(InterfaceFlags::IFF_UP)
+        )
+    };
+    configured.map(describe).collect()
+}

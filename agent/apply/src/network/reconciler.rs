@@ -1,0 +1,344 @@
+//! One round of reconciliation: compare the host with the plan, probe the tunnels, repair what
+//! differs, and report what was observed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use peerage_crdt::Actor;
+use peerage_helper_proto::{HostRequest, HostResponse};
+use peerage_network::{
+    CHECK_INTERVAL, Checkpoint, Cluster, Documents, NetworkAction, NetworkReport, NetworkRequest,
+    NodePlan, Plan, TunnelMonitor, TunnelState, claims_edit, next_claims, plan_for_host,
+};
+use peerage_types::backoff::Backoff;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::underlay::{observe_cluster, own_host};
+use super::witnesses::Witnesses;
+use super::{Observation, consumer_path};
+use crate::context::ApplyContext;
+
+/// Time until the next round while a result is outstanding.
+const URGENT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Backoff before a change that did not take effect is made again.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+
+/// Time that an interface may take to negotiate its link.
+const CARRIER_GRACE: Duration = Duration::from_secs(6);
+
+const NOT_ALLOWED: &str =
+    "this node does not allow network changes: as root, run `peerage helper allow network`";
+
+/// The state that rounds pass on to each other.
+#[derive(Debug, Default)]
+pub(super) struct Reconciler {
+    pub(super) checkpoint: Checkpoint,
+    /// The checkpoint as it is stored, once it has been loaded.
+    stored: Option<Checkpoint>,
+    pub(super) witnesses: Witnesses,
+    /// The evidence that the pending change cuts this node off.
+    pub(super) strikes: u32,
+    monitor: TunnelMonitor,
+    /// The origin of the monitor's clock.
+    started: Option<Instant>,
+    failed_change: Option<FailedChange>,
+    no_carrier_since: BTreeMap<String, Instant>,
+}
+
+/// A change after which the host still differs from the plan.
+#[derive(Debug)]
+struct FailedChange {
+    plan: Plan,
+    report: NetworkReport,
+    retries: u32,
+    retry_at: Instant,
+}
+
+/// The inputs of one round.
+pub(super) struct Round<'r> {
+    pub(super) context: &'r ApplyContext,
+    /// The current documents, and the same without the changes that are held back.
+    pub(super) documents: &'r Documents,
+    pub(super) applied: Documents,
+    /// The plans of the applied and of the confirmed documents.
+    pub(super) wanted: NodePlan,
+    pub(super) before: NodePlan,
+    members: BTreeSet<IpAddr>,
+}
+
+impl Round<'_> {
+    pub(super) async fn send(
+        &self,
+        plan: Plan,
+        action: NetworkAction,
+    ) -> Result<NetworkReport, String> {
+        let request = NetworkRequest { plan, members: self.members.clone(), action };
+        match self.context.helper.request_host(&HostRequest::ReconcileNetwork(request)).await? {
+            HostResponse::NetworkReport(report) => Ok(report),
+            _ => Err(NOT_ALLOWED.to_owned()),
+        }
+    }
+}
+
+/// Stores this node's claims on DHCP addresses. Returns whether they have changed.
+async fn claim_addresses(cluster: &Cluster, round: &Round<'_>, report: &NetworkReport) -> bool {
+    let Some(leases) = &report.leases else { return false };
+    let me = &cluster.me.id;
+    let claims = next_claims(&round.wanted.pools, leases);
+    if claims == cluster.claims.get(me).cloned().unwrap_or_default() {
+        return false;
+    }
+
+    let (path, edit) = claims_edit(me, &claims);
+    let wants_receipt = false;
+    let replica = &round.context.membership.replica;
+    let written = replica.write(path, edit, Actor::agent(), wants_receipt).await;
+    written.inspect_err(|error| warn!(%error, "cannot claim DHCP addresses")).is_ok()
+}
+
+impl Reconciler {
+    /// Returns what it observed, and when the next round is due. `mark_pending` gets the documents
+    /// that are about to be repaired.
+    pub(super) async fn run_round(
+        &mut self,
+        documents: &Documents,
+        context: &ApplyContext,
+        mark_pending: &(impl Fn(BTreeSet<String>) + Sync),
+    ) -> (Observation, Option<Instant>) {
+        self.load(context).await;
+        self.checkpoint.release_edited(documents);
+        let has_leftovers = self.checkpoint.is_trying || self.checkpoint.has_leftovers;
+        if documents.is_empty() && self.checkpoint.confirmed.is_empty() && !has_leftovers {
+            return (Observation::default(), None);
+        }
+        let Some(mut cluster) = observe_cluster(&context.membership, &self.checkpoint).await else {
+            return (Observation::default(), None);
+        };
+        self.checkpoint.track_peer_names(documents, &mut cluster);
+        let Checkpoint { confirmed, rejected, .. } = &self.checkpoint;
+        let applied = self.checkpoint.documents_to_apply(documents);
+        let wanted = plan_for_host(&applied, &cluster);
+        let plan_of = |other: &Documents| match *other == applied {
+            true => wanted.clone(),
+            false => plan_for_host(other, &cluster),
+        };
+        let written = plan_of(documents);
+        let before = plan_of(confirmed);
+        if written.documents.is_empty()
+            && before.plan.links.is_empty()
+            && rejected.is_empty()
+            && !has_leftovers
+        {
+            return (Observation::default(), None);
+        }
+        let members = cluster.others.iter().flat_map(|host| host.addresses.iter().copied());
+        let members = members.filter(|address| !cluster.own_addresses.contains(address)).collect();
+        let round = Round { context, documents, applied, wanted, before, members };
+        self.witnesses.observe(&context.membership);
+        let outcome = self.converge(&round, mark_pending).await;
+        let endpoints = self.monitor.endpoints();
+        let has_moved = outcome.is_ok()
+            && std::mem::replace(&mut self.checkpoint.endpoints, endpoints)
+                != self.checkpoint.endpoints;
+        self.save(context).await;
+
+        let mut seen = Observation {
+            documents: written.documents,
+            warnings: written.warnings,
+            ..Observation::default()
+        };
+        let own = Vec::from_iter(seen.documents.union(&round.before.documents).cloned());
+        let interval = match outcome {
+            Ok(Some(report)) => {
+                let has_claimed = claim_addresses(&cluster, &round, &report).await;
+                let is_urgent =
+                    self.add_findings(&mut seen, report, &round) || has_moved || has_claimed;
+                Some(if is_urgent { URGENT_INTERVAL } else { CHECK_INTERVAL })
+            }
+            Ok(None) => {
+                seen.pending.extend(own);
+                Some(URGENT_INTERVAL)
+            }
+            Err(why) => {
+                seen.problems.extend(own.into_iter().map(|id| (id, why.clone())));
+                // A host that has never allowed networks is not polled. Its allowlist is watched.
+                (!round.before.plan.links.is_empty()).then_some(CHECK_INTERVAL)
+            }
+        };
+        self.add_held_back(&mut seen, &round);
+        seen.problems.extend(written.problems);
+        let retry_at = self.failed_change.as_ref().map(|failed| failed.retry_at);
+        (
+            seen,
+            interval
+                .map(|interval| Instant::now() + interval)
+                .map(|at| retry_at.map_or(at, |retry_at| retry_at.min(at))),
+        )
+    }
+
+    /// Makes the host match the plan. Returns `None` if a change was rolled back.
+    async fn converge(
+        &mut self,
+        round: &Round<'_>,
+        mark_pending: &(impl Fn(BTreeSet<String>) + Sync),
+    ) -> Result<Option<NetworkReport>, String> {
+        self.undo_interrupted_change(round).await?;
+        let mut report = self.check(round).await?;
+        let plan = self.allowed_part(&round.wanted.plan);
+        let failed = self
+            .failed_change
+            .take()
+            .filter(|failed| failed.plan == plan && failed.report.drift == report.drift);
+        if let Some(failed) = failed.as_ref().filter(|failed| Instant::now() < failed.retry_at) {
+            report.problems.extend(failed.report.problems.clone());
+        }
+        let retries = failed.as_ref().map_or(0, |failed| failed.retries + 1);
+        self.failed_change = failed.filter(|failed| Instant::now() < failed.retry_at);
+        if !report.drift.is_empty() && self.failed_change.is_none() {
+            mark_pending(report.drift.keys().cloned().collect());
+            for (id, commands) in &report.drift {
+                if commands.iter().any(|command| command.starts_with("ip link")) {
+                    self.monitor.reset(id);
+                }
+            }
+            if retries == 0 && round.applied == self.checkpoint.confirmed {
+                let commands = Vec::from_iter(report.drift.values().flatten().cloned()).join("; ");
+                info!("updating the host's network: {commands:.500}");
+            }
+            let Some(applied) = self.apply_with_rollback(round, &report.missing).await? else {
+                return Ok(None);
+            };
+            report = applied;
+            self.hold_refusals(&report, round);
+            let retry_at = Instant::now() + RETRY_BACKOFF.wait(retries);
+            self.failed_change = (!report.drift.is_empty()).then(|| FailedChange {
+                plan,
+                report: report.clone(),
+                retries,
+                retry_at,
+            });
+        }
+        self.checkpoint.confirmed.clone_from(&round.applied);
+        self.checkpoint.has_leftovers = !report.detached.is_empty() || !report.problems.is_empty();
+        if !report.is_saved {
+            self.save(round.context).await;
+            round.send(self.allowed_part(&round.wanted.plan), NetworkAction::Confirm).await?;
+        }
+        Ok(Some(report))
+    }
+
+    /// Compares the host with the plan, without the elements that it refuses, and probes the tunnels.
+    async fn check(&mut self, round: &Round<'_>) -> Result<NetworkReport, String> {
+        let started = *self.started.get_or_insert_with(Instant::now);
+        self.monitor.update(&round.wanted.tunnels);
+        loop {
+            let probes = self.monitor.start_round(&round.wanted.tunnels, started.elapsed());
+            let plan = self.allowed_part(&round.wanted.plan);
+            let report = round.send(plan, NetworkAction::Check(probes)).await?;
+            self.monitor.end_round(&report.probes, started.elapsed());
+            if !self.hold_refusals(&report, round) {
+                return Ok(report);
+            }
+        }
+    }
+
+    /// Returns whether the report has a new refusal.
+    fn hold_refusals(&mut self, report: &NetworkReport, round: &Round<'_>) -> bool {
+        let hold = |(element, why): &(_, String)| {
+            self.checkpoint.refuse(Clone::clone(element), why.clone(), round.documents)
+        };
+        report.refusals.iter().map(hold).filter(|is_new| *is_new).count() > 0
+    }
+
+    pub(super) fn allowed_part(&self, plan: &Plan) -> Plan {
+        plan.without(&self.checkpoint.refused())
+    }
+
+    /// Adds what the helper and the probes have found. Returns whether a result is outstanding.
+    fn add_findings(
+        &mut self,
+        seen: &mut Observation,
+        report: NetworkReport,
+        round: &Round<'_>,
+    ) -> bool {
+        let links = round.wanted.plan.links.iter();
+        seen.devices = links
+            .flat_map(|link| link.lower_devices().chain([&link.name]))
+            .map(ToString::to_string)
+            .collect();
+        seen.warnings.extend(report.warnings);
+        seen.detached = report.detached;
+        for (id, state) in self.monitor.states(&round.wanted.tunnels) {
+            match state {
+                TunnelState::Working => {}
+                TunnelState::Pending => drop(seen.pending.insert(id)),
+                TunnelState::Unverified(text) => drop(seen.warnings.entry(id).or_insert(text)),
+                TunnelState::Failed(why) => drop(seen.problems.insert(id, why)),
+            }
+        }
+        self.no_carrier_since.retain(|id, _| report.no_carrier.contains_key(id));
+        let mut is_urgent = self.monitor.is_urgent(&round.wanted.tunnels);
+        for (id, why) in report.no_carrier {
+            if self.no_carrier_since.entry(id.clone()).or_insert_with(Instant::now).elapsed()
+                < CARRIER_GRACE
+            {
+                is_urgent = true;
+                seen.pending.insert(id);
+            } else {
+                seen.problems.insert(id, why);
+            }
+        }
+        // Something may have been deleted just after the first attempt.
+        let has_retried = self.failed_change.as_ref().is_some_and(|failed| failed.retries > 0);
+        for (id, commands) in report.drift.into_iter().filter(|(id, _)| !id.is_empty()) {
+            match commands.first().filter(|_| has_retried) {
+                Some(command) => drop(seen.problems.insert(
+                    id,
+                    format!(
+                        "the effect of `{command}` does not persist: check whether another program \
+                     manages the device"
+                    ),
+                )),
+                None => drop(seen.pending.insert(id)),
+            }
+        }
+        seen.problems.extend(report.problems);
+        is_urgent
+    }
+
+    /// Adds the problems of the documents that were refused or rolled back.
+    fn add_held_back(&self, seen: &mut Observation, round: &Round<'_>) {
+        seen.problems.extend(self.checkpoint.refusal_problems(&round.wanted.plan.elements()));
+        let rejected = Vec::from_iter(self.checkpoint.rejected.keys().cloned());
+        if !rejected.is_empty() {
+            let why = format!(
+                "this node rolled the change back, because it then lost contact with peers; it \
+                 tries again when one of these changes: {:.300}",
+                rejected.join(", ")
+            );
+            let is_orphan = |id: &&String| {
+                !round.wanted.documents.contains(*id) || round.wanted.problems.contains_key(*id)
+            };
+            let held_back = rejected.iter().chain(seen.documents.iter().filter(is_orphan));
+            seen.problems.extend(held_back.map(|id| (id.clone(), why.clone())));
+        }
+    }
+
+    async fn load(&mut self, context: &ApplyContext) {
+        if self.stored.is_none() {
+            self.checkpoint = context.checkpoints.load(&consumer_path()).await.unwrap_or_default();
+            self.stored = Some(self.checkpoint.clone());
+            self.checkpoint.migrate(&own_host(&context.membership), &context.membership.roster());
+        }
+    }
+
+    pub(super) async fn save(&mut self, context: &ApplyContext) {
+        if self.stored.as_ref() != Some(&self.checkpoint) {
+            context.checkpoints.save(&consumer_path(), &self.checkpoint).await;
+            self.stored = Some(self.checkpoint.clone());
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Changes the host's network, and rolls the change back if this node loses a peer.
+
+use std::collections::BTreeSet;
+
+use peerage_network::{Element, NetworkAction, NetworkReport};
+use tracing::warn;
+
+use super::reconciler::{Reconciler, Round};
+use super::witnesses::{RETURN_TIMEOUT, ROLLBACK_AFTER, ask, reconnect};
+
+/// The evidence against a change at which it is held back. Peers that vanish with a change and return
+/// with its rollback count once, since they may have had an outage of their own. The loss of all of
+/// several peers counts twice.
+const STRIKES_MAX: u32 = 2;
+
+impl Reconciler {
+    /// Applies the round's plan. `missing` has the elements that the host lacks. Returns `None` if
+    /// the change was rolled back.
+    pub(super) async fn apply_with_rollback(
+        &mut self,
+        round: &Round<'_>,
+        missing: &BTreeSet<Element>,
+    ) -> Result<Option<NetworkReport>, String> {
+        let membership = &round.context.membership;
+        let plan = self.allowed_part(&round.wanted.plan);
+        let confirmed = &self.checkpoint.confirmed;
+        let own = round.wanted.documents.union(&round.before.documents);
+        let edited = Vec::from_iter(own.filter(|id| round.applied.get(*id) != confirmed.get(*id)));
+        // The rest, such as the peers of a tunnel and the rules for guests, is not in the host's way.
+        if edited.is_empty() && missing.is_empty() {
+            return round.send(plan, NetworkAction::Apply).await.map(Some);
+        }
+        let repaired = match edited.is_empty() {
+            true => missing.clone(),
+            false => {
+                let before = self.allowed_part(&round.before.plan);
+                round.send(before, NetworkAction::Check(Vec::new())).await?.missing
+            }
+        };
+        let witnesses = self.witnesses.gather(membership, !edited.is_empty()).await;
+        (self.checkpoint.is_trying, self.checkpoint.trying) = (true, repaired.clone());
+        self.save(round.context).await;
+        let report = round.send(plan, NetworkAction::Apply).await?;
+        let lost = ask(membership, &witnesses, ROLLBACK_AFTER).await.silent;
+        if lost.is_empty() {
+            (self.checkpoint.is_trying, self.checkpoint.trying) = Default::default();
+            self.strikes = 0;
+            return Ok(Some(report));
+        }
+        let roster = membership.roster();
+        let names = Vec::from_iter(lost.iter().map(|peer| roster.name_of(&peer.id))).join(", ");
+        warn!("a network change is rolled back, because this node lost contact with {names:.300}");
+        self.roll_back(round).await?;
+        let responses = ask(membership, &lost, RETURN_TIMEOUT).await;
+        self.witnesses.remember(&lost);
+        self.witnesses.give_up(&responses.silent);
+        self.strikes += match responses.steady {
+            0 => 0,
+            steady if steady == witnesses.len() && steady > 1 => STRIKES_MAX,
+            _ => 1,
+        };
+        if self.strikes >= STRIKES_MAX {
+            self.strikes = 0;
+            let versions = edited.iter().map(|id| ((*id).clone(), round.applied.get(*id).cloned()));
+            self.checkpoint.rejected.extend(versions);
+            for element in repaired.into_iter().filter(|_| edited.is_empty()) {
+                let reason = format!(
+                    "this node rolled a repair back, because it then lost contact with {names:.300}"
+                );
+                self.checkpoint.refuse(element, reason, round.documents);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Rolls back a change that was never verified, because the agent or the helper stopped.
+    pub(super) async fn undo_interrupted_change(
+        &mut self,
+        round: &Round<'_>,
+    ) -> Result<(), String> {
+        if self.checkpoint.is_trying {
+            self.roll_back(round).await?;
+            reconnect(&round.context.membership).await;
+        }
+        Ok(())
+    }
+
+    /// Restores the confirmed documents, without the elements that the change repaired.
+    async fn roll_back(&mut self, round: &Round<'_>) -> Result<(), String> {
+        let plan = self.allowed_part(&round.before.plan).without(&self.checkpoint.trying);
+        round.send(plan, NetworkAction::Apply).await?;
+        (self.checkpoint.is_trying, self.checkpoint.trying) = Default::default();
+        self.save(round.context).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,94 @@
+//! What this node knows about the network between the members.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use nix::ifaddrs::getifaddrs;
+use peerage_base::route::route_to;
+use peerage_cluster::roster::Member;
+use peerage_crdt::Replica;
+use peerage_host::links::list_devices;
+use peerage_network::{
+    Checkpoint, Cluster, Host, LinkName, Underlay, read_claims, storage_servers,
+};
+use peerage_node::membership::Membership;
+use peerage_settings::effective_fields;
+
+use crate::queue::query_replica;
+
+/// The routes and devices of this host, and the paths of its mesh.
+pub struct HostUnderlay(pub Arc<Membership>);
+
+impl Underlay for HostUnderlay {
+    fn hosts(&self) -> Vec<Host> {
+        hosts(&self.0)
+    }
+
+    fn route_mtu(&self, address: IpAddr) -> Option<u32> {
+        Some(route_to(address)?.mtu)
+    }
+
+    fn device_mtu(&self, name: &LinkName) -> Option<u32> {
+        Some(list_devices().ok()?.into_iter().find(|device| device.name == name.as_str())?.mtu)
+    }
+}
+
+fn hosts(membership: &Membership) -> Vec<Host> {
+    let reachable = membership.members.reachable_members();
+    let host = |member: &Member| {
+        let peer = membership.mesh.peer(member.id).filter(|peer| !peer.doubted);
+        Host {
+            mesh_path: peer
+                .and_then(|peer| peer.path.address())
+                .map(|address| address.ip().to_canonical()),
+            is_offline: member.id != membership.me && !reachable.contains(&member.id),
+            ..Host::from_member(member)
+        }
+    };
+    membership.roster().current().map(host).collect()
+}
+
+/// Returns this node without its addresses.
+pub(super) fn own_host(membership: &Membership) -> Host {
+    let name = membership.roster().name_of(&membership.me);
+    Host { id: membership.me.to_string(), name, ..Host::default() }
+}
+
+pub(super) async fn observe_cluster(
+    membership: &Membership,
+    checkpoint: &Checkpoint,
+) -> Option<Cluster> {
+    let roster = membership.roster();
+    let read = move |replica: &Replica| {
+        let storages = replica.documents("storage/");
+        let storages = storages.map(|(path, document)| effective_fields(path, document, &roster));
+        (read_claims(replica), Vec::from_iter(storages))
+    };
+    let (claims, storages) = query_replica(membership, read).await?;
+    let names = membership.mesh.names();
+
+    let me = own_host(membership);
+    let (own, others): (Vec<_>, _) =
+        hosts(membership).into_iter().partition(|host| host.id == me.id);
+    Some(Cluster {
+        claims,
+        storage_servers: storage_servers(&storages, |address| {
+            names.resolve_cached(std::slice::from_ref(address))
+        }),
+        me: own.into_iter().next().unwrap_or(me),
+        others,
+        own_addresses: own_addresses(),
+        mac_seed: checkpoint.mac_seed.clone(),
+        endpoints: checkpoint.endpoints.clone(),
+    })
+}
+
+fn own_addresses() -> BTreeSet<IpAddr> {
+    let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| interface.address);
+    let ip = |address: nix::sys::socket::SockaddrStorage| {
+        let ipv4 = address.as_sockaddr_in().map(|ipv4| IpAddr::from(ipv4.ip()));
+        ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+    };
+    addresses.filter_map(ip).collect()
+}

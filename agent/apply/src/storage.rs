@@ -1,0 +1,265 @@
+//! Sets up storages on this host. The agent never accesses their directories, where a dead server
+//! would block it. It sends requests to the helper, with a timeout.
+
+use std::collections::BTreeMap;
+use std::path::Path as FilePath;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Path, Replica};
+use peerage_helper_proto::{HostRequest, HostResponse, Request};
+use peerage_settings::{TYPE, effective_fields_for_node};
+use peerage_storage::{MOUNT_SECONDS, Storage, Usage, Volume};
+use peerage_types::id::NodeId;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::context::ApplyContext;
+use super::queue::{query_replica, read_decrypted};
+use super::snapshot::Fields;
+use super::status::{ConsumerDescription, ConsumerStatus};
+
+/// Path prefix of storage documents.
+pub(super) const STORAGES: &str = "storage/";
+
+/// The storage types that are on a server.
+const SHARED_TYPES: [&str; 6] = ["cephfs", "cifs", "iscsi", "nfs", "pbs", "rbd"];
+
+/// Path that identifies the task which unmounts removed storages. No document has this path.
+pub(super) const SWEEP: &str = "storage";
+
+/// The table in the helper's allowlist that enables storages.
+const TABLE: &str = "storage";
+
+/// The mount.cifs message for rejected credentials (`EACCES`).
+const ACCESS_DENIED_MESSAGE: &str = "mount error(13)";
+
+/// Interval between health probes of a storage. It is long because each probe makes systemd start a
+/// root process.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Interval and timeout of the TCP connections that detect when a server stops or returns.
+const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+const SERVER_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The port of Ceph's monitors, for version 2 of its protocol.
+const MONITOR_PORT: u16 = 3300;
+
+/// Interval at which the mount table is read for a local directory.
+const MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Maximum number of storages that a host sets up.
+pub(super) const STORAGES_MAX: usize = 256;
+
+/// Timeout for the helper to set up one storage.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(4 * MOUNT_SECONDS);
+
+/// Returns the storages that this host should set up. A storage with an invalid document has no
+/// fields.
+pub(super) fn storages_for_node(
+    replica: &Replica,
+    roster: &Roster,
+    me: &NodeId,
+) -> impl Iterator<Item = (Path, ConsumerDescription)> {
+    replica.documents(STORAGES).filter_map(move |(path, document)| {
+        let fields = effective_fields_for_node(path, document, roster, me)?;
+        Some((
+            path.clone(),
+            ConsumerDescription { stamp: document.stamp(), fields, rejection: None },
+        ))
+    })
+}
+
+/// The consumer of one storage document.
+#[derive(Debug)]
+pub(super) struct StorageConsumer {
+    type_name: String,
+    libvirt: bool,
+    /// Whether all nodes see the same contents.
+    pub(super) is_shared: bool,
+    /// The error if the server has rejected the password. It is not tried again, because retries
+    /// from all nodes would make the server lock the account.
+    auth_error: OnceLock<String>,
+    /// The usage at the last successful probe.
+    usage: Mutex<Option<Usage>>,
+    /// What the last successful probe has found to be limited.
+    limitation: Mutex<Option<String>>,
+    /// The pool in which an RBD storage keeps its data, if that is not `pool`.
+    data_pool: Option<String>,
+    /// The NFS or SMB server, or the first monitor of Ceph, once the storage has been active.
+    server: OnceLock<(String, u16)>,
+    /// Whether the server accepted the last connection.
+    is_server_up: Mutex<Option<bool>>,
+    /// The path of a local directory, and its [`related_mounts`] before the last probe.
+    mounts: Mutex<Option<(String, Vec<String>)>>,
+}
+
+impl StorageConsumer {
+    pub(super) fn new(fields: &Fields) -> Self {
+        let type_name = fields.get(TYPE).and_then(Value::as_str).unwrap_or_default();
+        Self {
+            type_name: type_name.to_owned(),
+            is_shared: SHARED_TYPES.contains(&type_name)
+                || fields.get("shared").is_some_and(|value| value == true),
+            libvirt: fields.get("libvirt").is_some_and(|value| value == true),
+            auth_error: OnceLock::new(),
+            usage: Mutex::default(),
+            limitation: Mutex::default(),
+            data_pool: fields.get("data-pool").and_then(Value::as_str).map(str::to_owned),
+            server: OnceLock::new(),
+            is_server_up: Mutex::default(),
+            mounts: Mutex::default(),
+        }
+    }
+
+    pub(super) fn usage(&self) -> Option<Usage> {
+        *self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn limitation(&self) -> Option<String> {
+        self.limitation.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Sets up the storage, and checks that it responds.
+    pub(super) async fn activate(
+        &self,
+        path: &Path,
+        context: &ApplyContext,
+    ) -> Result<ConsumerStatus, String> {
+        if let Some(why) = self.auth_error.get() {
+            return Err(why.clone());
+        }
+        let type_name = &self.type_name;
+        let not_allowed = || {
+            format!(
+                "this node does not allow {type_name} storage: as root, run `peerage helper allow storage`"
+            )
+        };
+        // Ask first, so that a host that sets up nothing never decrypts the password.
+        if !context.helper.is_allowed(&HostRequest::CheckStorageType(type_name.clone())).await? {
+            return Err(not_allowed());
+        }
+        // Persist that this host has set up a storage, so that cleanup is still attempted after an
+        // agent restart.
+        let sweep = unmount_task_path();
+        if context.checkpoints.load::<bool>(&sweep).await.is_none() {
+            context.checkpoints.save(&sweep, &true).await;
+        }
+        let id = storage_id(path);
+        let libvirt = self.libvirt;
+        let mut server = None;
+        let request = if Volume::TYPES.contains(&type_name.as_str()) {
+            let volume: Box<Volume> = read_decrypted(&context.membership, path).await?;
+            if let Volume::Rbd { monhost, .. } = &*volume {
+                server = monhost.first().map(|monitor| (monitor.clone(), MONITOR_PORT));
+                HostRequest::ActivateRbd { id, volume, data_pool: self.data_pool.clone() }
+            } else {
+                let is_active = self.usage().is_some();
+                HostRequest::ActivateVolume { id, volume, libvirt, is_active }
+            }
+        } else {
+            let storage: Box<Storage> = read_decrypted(&context.membership, path).await?;
+            server = storage.server().map(|(host, port)| (host.to_owned(), port));
+            if !SHARED_TYPES.contains(&type_name.as_str()) {
+                let mounts = related_mounts(&storage.path).await;
+                *self.mounts.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Some((storage.path.clone(), mounts));
+            }
+            HostRequest::ActivateDirectory { id, storage, libvirt }
+        };
+        let response = timeout(MOUNT_TIMEOUT, context.helper.request_host(&request)).await;
+        let activated = |usage, limitation| {
+            *self.usage.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
+            *self.limitation.lock().unwrap_or_else(PoisonError::into_inner) = limitation;
+            server.into_iter().for_each(|server| drop(self.server.set(server)));
+            Ok(ConsumerStatus::Done(None))
+        };
+        match response.map_err(|_| "the storage does not answer")? {
+            Ok(HostResponse::Active(usage)) => activated(usage, None),
+            Ok(HostResponse::Limited(usage, why)) => activated(usage, Some(why)),
+            Ok(_) => Err(not_allowed()),
+            Err(why) if why.contains(ACCESS_DENIED_MESSAGE) => {
+                let why = format!("{why}; it will be retried when its document changes");
+                Err(self.auth_error.get_or_init(|| why).clone())
+            }
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Waits until a directory's disk is mounted or unmounted, or a share's server comes or goes.
+    pub(super) async fn wait_for_drift(&self, context: &ApplyContext) {
+        let seen = self.mounts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some((path, mounts)) = seen else { return self.wait_for_server_change(context).await };
+        loop {
+            sleep(MOUNT_CHECK_INTERVAL).await;
+            if related_mounts(&path).await != mounts {
+                return;
+            }
+        }
+    }
+
+    /// Waits until the server of a mounted share stops or starts accepting connections. That only
+    /// triggers a probe, which decides the status.
+    async fn wait_for_server_change(&self, context: &ApplyContext) {
+        let Some((host, port)) = self.server.get() else { return std::future::pending().await };
+        loop {
+            let connected =
+                timeout(SERVER_CHECK_TIMEOUT, context.sender.egress.connect_tcp(host, *port)).await;
+            let is_up = connected.is_ok_and(|stream| stream.is_ok());
+            let before =
+                self.is_server_up.lock().unwrap_or_else(PoisonError::into_inner).replace(is_up);
+            if before.unwrap_or(true) != is_up {
+                return;
+            }
+            sleep(SERVER_CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the mount points that may contain a directory. The agent does not resolve the symbolic
+/// links above it, so a mount point with the same last component counts too.
+async fn related_mounts(directory: &str) -> Vec<String> {
+    // Without the table, the periodic probe still notices a change.
+    let table = tokio::fs::read("/proc/self/mountinfo").await.unwrap_or_default();
+    let table = String::from_utf8_lossy(&table);
+    let directory = FilePath::new(directory);
+    let is_related = |point: &&str| {
+        directory.starts_with(point) || FilePath::new(point).file_name() == directory.file_name()
+    };
+    let points = table.lines().filter_map(|line| line.split(' ').nth(4));
+    points.filter(is_related).map(str::to_owned).collect()
+}
+
+/// Unmounts the storages that no longer apply to this host.
+pub(super) async fn unmount_removed_storages(
+    context: &ApplyContext,
+) -> Result<ConsumerStatus, String> {
+    if context.checkpoints.load::<bool>(&unmount_task_path()).await.is_none() {
+        return Ok(ConsumerStatus::Off(None));
+    }
+    let roster = context.membership.roster();
+    let me = context.membership.me;
+    let look = move |replica: &Replica| {
+        let folder = |one: ConsumerDescription| Some(one.fields.get("path")?.as_str()?.to_owned());
+        let storages = storages_for_node(replica, &roster, &me).take(STORAGES_MAX + 1);
+        storages.map(|(path, one)| (storage_id(&path), folder(one))).collect::<BTreeMap<_, _>>()
+    };
+    let but = query_replica(&context.membership, look).await.ok_or("the agent is stopping")?;
+    if but.len() > STORAGES_MAX {
+        return Err(format!("a node sets up only the first {STORAGES_MAX} storages"));
+    }
+    context
+        .helper
+        .request_if_enabled(&Request::Unmount { but }, TABLE)
+        .await
+        .map(|_| ConsumerStatus::Off(None))
+}
+
+pub(super) fn unmount_task_path() -> Path {
+    SWEEP.parse().expect("a word is a path")
+}
+
+pub(super) fn storage_id(path: &Path) -> String {
+    path.as_str().strip_prefix(STORAGES).unwrap_or_default().to_owned()
+}

@@ -1,0 +1,305 @@
+//! Registers ACME accounts and rolls over their keys.
+//!
+//! A key is stored in the settings before the CA learns of it, so any node can finish the operation
+//! by asking the CA which key is valid.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerage_access_proto::approval::{Author, approval_record_edits};
+use peerage_certs_proto::{ACCOUNTS, Account, CaRequestKind, Catalog, KeyType};
+use peerage_cluster::secrets::Sealer;
+use peerage_crdt::{Actor, Edit, Field, Path, Replica};
+use peerage_node::replica::{AcknowledgedWrite, Edits};
+use peerage_settings::is_secret;
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
+
+use super::{CertContext, x509};
+use crate::acme::{AccountKey, AcmeError, Client, ExternalAccountBinding};
+
+/// Timeout for the online members to confirm that they have stored a new account key.
+const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
+const OPEN_ORDERS_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// An error from an operation with a CA.
+#[derive(Debug, thiserror::Error)]
+pub enum OrderError {
+    /// The request to the CA failed.
+    #[error(transparent)]
+    Ca(#[from] AcmeError),
+    /// The operation failed on the cluster's side, not at the CA.
+    #[error("{0}")]
+    Here(String),
+}
+
+impl From<String> for OrderError {
+    fn from(message: String) -> Self {
+        Self::Here(message)
+    }
+}
+
+impl From<OrderError> for String {
+    fn from(error: OrderError) -> Self {
+        error.to_string()
+    }
+}
+
+impl CertContext {
+    /// Decrypts the key of an account.
+    pub async fn account_key(&self, name: &str, account: &Account) -> Result<AccountKey, String> {
+        AccountKey::read(
+            &self.decrypt_secret(&account_path(name), "key", account.key.as_ref()).await?,
+        )
+    }
+
+    /// Opens a session with an account's CA.
+    pub async fn client(&self, name: &str) -> Result<Client, OrderError> {
+        let account = self.find_account_settings(name)?;
+        self.client_with_key(name, &account, self.account_key(name, &account).await?).await
+    }
+
+    async fn client_with_key(
+        &self,
+        name: &str,
+        account: &Account,
+        key: AccountKey,
+    ) -> Result<Client, OrderError> {
+        let own = name.to_owned();
+        let expected = account.clone();
+        let is_current =
+            move |now: &Catalog| now.account(&own).is_ok_and(|now| has_same_ca(now, &expected));
+        crate::approval::check_secret_destination(
+            &self.membership,
+            account_path(name),
+            Vec::new(),
+            is_current,
+        )
+        .await?;
+        let session = self.outside.session(account.ca.as_deref());
+        let mut client = Client::open(session, &account.directory, key).await?;
+        client.account.clone_from(&account.url);
+        Ok(client)
+    }
+
+    /// Completes an account's pending registration and key rollover, unless the CA has requested a
+    /// pause.
+    pub async fn reconcile_account(&self, name: &str) -> Result<(), OrderError> {
+        let _turn = self.account_lock.lock().await;
+        if self.find_account_settings(name)?.has_pending_setup()
+            && let Some((_, message)) = self.fleet().pause_of(name, CaRequestKind::Account)
+        {
+            return Err(format!("requests to the CA are paused: {message}").into());
+        }
+        let settled = self.complete_account_setup(name).await;
+        if let Err(error) = &settled {
+            self.record_pause(name, CaRequestKind::Account, error).await?;
+        }
+        settled
+    }
+
+    /// Records the pause that the CA requests in `error`, so that all nodes respect it.
+    pub(super) async fn record_pause(
+        &self,
+        name: &str,
+        kind: CaRequestKind,
+        error: &OrderError,
+    ) -> Result<(), String> {
+        let OrderError::Ca(error) = error else { return Ok(()) };
+        let Some(wait) = error.retry_delay() else { return Ok(()) };
+        let name = name.to_owned();
+        let message = error.to_string();
+        self.commit_edits(move |_, fleet| {
+            Some(vec![fleet.pause_edit(&name, kind, wait, &message)?])
+        })
+        .await
+        .map(drop)
+    }
+
+    async fn complete_account_setup(&self, name: &str) -> Result<(), OrderError> {
+        let account = self.find_account_settings(name)?;
+        if account.key.is_none() {
+            self.update_account(name, &account, [("key", Some(x509::generate(KeyType::P256)?))])
+                .await?;
+        }
+        // Finish a key rollover before registering. Otherwise the old key could be registered again
+        // after the CA has accepted the new one.
+        if account.next_key.is_some() {
+            self.roll_over_key(name, &self.find_account_settings(name)?).await?;
+        }
+        match self.find_account_settings(name)? {
+            account if account.url.is_none() => self.register_account(name, &account).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks after `error` whether the CA still knows the account's key under the stored URL. If
+    /// not, clears the URL so that the account is registered again. This happens if the CA lost the
+    /// account, or if both sides of a partition wrote it.
+    pub(super) async fn repair_account(
+        &self,
+        name: &str,
+        account: &Account,
+        error: &AcmeError,
+    ) -> Result<(), String> {
+        if ["accountDoesNotExist", "malformed", "unauthorized"]
+            .iter()
+            .any(|kind| error.is_problem(kind))
+            && let Ok(mut client) = self.client(name).await
+            && client.find_account().await.is_ok_and(|url| url != account.url)
+        {
+            return self.update_account(name, account, [("url", None)]).await;
+        }
+        Ok(())
+    }
+
+    async fn register_account(&self, name: &str, account: &Account) -> Result<(), OrderError> {
+        let mut client = self.client(name).await?;
+        if let (None, Some(terms)) = (&account.terms, &client.directory.meta.terms_of_service) {
+            let how = format!("to agree, run `peerage acme account add {name} --agree-tos`");
+            return Err(format!("nobody has agreed to the terms at {terms}: {how}").into());
+        }
+        let mut binding = None;
+        if let Some(id) = &account.eab_kid {
+            let key = self
+                .decrypt_secret(&account_path(name), "eab-hmac-key", account.eab_hmac_key.as_ref())
+                .await?;
+            binding = Some(ExternalAccountBinding::new(id, &key)?);
+        }
+        let url = client.register(&account.contact, binding).await?;
+        Ok(self.update_account(name, account, [("url", Some(url))]).await?)
+    }
+
+    async fn roll_over_key(&self, name: &str, account: &Account) -> Result<(), OrderError> {
+        let key =
+            self.decrypt_secret(&account_path(name), "next-key", account.next_key.as_ref()).await?;
+        let mut new = self.client_with_key(name, account, AccountKey::read(&key)?).await?;
+        let changed = async {
+            if new.find_account().await?.is_some() {
+                return Ok(());
+            }
+            self.replicate_next_key(name).await?;
+            let quiet = timeout(
+                OPEN_ORDERS_TIMEOUT,
+                self.wait_for_state(|fleet| !fleet.has_open_orders(name)),
+            )
+            .await;
+            quiet.map_err(|_| "the account still has open orders".to_owned())?;
+            match self.client(name).await?.change_key(&new.key).await {
+                // Fail only if the CA does not know the new key. The change can succeed despite an
+                // error, if the reply was lost or another node did it first.
+                Err(error) if new.find_account().await?.is_none() => Err(OrderError::Ca(error)),
+                _ => Ok(()),
+            }
+        };
+        match changed.await {
+            Ok(()) => Ok(self
+                .update_account(name, account, [("key", Some(key)), ("next-key", None)])
+                .await?),
+            Err(OrderError::Ca(refusal)) if !refusal.is_transient() => {
+                // Discard the new key only if the CA confirms that it does not know it.
+                if new.find_account().await?.is_none() {
+                    self.update_account(name, account, [("next-key", None)]).await?;
+                }
+                Err(refusal.into())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until all online members have stored the new key.
+    async fn replicate_next_key(&self, name: &str) -> Result<(), String> {
+        let path = Path::setting(&account_path(name)).ok();
+        let members = &self.membership.members;
+        let asked = self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
+            let again = || {
+                let value = replica.document(path.as_ref()?)?.value("next-key")?.clone();
+                let set = [(Field::named("next-key").ok()?, value)].into();
+                let edit = (path.clone()?, Edit { set, ..Edit::default() });
+                Some(((), with_approval_records(replica, edit, &BTreeSet::new())?))
+            };
+            again().ok_or(())
+        });
+        let Ok(((), AcknowledgedWrite { receipts: Some(receipts), .. })) = asked.await else {
+            return Err("the certificate's new key cannot be sent to the members".to_owned());
+        };
+        let deadline = Instant::now() + RECEIPTS_TIMEOUT;
+        receipts.wait_for_confirmations(deadline, |have| members.alive().is_subset(have)).await;
+        match members.alive().difference(&receipts.nodes()).next() {
+            Some(node) => Err(format!("{} lacks the new key", members.roster().name_of(node))),
+            None => Ok(()),
+        }
+    }
+
+    /// Sets and unsets fields of an account. Does nothing if its keys, URL or CA no longer match
+    /// `expected`.
+    async fn update_account<const N: usize>(
+        &self,
+        name: &str,
+        expected: &Account,
+        fields: [(&'static str, Option<String>); N],
+    ) -> Result<(), String> {
+        let name = name.to_owned();
+        let expected = expected.clone();
+        let written = self.commit_edits(move |replica, fleet| {
+            let now = fleet.catalog.account(&name).ok()?;
+            if (&now.key, &now.next_key, &now.url)
+                != (&expected.key, &expected.next_key, &expected.url)
+                || !has_same_ca(now, &expected)
+            {
+                return None;
+            }
+            let path = Path::setting(&account_path(&name)).ok()?;
+            let mut edit = Edit::default();
+            let mut sealer = Sealer::new(replica, &fleet.roster);
+            let mut supplied = BTreeSet::new();
+            for (field, text) in fields {
+                let field = Field::named(field).ok()?;
+                let Some(mut value) = text.map(Value::from) else {
+                    edit.unset.insert(field);
+                    continue;
+                };
+                if is_secret(path.as_str(), field.as_str()) {
+                    value = sealer.seal(&path, &field, &value, &mut rand::rng());
+                    supplied.insert((path.clone(), field.clone()));
+                }
+                edit.set.insert(field, value);
+            }
+            let edits = with_approval_records(replica, (path, edit), &supplied)?;
+            Some(edits.into_iter().chain(sealer.into_new_epoch()).collect())
+        });
+        written.await.map(drop)
+    }
+
+    fn find_account_settings(&self, name: &str) -> Result<Account, String> {
+        self.fleet().catalog.account(name).cloned()
+    }
+}
+
+fn has_same_ca(a: &Account, b: &Account) -> bool {
+    (&a.directory, &a.ca) == (&b.directory, &b.ca)
+}
+
+/// Returns `edit` together with the records that approve the destination of its secrets. The agent
+/// approves only the secrets listed in `supplied`.
+fn with_approval_records(
+    replica: &Replica,
+    edit: (Path, Edit),
+    supplied: &BTreeSet<(Path, Field)>,
+) -> Option<Edits> {
+    let name = Actor::agent().who;
+    let author = Author {
+        name: &name,
+        can_read_secrets: &|_| false,
+        can_read_secrets_below: &|_| false,
+        supplied,
+        is_revert: false,
+    };
+    let mut edits = vec![edit];
+    edits.extend(approval_record_edits(replica, &edits, author).ok()?);
+    Some(edits)
+}
+
+fn account_path(name: &str) -> String {
+    format!("{ACCOUNTS}{name}")
+}

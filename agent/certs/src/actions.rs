@@ -1,0 +1,214 @@
+//! The short jobs on one certificate: key handling, queueing an order, signing by the internal CA,
+//! revocation and the renewal window.
+
+use std::time::Duration;
+
+use peerage_certs_proto::{
+    AUTHORITY, CaRequestKind, CertCase, Entry, Issued, NextAction, Outcome, Revocation, Source,
+    Window,
+};
+use peerage_host::clock::rfc3339;
+
+use super::x509::{self, Chain};
+use super::{CertContext, KeyAndChain, OrderError, ca};
+
+/// Default interval between requests for a certificate's renewal window (RFC 9773, section 4.3).
+const WINDOW_CHECK_DEFAULT: Duration = Duration::from_secs(6 * 3600);
+const WINDOW_CHECK_MIN: Duration = Duration::from_secs(60);
+const WINDOW_CHECK_MAX: Duration = Duration::from_secs(12 * 3600);
+
+impl CertContext {
+    /// Performs one action on a certificate. The first failure is written to the certificate's
+    /// record, so that every node can report it.
+    pub(super) async fn perform_action(
+        &self,
+        case: &CertCase<'_>,
+        action: NextAction,
+    ) -> Result<(), String> {
+        let done = match action {
+            NextAction::Rest(_) => Ok(()),
+            NextAction::MakeKey => self.generate_next_key(case).await,
+            NextAction::ShareKey => self.share_key_with_recipients(case).await,
+            NextAction::Enqueue => self.enqueue_order(case).await,
+            NextAction::Order => self.run_order(case).await,
+            NextAction::Cancel => self.cancel_order(case).await,
+            NextAction::Sign => self.issue_from_internal_ca(case).await,
+            NextAction::Revoke => self.revoke_certificate(case).await,
+        };
+        if let (Err(message), None) = (&done, case.last_failure()) {
+            // Record no retry delay. These attempts never reach the CA, so the job's own backoff is
+            // enough.
+            let mut failure = case.failure_entry(message, self.now_ms(), 0);
+            failure.retry_ms = failure.at_ms;
+            self.write_record(&case.slot, vec![Entry::Trouble(Some(failure))]).await?;
+        }
+        done
+    }
+
+    async fn generate_next_key(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let pair = KeyAndChain {
+            key: self.vault.generate_key(case.spec.key_type).await?,
+            chain: String::new(),
+        };
+        let (key, material) = self.vault.store_key_and_chain(case, pair).await?;
+        let entry = Entry::Next(Some(key), material);
+        self.update_record(&case.slot, |now| now.next_key().is_none().then(|| vec![entry]))
+            .await
+            .map(drop)
+    }
+
+    async fn share_key_with_recipients(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let (before, pair) = self.current_certificate(case).await?;
+        let mut issued = Box::new(before.clone());
+        let before = before.clone();
+        let (key, material) = self.vault.store_key_and_chain(case, pair).await?;
+        // Keep listing the nodes that received the key earlier. A listed node that should no longer
+        // have it causes the key to be replaced.
+        issued.key.nodes.extend(key.nodes);
+        let entries = vec![Entry::Issued(issued, material)];
+        let if_same = move |now: &CertCase| (now.record.issued == Some(before)).then_some(entries);
+        self.update_record(&case.slot, if_same).await.map(drop)
+    }
+
+    async fn enqueue_order(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let intent = |now: &CertCase| {
+            let key = now.next_key().filter(|_| now.next_action() == NextAction::Enqueue)?;
+            Some(vec![Entry::Order(Some(now.queued_order(key, rand::random())))])
+        };
+        self.update_record(&case.slot, intent).await.map(drop)
+    }
+
+    async fn cancel_order(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let close = |now: &CertCase| {
+            let mut order =
+                now.record.order.clone().filter(|_| now.next_action() == NextAction::Cancel)?;
+            order.attempt = None;
+            Some(vec![Entry::Order(Some(order))])
+        };
+        self.update_record(&case.slot, close).await.map(drop)
+    }
+
+    async fn issue_from_internal_ca(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let Source::Internal { lifetime, .. } = case.source()? else { return Ok(()) };
+        let authority = case.fleet.catalog.authority()?;
+        let ca_key = match &authority.next_key {
+            Some(sealed) => self.decrypt_secret(AUTHORITY, "next-key", Some(sealed)).await?,
+            None => self.decrypt_secret(AUTHORITY, "key", Some(&authority.key)).await?,
+        };
+        let key = self.vault.generate_key(case.spec.key_type).await?;
+        let names = case.names.as_ref()?;
+        let chain =
+            ca::sign_leaf_certificate((authority, &ca_key), &key, names, self.now_ms(), lifetime)?;
+        self.commit_issued_certificate(case, Chain::checked(&chain, &key)?, key).await
+    }
+
+    /// Commits a new certificate, unless another one was issued in the meantime.
+    pub(super) async fn commit_issued_certificate(
+        &self,
+        case: &CertCase<'_>,
+        chain: Chain,
+        key: String,
+    ) -> Result<(), String> {
+        let Chain { leaf, pem, .. } = chain;
+        let until = rfc3339(leaf.until_ms);
+        let what = format!("was issued by {}: serial {}, until {until}", leaf.issuer, leaf.serial);
+        let (key, material) =
+            self.vault.store_key_and_chain(case, KeyAndChain { key, chain: pem }).await?;
+        let issued = case.issued_entry(leaf, key, case.source()?, self.now_ms());
+        let replaces = case.record.serial().map(str::to_owned);
+        let taken = case.buckets_of_issuance();
+        let written = self.update_record(&case.slot, move |now| {
+            let mut entries = vec![Entry::Order(None), Entry::Trouble(None)];
+            if let Source::Acme { directory, .. } = &issued.source {
+                entries.push(Entry::Spent(now.usage_after(directory, taken)));
+            }
+            entries.push(Entry::Issued(issued.into(), material));
+            (now.record.serial() == replaces.as_deref()).then_some(entries)
+        });
+        if written.await? {
+            self.emit_event(&case.slot.name, &what);
+        }
+        Ok(())
+    }
+
+    async fn revoke_certificate(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let Some(revocation) = case.record.revocation.clone() else { return Ok(()) };
+        let revoking = async {
+            let leaf =
+                x509::certificates(&self.current_certificate(case).await?.1.chain)?.swap_remove(0);
+            let account =
+                issuing_account(case).ok_or("the certificate has no ACME account".to_owned())?;
+            Ok::<_, OrderError>(self.client(account).await?.revoke(&leaf, revocation.reason).await?)
+        };
+        let (outcome, what) = match revoking.await {
+            Ok(()) => (Outcome::Done, format!("was revoked: serial {}", revocation.serial)),
+            Err(OrderError::Ca(error)) if error.is_transient() => {
+                return Err(format!("it is not revoked yet: {error}"));
+            }
+            Err(why) => (Outcome::Failed(why.to_string()), format!("was not revoked: {why}")),
+        };
+        self.emit_event(&case.slot.name, &what);
+        // Also discard the key prepared for the next certificate: an attacker who stole the current
+        // one could have it too.
+        let no_next = Entry::Next(None, Default::default());
+        self.write_record(
+            &case.slot,
+            vec![Entry::Revocation(Revocation { outcome, ..revocation }), no_next],
+        )
+        .await
+    }
+
+    /// Fetches the CA's renewal window and returns the delay until the next check. If the request
+    /// fails, the last window stays in effect.
+    pub(super) async fn fetch_renewal_window(&self, case: &CertCase<'_>) -> Option<Duration> {
+        let leaf = &case.record.issued.as_ref()?.leaf;
+        let account = issuing_account(case)?;
+        let id = leaf.renewal_id.as_ref()?;
+        let least = WINDOW_CHECK_MIN.min(Duration::from_millis(leaf.life_ms() / 100));
+        let paused = || Some(self.fleet().pause_of(account, CaRequestKind::Window)?.0);
+        if let Some(left) = paused() {
+            return Some(left);
+        }
+        let asking = async {
+            Ok::<_, OrderError>(self.client(account).await?.fetch_renewal_window(id).await?)
+        };
+        let (range, again) = match asking.await {
+            Ok(Some(suggested)) => suggested,
+            Ok(None) => return Some(WINDOW_CHECK_MAX),
+            Err(error) => {
+                self.record_pause(account, CaRequestKind::Window, &error).await.ok()?;
+                return paused().map(|left| left.max(least));
+            }
+        };
+        let window =
+            Window { serial: leaf.serial.clone(), from_ms: range.start, until_ms: range.end };
+        self.write_record(&case.slot, vec![Entry::Window(window)]).await.ok()?;
+        Some(again.unwrap_or(WINDOW_CHECK_DEFAULT).clamp(least, WINDOW_CHECK_MAX))
+    }
+
+    /// Returns the current certificate with its key.
+    pub(super) async fn current_certificate<'f>(
+        &self,
+        case: &CertCase<'f>,
+    ) -> Result<(&'f Issued, KeyAndChain), String> {
+        let issued = case.record.issued.as_ref().ok_or("it is not issued yet")?;
+        let pair = self.vault.load_key_and_chain(&case.slot, &issued.key).await?;
+        Ok((
+            issued,
+            pair.ok_or(
+                "this node does not have the certificate's key: `peerage cert \
+             renew` creates a new one",
+            )?,
+        ))
+    }
+}
+
+/// Returns the account that obtained the current certificate. For an imported one, returns the
+/// account that will renew it.
+pub(super) fn issuing_account<'f>(case: &CertCase<'f>) -> Option<&'f str> {
+    match &case.record.issued.as_ref()?.source {
+        Source::Acme { account, .. } => Some(account),
+        Source::Imported => case.spec.account(),
+        Source::Internal { .. } => None,
+    }
+}

@@ -1,0 +1,274 @@
+//! The leases under which this node serves http-01 challenges. A listener or file exists only while
+//! a lease needs it.
+//!
+//! A lease survives the loss of the connection to the requesting node, because the CA may already
+//! be validating.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_certs_proto::challenge::{NAMES_MAX, key_authorization};
+use peerage_certs_proto::{Method, Plugin};
+use peerage_helper::HelperClient;
+use peerage_helper_proto::Request;
+use peerage_types::id::NodeId;
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::listener::{Http01Listener, LeasedHosts};
+
+/// Extra time that an http-01 lease lasts after the pre-flight check, so that the CA can validate
+/// the challenge.
+pub(super) const VALIDATION_MAX: Duration = Duration::from_secs(300);
+
+/// Maximum total number of leases under which this node serves http-01 challenges.
+const LEASES_MAX: usize = 1024;
+pub(super) const LEASES_EACH_MAX: usize = 256;
+
+/// Maximum number of files per lease: enough for an order and its replacement.
+const FILES_MAX: usize = 2 * NAMES_MAX;
+
+/// Number of closed leases that are remembered.
+const CLOSED_MAX: usize = 64;
+
+/// Timeout for the helper to open a port or write a file.
+const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The member that requested a lease, and the id that it chose.
+type LeaseId = (NodeId, u64);
+
+pub(super) struct Leases {
+    helper: HelperClient,
+    /// Held while ports and files change, so that an ending lease cannot undo the work of a new
+    /// one.
+    table: Mutex<LeaseTable>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct LeaseTable {
+    /// The active leases, oldest first.
+    leases: Vec<Lease>,
+    listeners: BTreeMap<ChallengeEndpoint, Http01Listener>,
+    /// The ids of recently closed leases. Each request has its own stream, so a request to close a
+    /// lease can arrive before the request to open it.
+    closed: VecDeque<LeaseId>,
+}
+
+struct Lease {
+    id: LeaseId,
+    endpoint: ChallengeEndpoint,
+    hosts: Arc<LeasedHosts>,
+    /// The tokens for which a webroot file might exist.
+    files: BTreeSet<String>,
+    expires_at: Instant,
+}
+
+/// The way in which a node serves challenges.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum ChallengeEndpoint {
+    Standalone,
+    Proxy(SocketAddr),
+    Webroot(PathBuf),
+}
+
+impl Leases {
+    pub(super) fn new(helper: HelperClient) -> Self {
+        Self { helper, table: Mutex::default(), changed: Notify::new() }
+    }
+
+    /// Creates or renews a lease, and writes the token files if the plugin uses a webroot.
+    pub(super) async fn grant_lease(
+        &self,
+        id: LeaseId,
+        plugin: &Plugin,
+        leased_hosts: LeasedHosts,
+        tokens: Vec<String>,
+    ) -> Result<(), String> {
+        let endpoint = match &plugin.method {
+            Method::Standalone => ChallengeEndpoint::Standalone,
+            Method::Proxy { listen } => ChallengeEndpoint::Proxy(*listen),
+            Method::Webroot { path } => ChallengeEndpoint::Webroot(path.clone()),
+            Method::Rfc2136 { .. } | Method::Exec { .. } => {
+                return Err("the plugin only supports dns-01".into());
+            }
+        };
+        let mut table = self.table.lock().await;
+        let until =
+            Instant::now() + Duration::from_secs(plugin.self_check_timeout) + VALIDATION_MAX;
+        let known =
+            table.leases.iter().position(|lease| lease.id == id && lease.endpoint == endpoint);
+        let index = known.unwrap_or(table.leases.len());
+        if known.is_none() {
+            table.check_can_add_lease(id)?;
+            if !table.listeners.contains_key(&endpoint)
+                && let Some(listener) = self.start_listener(&endpoint).await?
+            {
+                table.listeners.insert(endpoint.clone(), listener);
+            }
+            let leased_hosts = Arc::new(leased_hosts);
+            let files = BTreeSet::new();
+            table.leases.push(Lease {
+                id,
+                endpoint,
+                hosts: leased_hosts,
+                files,
+                expires_at: until,
+            });
+            table.update_listeners();
+        }
+        let lease = &mut table.leases[index];
+        lease.expires_at = until;
+        self.changed.notify_one();
+        let ChallengeEndpoint::Webroot(root) = &lease.endpoint else { return Ok(()) };
+        for token in tokens {
+            if lease.files.len() >= FILES_MAX {
+                return Err(format!(
+                    "a certificate order may write at most {FILES_MAX} challenge files"
+                ));
+            }
+            let text = key_authorization(&token, &lease.hosts.thumbprint);
+            lease.files.insert(token.clone());
+            self.write_or_remove_token_file(root, token, Some(text)).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes token files from the plugin's webroot, including those written by an earlier run of
+    /// the agent.
+    pub(super) async fn withdraw_tokens(&self, plugin: &Plugin, tokens: Vec<String>) {
+        let Method::Webroot { path } = &plugin.method else { return };
+        let mut table = self.table.lock().await;
+        let endpoint = ChallengeEndpoint::Webroot(path.clone());
+        if self.remove_files(path, &tokens).await {
+            for lease in table.leases.iter_mut().filter(|lease| lease.endpoint == endpoint) {
+                lease.files.retain(|token| !tokens.contains(token));
+            }
+        }
+    }
+
+    pub(super) async fn close_lease(&self, id: LeaseId) {
+        let mut table = self.table.lock().await;
+        table.closed.push_front(id);
+        table.closed.truncate(CLOSED_MAX);
+        self.changed.notify_one();
+        self.end_matching_leases(&mut table, |lease| lease.id == id).await;
+    }
+
+    /// Ends each lease when it expires. Never returns.
+    pub(super) async fn run_expiry(&self) {
+        loop {
+            let mut table = self.table.lock().await;
+            self.end_matching_leases(&mut table, |lease| lease.expires_at <= Instant::now()).await;
+            let next = table.leases.iter().map(|lease| lease.expires_at).min();
+            drop(table);
+            match next {
+                Some(next) => timeout_at(next, self.changed.notified()).await.unwrap_or_default(),
+                None => self.changed.notified().await,
+            }
+        }
+    }
+
+    async fn end_matching_leases(&self, table: &mut LeaseTable, is_over: impl Fn(&Lease) -> bool) {
+        while let Some(index) = table.leases.iter().position(&is_over) {
+            let Lease { endpoint, mut files, .. } = table.leases.remove(index);
+            table.update_listeners();
+            if let ChallengeEndpoint::Webroot(root) = &endpoint {
+                // Keep files that a node which took over the order still needs.
+                files.retain(|token| {
+                    table.leases_at(&endpoint).all(|lease| !lease.files.contains(token))
+                });
+                self.remove_files(root, &Vec::from_iter(files)).await;
+            } else if table.leases_at(&endpoint).count() == 0
+                && let Some(listener) = table.listeners.remove(&endpoint)
+            {
+                listener.stop().await;
+            }
+        }
+    }
+
+    async fn start_listener(
+        &self,
+        endpoint: &ChallengeEndpoint,
+    ) -> Result<Option<Http01Listener>, String> {
+        let socket = match endpoint {
+            ChallengeEndpoint::Webroot(_) => return Ok(None),
+            ChallengeEndpoint::Standalone => {
+                TcpListener::from_std(with_helper_timeout(self.helper.listen()).await?).map_err(
+                    |error| format!("the socket that the helper passed cannot be used: {error}"),
+                )?
+            }
+            ChallengeEndpoint::Proxy(address) => {
+                TcpListener::bind(address).await.map_err(|error| {
+                    format!("it cannot listen on {address}: {error}; change `listen` of the plugin")
+                })?
+            }
+        };
+        Ok(Some(Http01Listener::spawn_on_socket(
+            socket,
+            matches!(endpoint, ChallengeEndpoint::Proxy(_)),
+        )))
+    }
+
+    /// Removes the files of these tokens. Returns whether all were removed.
+    async fn remove_files(&self, root: &Path, tokens: &[String]) -> bool {
+        for token in tokens {
+            if let Err(why) = self.write_or_remove_token_file(root, token.clone(), None).await {
+                // Log at debug level only, because this is expected on a node whose allowlist lacks
+                // the webroot.
+                tracing::debug!("a challenge is not removed from {}: {why}", root.display());
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn write_or_remove_token_file(
+        &self,
+        root: &Path,
+        token: String,
+        text: Option<String>,
+    ) -> Result<bool, String> {
+        with_helper_timeout(self.helper.request(&Request::Webroot {
+            root: root.to_owned(),
+            token,
+            text,
+        }))
+        .await
+    }
+}
+
+impl LeaseTable {
+    fn check_can_add_lease(&self, id: LeaseId) -> Result<(), &'static str> {
+        let of_asker = self.leases.iter().filter(|lease| lease.id.0 == id.0).count();
+        if self.closed.contains(&id) {
+            Err("the certificate order has ended")
+        } else if self.leases.len() >= LEASES_MAX || of_asker >= LEASES_EACH_MAX {
+            Err("it is serving challenges for too many orders: try again later")
+        } else {
+            Ok(())
+        }
+    }
+
+    fn leases_at(&self, endpoint: &ChallengeEndpoint) -> impl Iterator<Item = &Lease> {
+        self.leases.iter().filter(move |lease| lease.endpoint == *endpoint)
+    }
+
+    fn update_listeners(&self) {
+        for (endpoint, listener) in &self.listeners {
+            listener
+                .set_leases(self.leases_at(endpoint).map(|lease| lease.hosts.clone()).collect());
+        }
+    }
+}
+
+async fn with_helper_timeout<T>(
+    request: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let silent = "its privileged helper does not answer: see `systemctl status peerage-hands`";
+    timeout(HELPER_TIMEOUT, request).await.map_err(|_| silent)?
+}

@@ -1,0 +1,184 @@
+//! The context shared by the certificate jobs of one cluster: its state, and write access to the
+//! certificate records.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_certs_proto::{CertCase, Entry, Fleet, Slot};
+use peerage_cluster::secrets::DecryptError;
+use peerage_crdt::{Actor, Field, Path, Replica};
+use peerage_egress::Egress;
+use peerage_helper::HelperClient;
+use peerage_node::feed::FeedEvent;
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_node::replica::{Edits, TransactionError, Views};
+use peerage_swim::liveness::State;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
+use tracing::info;
+
+use super::vault::Vault;
+use crate::challenges::Prover;
+
+/// Timeout for receiving the key that decrypts a secret. A new member, or one that has just learned
+/// of the cluster's first secret, gets the key slightly after the secret.
+const KEY_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The context in which this node runs the certificate jobs of one cluster. Errors are user-facing
+/// messages.
+pub struct CertContext {
+    /// Publishes challenges.
+    pub prover: Prover,
+    /// Stores keys and chains.
+    pub vault: Vault,
+    /// The outbound client for CAs.
+    pub outside: Egress,
+    pub(super) node: Arc<Node>,
+    pub(super) membership: Arc<Membership>,
+    pub(super) helper: HelperClient,
+    /// Held while an account is registered or its key is rolled over.
+    pub(super) account_lock: Mutex<()>,
+    started: Duration,
+}
+
+impl CertContext {
+    pub(super) fn new(
+        node: Arc<Node>,
+        membership: Arc<Membership>,
+        helper: HelperClient,
+        vault: PathBuf,
+    ) -> Self {
+        Self {
+            prover: Prover::new(membership.clone(), helper.clone()),
+            vault: Vault::new(vault, membership.replica.clone()),
+            outside: Egress::default().for_cluster(membership.replica.clone()),
+            account_lock: Mutex::default(),
+            started: node.now().mono,
+            node,
+            membership,
+            helper,
+        }
+    }
+
+    /// Returns a snapshot of the cluster's certificate state and membership.
+    pub fn fleet(&self) -> Fleet {
+        let now = self.node.now();
+        let statuses = self.membership.members.statuses();
+        let wall_ms =
+            |at| now.wall_ms.saturating_sub(now.mono.saturating_sub(at).as_millis() as u64);
+        let Views { roster, certs: catalog, .. } = self.membership.replica.views().borrow().clone();
+        let away =
+            statuses.iter().filter(|(_, status)| matches!(status.state, State::Down | State::Left));
+        Fleet {
+            catalog,
+            roster,
+            away: away.map(|(node, standing)| (*node, wall_ms(standing.since))).collect(),
+            me: self.membership.me,
+            started_ms: wall_ms(self.started),
+            now_ms: now.wall_ms,
+        }
+    }
+
+    /// Waits until `condition` is true of the cluster's certificate state, or the membership ends.
+    /// The caller must apply a timeout.
+    pub async fn wait_for_state(&self, condition: impl Fn(&Fleet) -> bool) {
+        let mut views = self.membership.replica.views();
+        let mut statuses = self.membership.members.watch_statuses();
+        while !condition(&self.fleet()) {
+            let changed = tokio::select! {
+                changed = views.changed() => changed,
+                changed = statuses.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Decrypts an encrypted field. If this node lacks the key and an online member has it, waits
+    /// for the key to arrive.
+    pub async fn decrypt_secret(
+        &self,
+        path: &str,
+        field: &str,
+        sealed: Option<&Value>,
+    ) -> Result<String, String> {
+        let place = Path::setting(path).ok().zip(Field::named(field).ok()).zip(sealed.cloned());
+        let place = place.ok_or_else(|| format!("{path} has no {field} yet"))?;
+        let replica = &self.membership.replica;
+        let deadline = Instant::now() + KEY_WAIT_TIMEOUT;
+        let mut views = replica.views();
+        loop {
+            views.mark_unchanged();
+            let ((at, name), sealed) = place.clone();
+            let opened = replica.read(move |replica| replica.open(&at, &name, &sealed)).await;
+            let may_come = match opened.map_err(|error| error.to_string())? {
+                Ok(Value::String(text)) => return Ok(text),
+                Err(DecryptError::NoKey(holders)) => {
+                    self.fleet().present().any(|node| holders.contains(&node))
+                }
+                _ => false,
+            };
+            if !may_come || !matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(()))) {
+                return Err(format!(
+                    "this node cannot decrypt the {field} of {path}: `peerage settings get {path} \
+                     --reveal` shows why"
+                ));
+            }
+        }
+    }
+
+    /// Runs `decide` on the latest state and commits its edits. Returns whether it chose to write.
+    pub(super) async fn commit_edits(
+        &self,
+        decide: impl FnOnce(&Replica, &Fleet) -> Option<Edits> + Send + 'static,
+    ) -> Result<bool, String> {
+        let fleet = self.fleet();
+        let decide = move |replica: &Replica, views: &Views| {
+            let fleet =
+                Fleet { catalog: views.certs.clone(), roster: views.roster.clone(), ..fleet };
+            decide(replica, &fleet).map(|edits| ((), edits)).ok_or(())
+        };
+        match self.membership.replica.transact(Actor::agent(), false, decide).await {
+            Err(TransactionError::Failed(error)) => Err(error.to_string()),
+            written => Ok(written.is_ok()),
+        }
+    }
+
+    /// Runs `decide` on a certificate's latest state and commits the entries that it returns.
+    /// Writes nothing if the certificate is no longer configured. Returns whether it wrote.
+    pub(super) async fn update_record(
+        &self,
+        slot: &Slot,
+        decide: impl FnOnce(&CertCase) -> Option<Vec<Entry>> + Send + 'static,
+    ) -> Result<bool, String> {
+        let slot = slot.clone();
+        self.commit_edits(move |_, fleet| Some(vec![slot.edit(decide(&fleet.case(&slot)?)?)])).await
+    }
+
+    /// Writes entries to a certificate's record.
+    pub(super) async fn write_record(
+        &self,
+        slot: &Slot,
+        entries: Vec<Entry>,
+    ) -> Result<(), String> {
+        let edit = slot.edit(entries);
+        self.commit_edits(move |_, _| Some(vec![edit])).await.map(drop)
+    }
+
+    /// Logs and emits an event about a certificate.
+    pub fn emit_event(&self, name: &str, description: &str) {
+        let message = format!("the certificate {name} {description}");
+        info!("{message}");
+        let event = FeedEvent::local_observation("certificate", &self.node.name(), message);
+        let event = FeedEvent { data: json!({"name": name}), ..event };
+        self.node.events().publish(event, self.now_ms());
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.node.now().wall_ms
+    }
+}

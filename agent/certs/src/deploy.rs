@@ -1,0 +1,130 @@
+//! Deploys a certificate to this host's programs. Deployment is complete when the configured port
+//! serves it.
+
+use std::time::Duration;
+
+use peerage_certs_proto::{CERTS, Catalog, CertCase, Deployed, Entry, Files, Reason, Source};
+use peerage_helper_proto::{CertFiles, Request};
+use peerage_node::command_output::mask_secrets;
+use peerage_types::address::Address;
+use tokio::time::{sleep, timeout};
+
+use super::x509::{self, Chain};
+use super::{CertContext, KeyAndChain};
+use crate::approval;
+
+/// Timeout for a program to start serving a new certificate after its reload.
+const SERVE_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+impl CertContext {
+    /// Deploys the current certificate, and commits the outcome if it has changed.
+    pub(super) async fn deploy_certificate(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let (Some(subject), Some(issued)) = (case.deployment_hash(), &case.record.issued) else {
+            return Ok(());
+        };
+        let own = case.slot.of(Some(case.fleet.me));
+        // Request a renewal if the key is lost. A node restored from a backup has the record of its
+        // own certificate, but not the key.
+        let is_lost =
+            own == case.slot && self.vault.load_key_and_chain(&own, &issued.key).await?.is_none();
+        if is_lost && case.renewal_reason_and_time().0 == Reason::Age {
+            let asked_ms = self.now_ms().max(issued.fulfils.saturating_add(1));
+            self.write_record(&own, vec![Entry::Renew(asked_ms)]).await?;
+        }
+        let outcome = self.install_and_verify(case).await;
+        let fault = outcome.clone().err();
+        let serial = &issued.leaf.serial;
+        // Compare only success or failure, not the error text. A failing command's message can
+        // differ each time, which must not cause a commit each time.
+        if case
+            .deployment_status(case.fleet.me)
+            .is_some_and(|status| status.fault.is_some() == fault.is_some())
+        {
+            return outcome;
+        }
+        let last = case
+            .fleet
+            .catalog
+            .record(&own)
+            .deployed
+            .as_ref()
+            .and_then(|deployed| deployed.serial.clone());
+        let (serial, what) = match &fault {
+            None => (Some(serial.clone()), format!("is deployed: serial {serial}")),
+            Some(why) => (last, format!("is issued, not deployed: {why}")),
+        };
+        let deployed = Deployed { serial, subject, basis: case.retry_trigger_hash(), fault };
+        self.write_record(&own, vec![Entry::Deployed(deployed)]).await?;
+        self.emit_event(&own.name, &what);
+        outcome
+    }
+
+    async fn check_deployment_approved(
+        &self,
+        case: &CertCase<'_>,
+        key_id: &str,
+    ) -> Result<(), String> {
+        let slot = case.slot.clone();
+        let spec = case.spec.clone();
+        let key_id = key_id.to_owned();
+        let path = format!("{CERTS}{}", slot.name);
+        let records = vec![slot.path()];
+        let is_current = move |now: &Catalog| {
+            now.spec(&slot.name) == Ok(&spec)
+                && now.record(&slot).issued.as_ref().is_some_and(|issued| issued.key.id == key_id)
+        };
+        approval::check_secret_destination(&self.membership, path, records, is_current).await
+    }
+
+    async fn install_and_verify(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let Files { folder, owner, group, mode, adopt, reload, check } = case.spec.files.clone();
+        let (issued, KeyAndChain { key, chain }) = self.current_certificate(case).await?;
+        let Chain { leaf, pem: chain, .. } = Chain::checked(&chain, &key)?;
+        if (&leaf.serial, leaf.until_ms) != (&issued.leaf.serial, issued.leaf.until_ms) {
+            return Err("the stored details of the certificate do not match its chain: run \
+                 `peerage cert renew`"
+                .to_owned());
+        }
+        let mut is_new =
+            case.deployment_status(case.fleet.me).is_none_or(|status| status.fault.is_some());
+        if let Some(folder) = folder {
+            if issued.source == Source::Imported {
+                self.check_deployment_approved(case, &issued.key.id).await?;
+            }
+            let mode = u32::from_str_radix(&mode, 8)
+                .map_err(|_| format!("{mode} is not a valid file mode"))?;
+            let serial = leaf.serial.clone();
+            let files = CertFiles { folder, serial, key, chain, mode, owner, group, adopt };
+            is_new |= self.helper.request(&Request::Deploy(files)).await?;
+        }
+        if let Some(command) = reload.filter(|_| is_new) {
+            let input = format!("{}\n", case.slot.name);
+            let run = Request::Run { command, input, has_secrets: false, loads: None };
+            mask_secrets(&self.membership, self.helper.run(&run).await).await?;
+        }
+        let Some(port) = check else { return Ok(()) };
+        let at: Address = port.parse().map_err(|error| format!("{port}: {error}"))?;
+        let is_domain = |name: &&String| name.parse::<std::net::IpAddr>().is_err();
+        let name = leaf.names.iter().filter(is_domain).min_by_key(|name| name.starts_with('*'));
+        let name = name.map_or_else(|| at.host(), |name| name.replace('*', "www"));
+        let mut why = "it does not answer".to_owned();
+        let asking = async {
+            loop {
+                let served = self.outside.fetch_certificate(&at.host(), at.port(), &name).await;
+                match served.and_then(|der| x509::leaf(&der)) {
+                    Ok(served) if served.serial == leaf.serial => return,
+                    Ok(served) => {
+                        why = format!("it serves the certificate with the serial {}", served.serial)
+                    }
+                    Err(error) => why = error,
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let verified = timeout(SERVE_TIMEOUT, asking).await;
+        verified.map_err(|_| {
+            format!("{port} does not serve the certificate with the serial {}: {why}", leaf.serial)
+        })
+    }
+}

@@ -1,0 +1,378 @@
+//! One attempt at an ACME order. It starts from the CA's view of the recorded order, so it resumes
+//! wherever an earlier attempt stopped, on any node.
+
+use std::time::Duration;
+
+use peerage_certs_proto::{
+    Bucket, CertCase, Challenge, Entry, Fleet, Issuer, Limit, NextAction, Order, Plugin, SelfCheck,
+    Step,
+};
+use peerage_host::clock::rfc3339;
+use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
+use peerage_types::time::HumanDuration;
+use tokio::time::sleep;
+
+use super::x509::{self, Chain};
+use super::{CertContext, OrderError};
+use crate::acme::{self, Client, OfferedChallenge, Status};
+use crate::challenges::{Claim, Proof};
+
+/// Maximum pause of an account's orders after a CA failure without `Retry-After`, in seconds.
+const PAUSE_SECONDS: u64 = 10;
+
+/// Maximum number of attempts that reuse one ACME order. It is capped because a CA can leave an
+/// order unfinished for days.
+const ATTEMPTS_PER_ORDER_MAX: u32 = 3;
+
+/// An order attempt in progress.
+struct OrderAttempt<'a> {
+    context: &'a CertContext,
+    /// The certificate's state when the attempt began.
+    case: &'a CertCase<'a>,
+    plugin: &'a Plugin,
+    directory: &'a str,
+    order: Order,
+    proof: Option<Proof>,
+    /// The CA rate limits that this attempt counts against if it fails. They are consumed by failed
+    /// validations, or by the issuance of an unusable certificate.
+    limits_consumed: Vec<Bucket>,
+}
+
+impl CertContext {
+    /// Runs an ACME order that has been granted a permit, until it succeeds, fails, or is no longer
+    /// assigned to this node.
+    pub(super) async fn run_order(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let (Issuer::Acme { account: name, plugin, profile }, Some(order), Some(next)) =
+            (&case.spec.issuer, case.record.order.clone(), case.next_key())
+        else {
+            return Ok(());
+        };
+        let Some(pair) = self.vault.load_key_and_chain(&case.slot, next).await? else {
+            return self
+                .write_record(&case.slot, vec![Entry::Next(None, Default::default())])
+                .await;
+        };
+        let account = case.fleet.catalog.account(name)?;
+        let number = order.attempt;
+        let mut attempt = OrderAttempt {
+            context: self,
+            case,
+            plugin: case.fleet.catalog.plugin(plugin)?,
+            directory: &account.directory,
+            order,
+            proof: None,
+            limits_consumed: Vec::new(),
+        };
+        let is_over = |fleet: &Fleet| {
+            fleet.case(&case.slot).is_none_or(|now| {
+                !is_current_attempt(&now, number) || now.next_action() != NextAction::Order
+            })
+        };
+        let time_limit = Duration::from_millis(case.attempt_timeout_ms() / 10 * 9);
+        let task = self.node.tasks().begin(TaskRecord::new(
+            "cert.order",
+            &case.slot.name,
+            format!("certs/{}", case.slot.name),
+        ));
+        let outcome = tokio::select! {
+            outcome = attempt.obtain_certificate(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
+            () = sleep(time_limit) => Some(Err(format!("it took longer than {}", HumanDuration(time_limit)).into())),
+            () = self.wait_for_state(is_over) => None,
+        };
+        match &outcome {
+            Some(result) => task.end_with(result),
+            None => task.end(
+                TaskStatus::Interrupted,
+                "the certificate order is no longer assigned to this node",
+            ),
+        }
+        attempt.clean_up_challenges().await;
+        match outcome {
+            Some(Ok(chain)) => self.commit_issued_certificate(case, chain, pair.key).await,
+            Some(Err(failure)) => {
+                if let OrderError::Ca(error) = &failure {
+                    self.repair_account(name, account, error).await?;
+                }
+                attempt.record_failure(&failure).await
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl OrderAttempt<'_> {
+    async fn obtain_certificate(
+        &mut self,
+        account: &str,
+        plugin: &str,
+        profile: Option<&str>,
+        key: &str,
+    ) -> Result<Chain, OrderError> {
+        let mut client = self.context.client(account).await?;
+        let names = self.case.names.clone()?;
+        let claim = Claim {
+            plugin: plugin.to_owned(),
+            names: names.clone(),
+            thumbprint: client.key.thumbprint(),
+            account_url: client.account.clone().unwrap_or_default(),
+            caa_identities: client.directory.meta.caa_identities.clone(),
+        };
+        self.proof = Some(self.context.prover.open(claim).await?);
+        let mut order = match self.resume_recorded_order(&mut client).await? {
+            Some(order) => order,
+            None => {
+                self.record_new_order(
+                    client.new_order(&names, profile, self.case.replaced_renewal_id()).await?,
+                )
+                .await?
+            }
+        };
+        if order.status == Status::Pending {
+            order = self.validate_names(&mut client, order, &names).await?;
+        }
+        if order.status == Status::Ready {
+            self.commit_step(Step::Validated, None).await?;
+            order = client.finalize(order, &x509::build_signing_request(key, &names)?).await?;
+        }
+        let order = client.wait_while(order, Status::Processing).await?;
+        if order.status != Status::Valid {
+            return Err(self.failure_reason(&mut client, &order).await?.into());
+        }
+        let chain = Chain::checked(&client.chain(&order).await?, key);
+        (self.order.url, self.limits_consumed) = (None, self.case.buckets_of_issuance());
+        let chain = chain?;
+        if let Some(name) = names.iter().find(|name| !chain.leaf.names.contains(name)) {
+            return Err(format!("the CA left {name} out of the certificate").into());
+        }
+        // Reject a certificate that has already used up 90% of its lifetime, because it would be
+        // renewed in an endless loop.
+        if chain.leaf.at_ms(900) < self.context.now_ms() {
+            return Err("the new certificate is about to expire: check this node's clock"
+                .to_owned()
+                .into());
+        }
+        Ok(chain)
+    }
+
+    /// Returns the recorded order, if the CA still has it and it has not failed.
+    async fn resume_recorded_order(
+        &self,
+        client: &mut Client,
+    ) -> Result<Option<acme::Order>, OrderError> {
+        let Some(url) = &self.order.url else { return Ok(None) };
+        match client.order(url).await {
+            Err(error) if error.is_transient() => Err(error.into()),
+            order => Ok(order.ok().filter(|order| order.status != Status::Invalid)),
+        }
+    }
+
+    /// Commits the URL of a new order.
+    async fn record_new_order(&mut self, order: acme::Order) -> Result<acme::Order, String> {
+        self.order.url = Some(order.url.clone());
+        let taken = self.case.buckets().into_iter().filter(|(limit, _)| *limit == Limit::Orders);
+        self.commit_step(
+            Step::Ordered,
+            Some(Entry::Spent(self.case.usage_after(self.directory, taken))),
+        )
+        .await?;
+        Ok(order)
+    }
+
+    /// Has the CA validate the names of a pending order. If the plugin can publish only a few
+    /// challenges at once, that takes several rounds.
+    async fn validate_names(
+        &mut self,
+        client: &mut Client,
+        mut order: acme::Order,
+        names: &[String],
+    ) -> Result<acme::Order, OrderError> {
+        let mut left = self.pending_challenges(client, &order, names).await?;
+        loop {
+            let round = left.drain(..left.len().min(self.plugin.challenges_at_once()));
+            let (challenges, offers): (Vec<_>, Vec<_>) = round.unzip();
+            self.record_challenges(challenges).await?;
+            self.publish_and_check_challenges().await?;
+            for offer in &offers {
+                client.accept(offer).await?;
+            }
+            let failed;
+            (order, failed) = client.wait_for_validation(order, &offers, left.is_empty()).await?;
+            if let Some(why) = failed.and_then(|authorization| authorization.failure()) {
+                return Err(why.into());
+            }
+            if left.is_empty() || order.status != Status::Pending {
+                return Ok(order);
+            }
+        }
+    }
+
+    /// Returns the challenges of the plugin's type that the CA has yet to validate.
+    async fn pending_challenges(
+        &self,
+        client: &mut Client,
+        order: &acme::Order,
+        names: &[String],
+    ) -> Result<Vec<(Challenge, OfferedChallenge)>, OrderError> {
+        let kind = self.plugin.challenge_type();
+        let mut open = Vec::new();
+        let all = client.authorizations(order).await?;
+        for authorization in
+            all.iter().filter(|authorization| authorization.status == Status::Pending)
+        {
+            let name = authorization.name();
+            if !names.iter().any(|name| name.trim_start_matches("*.") == authorization.host()) {
+                return Err(format!(
+                    "the CA requested validation of {name:?}, which was not ordered"
+                )
+                .into());
+            }
+            let offer = authorization.challenges.iter().find(|offer| offer.kind == kind);
+            let offer = offer.ok_or_else(|| format!("the CA offers no {kind} for {name}"))?;
+            open.push((Challenge { name, token: offer.token.clone() }, offer.clone()));
+        }
+        Ok(open)
+    }
+
+    /// Commits the challenges to publish, and withdraws those of an earlier round or attempt.
+    async fn record_challenges(&mut self, open: Vec<Challenge>) -> Result<(), String> {
+        self.order.challenges.retain(|earlier| !open.contains(earlier));
+        self.withdraw_challenges().await;
+        self.order.challenges = open;
+        self.commit_step(Step::Challenged, None).await
+    }
+
+    /// Publishes the challenges, checks that they are visible (the pre-flight check), and commits
+    /// the findings.
+    async fn publish_and_check_challenges(&mut self) -> Result<(), String> {
+        let (Some(proof), challenges) = (&self.proof, &self.order.challenges) else {
+            return Ok(());
+        };
+        proof.publish(challenges).await?;
+        sleep(Duration::from_secs(self.plugin.validation_delay)).await;
+        let findings = match self.plugin.self_check {
+            SelfCheck::Off => Vec::new(),
+            _ => proof.check(challenges, Duration::from_secs(self.plugin.self_check_timeout)).await,
+        };
+        let fault = findings.iter().find_map(|finding| {
+            Some(format!(
+                "{} checked {} at {}: {}",
+                finding.from,
+                finding.name,
+                finding.target,
+                finding.fault.as_ref()?
+            ))
+        });
+        let findings = Some(Entry::Findings(findings));
+        if let Some(fault) = fault {
+            if self.plugin.self_check == SelfCheck::Require {
+                self.commit_step(Step::Challenged, findings).await?;
+                return Err(format!(
+                    "the pre-flight check failed, so the CA was not contacted: {fault}"
+                ));
+            }
+            self.context.emit_event(
+                &self.case.slot.name,
+                &format!("may fail, according to the pre-flight check: {fault}"),
+            );
+        }
+        self.commit_step(Step::Checked, findings).await
+    }
+
+    /// Returns the CA's explanation of why an order failed.
+    async fn failure_reason(
+        &mut self,
+        client: &mut Client,
+        order: &acme::Order,
+    ) -> Result<String, OrderError> {
+        self.order.url = None;
+        let mut reasons = Vec::new();
+        for authorization in client.authorizations(order).await? {
+            if let Some(why) = authorization.failure() {
+                reasons.push(why);
+                self.limits_consumed.push((Limit::Failures, authorization.host().to_owned()));
+            }
+        }
+        Ok(match &order.error {
+            _ if !reasons.is_empty() => reasons.join("; "),
+            Some(problem) => format!("the CA marked the order as invalid: {problem}"),
+            None => "the CA marked the order as invalid without a reason".to_owned(),
+        })
+    }
+
+    /// Records the order's progress in the replica, unless another attempt has taken over.
+    async fn commit_step(&mut self, step: Step, extra_entry: Option<Entry>) -> Result<(), String> {
+        (self.order.step, self.order.at_ms) = (step, self.context.now_ms());
+        let number = self.order.attempt;
+        let entries =
+            [Entry::Order(Some(self.order.clone()))].into_iter().chain(extra_entry).collect();
+        let if_own = move |now: &CertCase| is_current_attempt(now, number).then_some(entries);
+        let is_written = self.context.update_record(&self.case.slot, if_own).await?;
+        is_written
+            .then_some(())
+            .ok_or_else(|| "another node has taken over the certificate order".to_owned())
+    }
+
+    async fn withdraw_challenges(&self) {
+        if let Some(proof) = self.proof.as_ref().filter(|_| !self.order.challenges.is_empty()) {
+            proof.withdraw(&self.order.challenges).await;
+        }
+    }
+
+    /// Withdraws the challenges, unless another node has taken over the order and needs them.
+    async fn clean_up_challenges(&mut self) {
+        let fleet = self.context.fleet();
+        let recorded = fleet.catalog.record(&self.case.slot).order.as_ref();
+        let is_needed = |challenge: &Challenge| {
+            recorded.is_some_and(|order| {
+                order.holder != fleet.me && order.challenges.contains(challenge)
+            })
+        };
+        self.order.challenges.retain(|challenge| !is_needed(challenge));
+        self.withdraw_challenges().await;
+        if let Some(proof) = self.proof.take() {
+            proof.close().await;
+        }
+    }
+
+    /// Ends the attempt, and commits its error and the time of the next attempt.
+    async fn record_failure(self, failure: &OrderError) -> Result<(), String> {
+        let Self { context, case, mut order, limits_consumed: wasted, directory, .. } = self;
+        let now_ms = context.now_ms();
+        let number = order.attempt.take();
+        let directory = directory.to_owned();
+        let pause_ms = match failure {
+            OrderError::Ca(error)
+                if error.is_transient() || error.is_problem("accountDoesNotExist") =>
+            {
+                let usual = Duration::from_secs(case.spec.retry.min(PAUSE_SECONDS));
+                now_ms + error.retry_after().unwrap_or(usual).as_millis() as u64
+            }
+            _ => 0,
+        };
+        let failed_attempt = case.failure_entry(&failure.to_string(), now_ms, pause_ms);
+        if failed_attempt.count.is_multiple_of(ATTEMPTS_PER_ORDER_MAX) {
+            order.url = None;
+        }
+        let again = rfc3339(failed_attempt.retry_ms.max(pause_ms));
+        let what =
+            format!("was not issued, and will be retried at {again}: {}", failed_attempt.words);
+        let written = context.update_record(&case.slot, move |now| {
+            let spent = now.usage_after(&directory, wasted);
+            let entries = [
+                Entry::Order(Some(order)),
+                Entry::Trouble(Some(failed_attempt)),
+                Entry::Spent(spent),
+            ];
+            is_current_attempt(now, number).then(|| entries.into())
+        });
+        if written.await? {
+            context.emit_event(&case.slot.name, &what);
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether `attempt` is the order attempt that the certificate's record currently names.
+fn is_current_attempt(case: &CertCase, attempt: Option<u64>) -> bool {
+    case.record.order.as_ref().is_some_and(|order| order.attempt == attempt)
+}

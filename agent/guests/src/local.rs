@@ -1,0 +1,95 @@
+//! A snapshot of this node's guests, which can be read or watched.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_engines::EngineSite;
+use peerage_inventory::{Inventory, Load, Summary};
+use peerage_node::membership::Membership;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Minimum interval between updates of the summary in the node metadata.
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Timeout for all engines to report. A hung engine is detected within 10 s.
+const COMPLETE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A snapshot of this node's guests. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LocalGuests {
+    pub(super) inventory: Arc<Inventory>,
+    pub(super) summary: Summary,
+    /// The previous inventory and its digest. Used to send a delta to a member that still has that
+    /// inventory.
+    pub(super) before: Option<(u64, Arc<Inventory>)>,
+    /// The CPU and memory usage of each guest, in the order of the inventory. `sample` changes with
+    /// each new measurement.
+    pub(super) loads: Arc<[Load]>,
+    pub(super) sample: u64,
+    /// The discovered engines.
+    pub(super) sites: Arc<[EngineSite]>,
+    pub(super) stage: InventoryStage,
+}
+
+/// How completely the engines have reported since the agent started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum InventoryStage {
+    /// Too few guest engines have reported for the inventory to be shown.
+    #[default]
+    Starting,
+    /// A guest engine has not reported yet. The guests of the other engines are shown, but this
+    /// incomplete inventory is not replicated to other nodes.
+    Partial,
+    /// Every engine has reported its guests or an error.
+    Complete,
+}
+
+impl LocalGuests {
+    /// Waits until the snapshot can be shown, which is at most a second after the agent starts.
+    pub(super) async fn wait_ready(local_guests: &watch::Receiver<Self>) -> Self {
+        Self::wait_for_stage(local_guests, InventoryStage::Partial).await
+    }
+
+    /// Waits until every engine has reported, or until a timeout.
+    pub(super) async fn wait_complete(local_guests: &watch::Receiver<Self>) -> Self {
+        let _ =
+            timeout(COMPLETE_TIMEOUT, Self::wait_for_stage(local_guests, InventoryStage::Complete))
+                .await;
+        local_guests.borrow().clone()
+    }
+
+    async fn wait_for_stage(local_guests: &watch::Receiver<Self>, stage: InventoryStage) -> Self {
+        local_guests
+            .clone()
+            .wait_for(|local_guests| local_guests.stage >= stage)
+            .await
+            .map(|local_guests| local_guests.clone())
+            .unwrap_or_default()
+    }
+}
+
+/// Keeps the summary in the node metadata up to date. A node without engines publishes none.
+pub(super) async fn publish_summary(
+    mut local_guests: watch::Receiver<LocalGuests>,
+    membership: &Membership,
+) {
+    let mut published = None;
+    loop {
+        let of = |local_guests: &LocalGuests| {
+            (local_guests.stage == InventoryStage::Complete
+                && !local_guests.inventory.sources.is_empty())
+            .then_some(local_guests.summary)
+        };
+        let Ok(summary) = local_guests
+            .wait_for(|local_guests| of(local_guests) != published)
+            .await
+            .map(|local_guests| of(&local_guests))
+        else {
+            return;
+        };
+        membership.vitals.update(|vitals| vitals.guests = summary);
+        published = summary;
+        sleep(SUMMARY_INTERVAL).await;
+    }
+}

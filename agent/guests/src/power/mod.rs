@@ -1,0 +1,706 @@
+//! Starts and stops this node's guests. Operations are deduplicated by id, so each runs at most
+//! once.
+
+mod reset;
+mod restart;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use peerage_access_proto::Privilege;
+use peerage_api::guests::Powered;
+use peerage_api::{ApiError, ErrorCode, HumanDuration};
+use peerage_base::task::spawn;
+use peerage_guest::vm::TEMPLATE_STATUS;
+use peerage_guest::vm::health::VmProblemKind;
+use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
+use peerage_helper::HelperClient;
+use peerage_inventory::{
+    Action, Engine, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, Source,
+    State,
+};
+use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
+use peerage_monitor_proto::tasks::TaskRecord;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+
+pub use self::restart::PendingCheck;
+use self::restart::Restarts;
+use super::cache::FileCache;
+use super::collector::CollectorRequest;
+use super::dispatch;
+use super::history::GuestHistory;
+use super::local::LocalGuests;
+
+/// Maximum number of concurrent operations.
+const CONCURRENT_OPERATIONS_MAX: usize = 64;
+
+/// Maximum number of operations remembered for deduplication. [`REMEMBERED_MS`] is how long each is
+/// remembered, in milliseconds.
+const REMEMBERED_MAX: usize = 1024;
+const REMEMBERED_MS: u64 = 3_600_000;
+
+/// Cache file with the ids of recent operations.
+const OPERATIONS_FILE: &str = "operations";
+
+/// Maximum time to wait for an engine's guest list to reflect an action. [`LISTING_LAG`] is how
+/// long to wait for a possibly outdated list to update before an action is skipped as unnecessary.
+const LISTING_UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
+const LISTING_LAG: Duration = Duration::from_millis(1200);
+
+/// How long a guest that an error had halted is watched after a resume. QEMU repeats the failed
+/// request, and halts again if the cause remains.
+const RESUME_CHECK_DELAY: Duration = Duration::from_secs(3);
+
+/// How long Proxmox VE may take to update the status of a VM.
+const PVE_STATUS_LAG: Duration = Duration::from_secs(15);
+
+const CANCEL_EFFECT: &str = "the task stops waiting; an action that the engine has already \
+     received cannot be withdrawn, and may still take effect";
+
+const CANCEL_REMEDY: &str = "it is a step of a drain or a resume: cancel that task instead";
+
+type PowerResult = Result<Powered, ApiError>;
+
+/// A request for a power action.
+#[derive(Debug, Clone)]
+pub struct PowerRequest {
+    /// The guest.
+    pub guest: GuestKey,
+    /// The action to perform.
+    pub action: Action,
+    /// Time that the guest is given to complete the action.
+    pub timeout: Option<Duration>,
+    /// The idempotency key of the operation.
+    pub operation: String,
+    /// The requester, for events.
+    pub by: String,
+}
+
+impl PowerRequest {
+    /// Generates a random operation id.
+    pub fn new_id() -> String {
+        format!("{:016x}", rand::random::<u64>())
+    }
+}
+
+/// The number of operations that have finished since the agent started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PowerCounts {
+    /// Operations that succeeded.
+    pub done: u64,
+    /// Operations that failed or were refused.
+    pub failed: u64,
+}
+
+/// Performs power actions on this node's guests.
+pub struct Power {
+    local_guests: watch::Receiver<LocalGuests>,
+    pub(super) helper: HelperClient,
+    cache: FileCache,
+    history: GuestHistory,
+    collector: mpsc::Sender<CollectorRequest>,
+    jobs: Jobs,
+    operations: Mutex<BTreeMap<(GuestKey, String), PowerOperation>>,
+    permits: Arc<Semaphore>,
+    /// The libvirt VMs that users want to be off, until the health monitor has read that.
+    stop_requests: watch::Sender<BTreeSet<GuestKey>>,
+    /// The VMs that are frozen after a takeover. libvirt lists them as running.
+    frozen: watch::Sender<BTreeSet<GuestKey>>,
+    restarts: Restarts,
+    /// Held while the operations file is read and written.
+    file_lock: tokio::sync::Mutex<()>,
+    done: AtomicU64,
+    failed: AtomicU64,
+}
+
+struct PowerOperation {
+    action: Action,
+    at_ms: u64,
+    begun: Instant,
+    job: JobWaiter<Powered>,
+}
+
+impl Power {
+    pub(super) fn new(
+        local_guests: watch::Receiver<LocalGuests>,
+        helper: HelperClient,
+        cache: FileCache,
+        history: GuestHistory,
+        collector: mpsc::Sender<CollectorRequest>,
+        jobs: Jobs,
+    ) -> Self {
+        let (operations, file_lock, done, failed) = Default::default();
+        let permits = Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX));
+        Self {
+            local_guests,
+            helper,
+            restarts: Restarts::new(cache.clone()),
+            cache,
+            history,
+            collector,
+            jobs,
+            operations,
+            permits,
+            stop_requests: watch::Sender::default(),
+            frozen: watch::Sender::default(),
+            file_lock,
+            done,
+            failed,
+        }
+    }
+
+    /// Performs an action and waits for it to finish, or waits for the earlier operation with the
+    /// same id. The action continues if the caller disconnects.
+    ///
+    /// # Errors
+    /// If the guest does not exist, the action is not valid in its state, the helper's allowlist
+    /// forbids it, the engine refuses it, or the guest does not comply in time.
+    pub async fn perform(self: &Arc<Self>, request: PowerRequest) -> PowerResult {
+        self.start(request).await?.wait().await
+    }
+
+    /// Like [`perform`](Self::perform), but the task cannot be cancelled: the next step of a drain
+    /// or a resume must not begin while the engine works on this one.
+    pub(super) async fn perform_step(self: &Arc<Self>, request: PowerRequest) -> PowerResult {
+        let describe = |task| JobSpec::uncancellable(task, Privilege::GuestPower, CANCEL_REMEDY);
+        self.start_job(request, describe).await?.wait().await
+    }
+
+    /// Notes that a user wants a guest to be off, even if it already is.
+    pub fn note_stop_request(&self, guest: GuestKey) {
+        if guest.engine.is_manageable(&guest.key) {
+            self.stop_requests.send_if_modified(|guests| guests.insert(guest));
+        }
+    }
+
+    pub fn watch_stop_requests(&self) -> watch::Receiver<BTreeSet<GuestKey>> {
+        self.stop_requests.subscribe()
+    }
+
+    /// Returns and clears the stop requests, without waking their watcher.
+    pub fn take_stop_requests(&self) -> BTreeSet<GuestKey> {
+        let mut taken = BTreeSet::new();
+        self.stop_requests.send_if_modified(|guests| {
+            taken.append(guests);
+            false
+        });
+        taken
+    }
+
+    pub fn set_frozen(&self, guests: BTreeSet<GuestKey>) {
+        let has_changed = *self.frozen.borrow() != guests;
+        if has_changed {
+            self.frozen.send_replace(guests);
+        }
+    }
+
+    pub fn is_frozen(&self, guest: &GuestKey) -> bool {
+        self.frozen.borrow().contains(guest)
+    }
+
+    pub fn watch_frozen(&self) -> watch::Receiver<BTreeSet<GuestKey>> {
+        self.frozen.subscribe()
+    }
+
+    /// Returns the number of finished operations.
+    pub fn counts(&self) -> PowerCounts {
+        PowerCounts {
+            done: self.done.load(Ordering::Relaxed),
+            failed: self.failed.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Starts an action as a job, or returns the job of the earlier operation with the same id.
+    ///
+    /// # Errors
+    /// If the guest does not exist, the id was used for another action, or too many are running.
+    pub async fn start(
+        self: &Arc<Self>,
+        request: PowerRequest,
+    ) -> Result<JobWaiter<Powered>, ApiError> {
+        self.start_job(request, |task| {
+            JobSpec::cancellable(task, Privilege::GuestPower, CANCEL_EFFECT)
+        })
+        .await
+    }
+
+    async fn start_job(
+        self: &Arc<Self>,
+        request: PowerRequest,
+        describe: fn(TaskRecord) -> JobSpec,
+    ) -> Result<JobWaiter<Powered>, ApiError> {
+        // An earlier operation has a result even if its guest is gone.
+        let guest = self.find_guest(&request.guest).await;
+        let key = (request.guest.clone(), request.operation.clone());
+        let at_ms = self.history.node.now().wall_ms;
+        let mut operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_ended = |operation: &PowerOperation| operation.job.has_ended();
+        operations.retain(|_, operation| {
+            !has_ended(operation) || at_ms.saturating_sub(operation.at_ms) < REMEMBERED_MS
+        });
+        match operations.get(&key) {
+            Some(earlier) if earlier.action == request.action => {
+                return Ok(earlier.job.clone());
+            }
+            Some(PowerOperation { action, .. }) => {
+                let message = format!(
+                    "the operation {} was already used to {action} this guest",
+                    request.operation
+                );
+                return Err(ApiError::new(ErrorCode::BadRequest, message)
+                    .hint("use a different ID for each action"));
+            }
+            None => {}
+        }
+        let permit = self.acquire_permit()?;
+        let oldest = operations
+            .iter()
+            .filter(|(_, operation)| has_ended(operation))
+            .min_by_key(|(_, operation)| operation.at_ms);
+        if let Some(oldest) =
+            oldest.map(|(key, _)| key.clone()).filter(|_| operations.len() >= REMEMBERED_MAX)
+        {
+            operations.remove(&oldest);
+        }
+        let guest = guest?;
+        let action = request.action;
+        let task = self.new_task(action.as_str(), &guest);
+        let spec = describe(task.by(&request.by));
+        let job = self.jobs.start(spec, |job| self.clone().run_job(guest, request, job, permit));
+        let begun = Instant::now();
+        operations.insert(key, PowerOperation { action, at_ms, begun, job: job.clone() });
+        Ok(job)
+    }
+
+    /// Returns whether a stop or a kill of the same guest has arrived after `request`.
+    fn has_later_stop(&self, request: &PowerRequest) -> bool {
+        let operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(own) = operations.get(&(request.guest.clone(), request.operation.clone())) else {
+            return false;
+        };
+        operations.iter().any(|((guest, _), other)| {
+            *guest == request.guest
+                && matches!(other.action, Action::Stop | Action::Kill)
+                && other.begun > own.begun
+        })
+    }
+
+    fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        self.permits.clone().try_acquire_owned().map_err(|_| {
+            ApiError::new(
+                ErrorCode::Busy,
+                format!(
+                    "{CONCURRENT_OPERATIONS_MAX} guests of this node are being started or stopped"
+                ),
+            )
+            .hint("try again in a moment")
+        })
+    }
+
+    fn new_task(&self, action: &str, guest: &Guest) -> TaskRecord {
+        let subject = format!("guest/{engine}/{key}", engine = guest.engine, key = guest.key());
+        TaskRecord::new(&format!("guest.{action}"), &self.history.qualified_name(guest), subject)
+    }
+
+    /// Counts an operation, and records its message or its error in the guest's events.
+    fn record_end(&self, guest: &Guest, operation: &str, result: Result<&str, &ApiError>) {
+        let (count, step, text) = match result {
+            Ok(text) => (&self.done, "done", text),
+            Err(error) => (&self.failed, "failed", error.message.as_str()),
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        self.history.record_power_step(guest, operation, step, text);
+    }
+
+    async fn find_guest(&self, key: &GuestKey) -> Result<Guest, ApiError> {
+        let mut local_guests = LocalGuests::wait_ready(&self.local_guests).await;
+        if local_guests.inventory.guest(key).is_none() {
+            local_guests = LocalGuests::wait_complete(&self.local_guests).await;
+        }
+        local_guests.inventory.guest(key).cloned().ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::NotFound,
+                format!("{} has no guest {}", self.history.node.name(), key),
+            )
+            .hint("`peerage guest list` lists the guests")
+        })
+    }
+
+    /// Waits for an operation until it ends or is cancelled. A call to an engine is never aborted,
+    /// which could leave a restart half done, and the guest's events get its outcome in any case.
+    async fn run_job(
+        self: Arc<Self>,
+        guest: Guest,
+        request: PowerRequest,
+        job: JobContext,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<Completion<Powered>, ApiError> {
+        let name = self.history.qualified_name(&guest);
+        let action = request.action;
+        let cancelled = job.cancelled();
+        let (on_send, sent) = oneshot::channel();
+        let operation = spawn(async move {
+            let _permit = permit;
+            self.run_operation(&guest, &request, &job, on_send).await
+        });
+        let abandoned = async {
+            cancelled.await;
+            sent.await
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = operation => ended,
+            Ok(()) = abandoned => return Err(abandoned_error(&name, action)),
+        };
+        let powered = ended
+            .map_err(|_| ApiError::new(ErrorCode::Internal, "the operation was interrupted"))??;
+        Ok(Completion::ok(powered.message.clone(), powered).stored())
+    }
+
+    async fn run_operation(
+        &self,
+        guest: &Guest,
+        request: &PowerRequest,
+        job: &JobContext,
+        on_send: oneshot::Sender<()>,
+    ) -> PowerResult {
+        let PowerRequest { action, operation, by, .. } = request;
+        self.history.record_power_step(
+            guest,
+            operation,
+            "asked",
+            &format!("{by} requested to {action} it"),
+        );
+        let name = self.history.qualified_name(guest);
+        let mut done = self.execute_action(guest, request, job, on_send).await;
+        // Incus and LXD know no templates, and only name the device that prevents the start.
+        if let Err(error) = &mut done
+            && error.code == ErrorCode::Failed
+            && guest.engine == Engine::Incus
+            && guest.word == TEMPLATE_STATUS
+        {
+            error.message = format!(
+                "{name} is a template, which cannot start: clone it with `peerage guest clone {name} \
+                 NEW`",
+                name = guest.name
+            );
+        }
+        self.record_end(guest, operation, done.as_ref().map(|(_, text)| text.as_str()));
+        let (changed, message) =
+            done.map_err(|error| ApiError { message: format!("{name}: {error}"), ..error })?;
+        let now = self.local_guests.borrow();
+        let state = match now.inventory.guest(&request.guest) {
+            Some(_) if !is_current(&now, guest) => State::Unknown,
+            now => now.map_or(State::Stopped, |guest| guest.state),
+        };
+        Ok(Powered {
+            operation: operation.clone(),
+            guest: name,
+            action: *action,
+            changed,
+            state,
+            message,
+        })
+    }
+
+    fn check_not_frozen(&self, guest: &Guest) -> Result<(), ApiError> {
+        if self.is_frozen(&guest.full_key()) {
+            let message = "it is frozen, because another node has taken it over";
+            let remedy = VmProblemKind::Frozen.remedy(&self.history.qualified_name(guest));
+            return Err(ApiError::new(ErrorCode::Refused, message).hint(remedy));
+        }
+        Ok(())
+    }
+
+    /// Performs the action. Returns whether the engine was called, and a message about the guest's
+    /// resulting state. Signals `on_send` when a cancellation can no longer prevent the action.
+    async fn execute_action(
+        &self,
+        guest: &Guest,
+        request: &PowerRequest,
+        job: &JobContext,
+        on_send: oneshot::Sender<()>,
+    ) -> Result<(bool, String), ApiError> {
+        self.check_not_frozen(guest)?;
+        if request.action != Action::Kill {
+            check_not_migrating(guest)?;
+        }
+        self.persist_operation(guest, request).await?;
+        let action = request.action;
+        let engine = guest.engine;
+        if matches!(action, Action::Stop | Action::Kill) {
+            self.note_stop_request(request.guest.clone());
+            self.restarts.cancel(&request.guest).await;
+        }
+        let need = |local_guests: &LocalGuests| {
+            let now = local_guests
+                .inventory
+                .guest(&request.guest)
+                .filter(|_| is_current(local_guests, guest));
+            action.requirement(engine, guest.kind, now.map_or(State::Unknown, |now| now.state))
+        };
+        // Wait briefly before deciding that no action is needed: the engine's guest list lags
+        // behind recent state changes.
+        let local_guests = self
+            .wait_until(Instant::now() + LISTING_LAG, |local_guests| {
+                need(local_guests) == PowerRequirement::Engine
+            })
+            .await;
+        let before = local_guests.inventory.guest(&request.guest).unwrap_or(guest);
+        match need(&local_guests) {
+            PowerRequirement::Nothing => {
+                return Ok((false, format!("it is already {}", before.state)));
+            }
+            PowerRequirement::Impossible(why) => {
+                return Err(ApiError::new(ErrorCode::Refused, why));
+            }
+
+            PowerRequirement::Engine => {}
+        }
+        let has_pending_changes = match action {
+            Action::Restart => self.has_pending_changes(before).await,
+            _ => Ok(false),
+        };
+        if job.is_cancelled() {
+            return Err(cancelled_error());
+        }
+        let _ = on_send.send(());
+        if has_pending_changes == Ok(true) {
+            return Ok((true, self.power_cycle(before, request, job).await?));
+        }
+        job.report(&format!("waiting for {engine} to {action} the guest"));
+        let order = PowerOrder::new(before, action, request.timeout);
+        let allowed = order.response_timeout();
+        let given = HumanDuration(order.deadline());
+        // Proxmox VE carries these out in the background, and the timeout covers only the shutdown.
+        let is_deferred =
+            before.is_ha_managed() || (engine == Engine::Pve && action == Action::Restart);
+        let deadline = Instant::now() + if is_deferred { allowed } else { order.deadline() };
+        let taken = timeout(allowed, self.send_order(&local_guests, order))
+            .await
+            .map_err(|_| self.no_answer_error(guest, given.0))??;
+        if taken == PowerOutcome::NoUnit {
+            let _ = self.collector.try_send(CollectorRequest::RemoveUnit(request.guest.clone()));
+            return Err(ApiError::new(
+                ErrorCode::NotFound,
+                "neither the container nor its unit exists any more",
+            ));
+        }
+        self.history.record_power_step(
+            before,
+            &request.operation,
+            "accepted",
+            &format!("{engine} has accepted the {action}"),
+        );
+        if taken == PowerOutcome::Untold {
+            let message = match has_pending_changes {
+                Ok(_) => {
+                    format!(
+                        "the reboot was requested; {engine} does not report whether it happened"
+                    )
+                }
+                Err(error) => format!(
+                    "only a reboot was requested, because its pending changes are unknown: {error}"
+                ),
+            };
+            return Ok((true, message));
+        }
+        let is_seen = |local_guests: &LocalGuests| {
+            action.has_taken_effect(before, local_guests.inventory.guest(&request.guest))
+        };
+        let local_guests = self
+            .wait_until(
+                if taken == PowerOutcome::Begun {
+                    deadline
+                } else {
+                    Instant::now() + LISTING_UPDATE_TIMEOUT
+                },
+                is_seen,
+            )
+            .await;
+        let now = local_guests.inventory.guest(&request.guest);
+        if action == Action::Resume && before.is_halted_by_error() {
+            self.check_resumed(&request.guest).await?;
+        }
+        if taken == PowerOutcome::Begun && !is_seen(&local_guests) {
+            let state = now.map_or(State::Unknown, |now| now.state);
+            if before.is_ha_managed() && action != Action::Restart {
+                let message = format!(
+                    "the guest is still {state}, and Proxmox HA has yet to {action} it: {}",
+                    action.effect(before)
+                );
+                return Err(ApiError::new(ErrorCode::Failed, message)
+                    .hint("the request is still pending: see `ha-manager status` on that host"));
+            }
+            if action == Action::Restart && state.is_off() {
+                let message = format!("it has shut down, but {engine} has not started it again");
+                let hint = format!("`peerage guest start {}`", self.history.qualified_name(guest));
+                return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
+            }
+            let message = format!(
+                "the guest is still {state} {given} after {engine} asked it to {action}; it was \
+                 not forced"
+            );
+            let hint = format!(
+                "allow more time with --timeout, or force it to stop with `peerage guest kill {}`",
+                self.history.qualified_name(guest)
+            );
+            return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
+        }
+        if !is_seen(&local_guests) && !is_current(&local_guests, guest) {
+            return Ok((
+                true,
+                format!(
+                    "{engine} reports that the {action} is done; its list of guests has not \
+                     been updated yet"
+                ),
+            ));
+        }
+        let runs_on = now.is_some_and(|now| now.state == State::Running) && !is_seen(&local_guests);
+        if runs_on && matches!(action, Action::Stop | Action::Kill) {
+            let message = format!(
+                "{engine} reports that the {action} is done, but still lists the guest as \
+                     running"
+            );
+            return Err(ApiError::new(ErrorCode::Failed, message)
+                .hint(state_hint(&self.history.qualified_name(guest))));
+        }
+        Ok((true, action.outcome(taken, before, now)))
+    }
+
+    /// Fails if a resumed guest is still halted by an error, or halts again at once.
+    async fn check_resumed(&self, key: &GuestKey) -> Result<(), ApiError> {
+        let is_halted = |local_guests: &LocalGuests| {
+            local_guests.inventory.guest(key).is_some_and(Guest::is_halted_by_error)
+        };
+        if key.engine == Engine::Pve {
+            self.wait_until(Instant::now() + PVE_STATUS_LAG, |listed| !is_halted(listed)).await;
+        }
+        if !is_halted(&self.wait_until(Instant::now() + RESUME_CHECK_DELAY, is_halted).await) {
+            return Ok(());
+        }
+        Err(ApiError::new(ErrorCode::Failed, "the guest is still halted by an error")
+            .hint("free space on its storage or repair it, and resume the guest again"))
+    }
+
+    fn no_answer_error(&self, guest: &Guest, limit: Duration) -> ApiError {
+        let engine = guest.engine;
+        let given = HumanDuration(limit);
+        let name = self.history.qualified_name(guest);
+        ApiError::new(ErrorCode::Failed, format!("{engine} has not answered within {given}")).hint(
+            format!("the action may still complete: `peerage guest show {name}` shows the state"),
+        )
+    }
+
+    async fn send_order(
+        &self,
+        local_guests: &LocalGuests,
+        order: PowerOrder,
+    ) -> Result<PowerOutcome, ApiError> {
+        let source = order.source;
+        match self.send(local_guests, &GuestOperation::Power(order)).await? {
+            GuestOutcome::Power(outcome) => Ok(outcome),
+            _ => Err(unexpected_error(source)),
+        }
+    }
+
+    /// Sends a power command to the guest's engine. If the agent is denied access, sends it through
+    /// the privileged helper.
+    async fn send(
+        &self,
+        local_guests: &LocalGuests,
+        operation: &GuestOperation,
+    ) -> Result<GuestOutcome, ApiError> {
+        let source = operation.source();
+        let site = local_guests
+            .sites
+            .iter()
+            .find(|site| site.source == source)
+            .ok_or_else(|| engine_error(source, "it is not installed"))?;
+        dispatch::perform(&self.helper, site, operation).await.map_err(|error| match error {
+            GuestError::NotAllowed(remedy) => {
+                let message = format!("this node may not start and stop the guests of {source}");
+                ApiError::new(ErrorCode::Refused, message).hint(remedy)
+            }
+            GuestError::HelperOutdated => ApiError::new(ErrorCode::Refused, error.to_string()),
+            _ => engine_error(source, &error.to_string()),
+        })
+    }
+
+    /// Persists an operation's id before it begins, so that it is not repeated after an agent
+    /// crash.
+    async fn persist_operation(
+        &self,
+        guest: &Guest,
+        request: &PowerRequest,
+    ) -> Result<(), ApiError> {
+        let _turn = self.file_lock.lock().await;
+        let now_ms = self.history.node.now().wall_ms;
+        let mut all: Vec<(GuestKey, String, u64)> = self.cache.read_items(OPERATIONS_FILE).await;
+        all.retain(|(.., at_ms)| now_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
+        if all
+            .iter()
+            .any(|(guest, operation, _)| *guest == request.guest && *operation == request.operation)
+        {
+            let message =
+                "this operation started before the agent restarted, and will not be repeated";
+            return Err(ApiError::new(ErrorCode::Failed, message)
+                .hint(state_hint(&self.history.qualified_name(guest))));
+        }
+        all.push((request.guest.clone(), request.operation.clone(), now_ms));
+        self.cache
+            .write_items(OPERATIONS_FILE, all.split_off(all.len().saturating_sub(REMEMBERED_MAX)))
+            .await;
+        Ok(())
+    }
+
+    /// Waits until `is_wanted` holds or the deadline passes, and returns the snapshot.
+    async fn wait_until(
+        &self,
+        deadline: Instant,
+        is_wanted: impl FnMut(&LocalGuests) -> bool,
+    ) -> LocalGuests {
+        let mut local_guests = self.local_guests.clone();
+        let _ = timeout_at(deadline, local_guests.wait_for(is_wanted)).await;
+        local_guests.borrow().clone()
+    }
+}
+
+pub(super) fn cancelled_error() -> ApiError {
+    ApiError::new(ErrorCode::Failed, "the task was cancelled, and nothing was done")
+}
+
+fn state_hint(name: &str) -> String {
+    format!("`peerage guest show {name}` shows the state")
+}
+
+fn engine_error(source: Source, why: &str) -> ApiError {
+    ApiError::new(ErrorCode::Failed, format!("{source} reports: {why}"))
+}
+
+fn unexpected_error(source: Source) -> ApiError {
+    engine_error(source, &GuestError::UnexpectedResponse.to_string())
+}
+
+/// The helper refuses too, but the agent may have access to libvirt without it.
+fn check_not_migrating(guest: &Guest) -> Result<(), ApiError> {
+    if guest.is_migrating() {
+        let message = "the VM is being migrated: see `peerage guest migration list`";
+        return Err(ApiError::new(ErrorCode::Busy, message));
+    }
+    Ok(())
+}
+
+fn abandoned_error(name: &str, action: Action) -> ApiError {
+    let message =
+        format!("the task was cancelled, but the {action} of {name} may still take effect");
+    ApiError::new(ErrorCode::Failed, message).hint(state_hint(name))
+}
+
+/// Returns whether the listing of a guest's engine is up to date.
+fn is_current(local_guests: &LocalGuests, guest: &Guest) -> bool {
+    local_guests.inventory.status(guest.source()).is_some_and(|status| status.health == Health::Ok)
+}

@@ -1,0 +1,146 @@
+//! Serves other members' requests about guests.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use peerage_cluster::wire::{StreamCode, StreamKind};
+use peerage_inventory::{GuestRpcRequest, GuestRpcResponse, Update};
+use peerage_mesh::{Session, read_frame, write_response};
+use peerage_types::codec::DecodeError;
+use peerage_types::id::NodeId;
+use peerage_types::token_bucket::{RateLimit, TokenBucket};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::history::GuestHistory;
+use super::local::LocalGuests;
+use super::replication::InventoryReplicator;
+
+/// Maximum time that a long poll waits for a change.
+pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Timeout for receiving a request, and for sending a response.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Maximum number of concurrent requests per member.
+const CONCURRENT_REQUESTS_MAX: usize = 16;
+
+/// Per-member rate limit. A request costs one token, plus one per [`BYTES_PER_TOKEN`] transferred.
+const RATE_LIMIT: RateLimit = RateLimit { per_second: 64.0, burst: 1024.0 };
+const BYTES_PER_TOKEN: usize = 16 * 1024;
+
+/// The concurrency and rate limits of one member.
+struct GuestRpcLimits {
+    permits: Arc<Semaphore>,
+    bucket: Mutex<TokenBucket>,
+}
+
+impl GuestRpcLimits {
+    fn with_bucket<T>(&self, act: impl FnOnce(&mut TokenBucket) -> T) -> T {
+        act(&mut self.bucket.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Serves requests until the session channel closes.
+pub(super) async fn serve_guest_requests(
+    sessions: &mut mpsc::Receiver<Session>,
+    local_guests: &watch::Receiver<LocalGuests>,
+    history: &GuestHistory,
+    replicator: &Arc<InventoryReplicator>,
+) {
+    let mut limits_by_peer = BTreeMap::<NodeId, Arc<GuestRpcLimits>>::new();
+    let mut in_flight = JoinSet::new();
+    while let Some(session) = sessions.recv().await {
+        while in_flight.try_join_next().is_some() {}
+        let now = history.node.now().mono;
+        let limits = limits_by_peer.entry(session.from).or_insert_with(|| {
+            Arc::new(GuestRpcLimits {
+                permits: Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX)),
+                bucket: Mutex::new(TokenBucket::full(RATE_LIMIT, now)),
+            })
+        });
+        let has_one = limits.with_bucket(|left| {
+            left.refill(RATE_LIMIT, now);
+            left.take()
+        });
+        let (true, Ok(permit)) = (has_one, limits.permits.clone().try_acquire_owned()) else {
+            session.refuse_as_busy();
+            continue;
+        };
+        let limits = limits.clone();
+        let local_guests = local_guests.clone();
+        let history = history.clone();
+        let replicator = replicator.clone();
+        in_flight.spawn(async move {
+            handle_session(session, &limits, local_guests, &history, &replicator).await;
+            drop(permit);
+        });
+    }
+}
+
+async fn handle_session(
+    Session { from, mut send, mut recv }: Session,
+    limits: &GuestRpcLimits,
+    local_guests: watch::Receiver<LocalGuests>,
+    history: &GuestHistory,
+    replicator: &InventoryReplicator,
+) -> Option<()> {
+    let bytes = read_frame(&mut recv, StreamKind::Guests.frame_bytes_max());
+    let bytes = timeout(TRANSFER_TIMEOUT, bytes).await.ok()?.ok()??;
+    limits.with_bucket(|left| left.take_with_debt(bytes.len() / BYTES_PER_TOKEN));
+    let answer = match GuestRpcRequest::decode(&bytes) {
+        Ok(GuestRpcRequest::Look { digest, sample, waits: is_long_poll }) => tokio::select! {
+            answer = poll_inventory(local_guests, digest, sample, is_long_poll) => answer,
+            _ = send.stopped() => return None,
+        },
+        Ok(GuestRpcRequest::Detail(guest)) => {
+            GuestRpcResponse::Detail(history.guest_detail(&guest))
+        }
+        Ok(GuestRpcRequest::Keep { inventory, age_ms }) => {
+            GuestRpcResponse::Keeps(replicator.store_inventory(from, *inventory, age_ms))
+        }
+        Ok(GuestRpcRequest::Renew { node, digest }) => {
+            GuestRpcResponse::Keeps(replicator.renew_inventory(from, node, digest))
+        }
+        Ok(GuestRpcRequest::Recall(node)) => {
+            GuestRpcResponse::Recalled(replicator.stored_inventory(node))
+        }
+        Err(DecodeError::Unknown(_)) => {
+            return send.reset(StreamCode::Unknown.number().into()).ok();
+        }
+        Err(_) => return None,
+    };
+    let answer = answer.encode();
+    limits.with_bucket(|left| left.take_with_debt(answer.len() / BYTES_PER_TOKEN));
+    timeout(TRANSFER_TIMEOUT, write_response(&mut send, StreamKind::Guests, &answer))
+        .await
+        .ok()?
+        .ok()
+}
+
+async fn poll_inventory(
+    mut local_guests: watch::Receiver<LocalGuests>,
+    digest: Option<u64>,
+    sample: u64,
+    is_long_poll: bool,
+) -> GuestRpcResponse {
+    let initial = LocalGuests::wait_ready(&local_guests).await;
+    if is_long_poll {
+        let is_news = |local_guests: &LocalGuests| {
+            Some(local_guests.summary.digest) != digest || local_guests.sample != sample
+        };
+        let _ = timeout(LONG_POLL_TIMEOUT, local_guests.wait_for(is_news)).await;
+    }
+    let now = local_guests.borrow().clone();
+    let earlier =
+        [Some((initial.summary.digest, initial.inventory)), initial.before].into_iter().flatten();
+    let update = match earlier.into_iter().find(|(known, _)| Some(*known) == digest) {
+        _ if Some(now.summary.digest) == digest => Update::Same,
+        Some((_, before)) => Update::Delta(now.inventory.delta_since(&before)),
+        None => Update::Whole((*now.inventory).clone()),
+    };
+    let loads = (now.sample != sample).then(|| now.loads.to_vec());
+    GuestRpcResponse::Seen { digest: now.summary.digest, update, sample: now.sample, loads }
+}

@@ -1,0 +1,97 @@
+//! Samples the load and addresses of running guests from the host.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_engines::{Neighbours, Usage, network_of, usage_of};
+use peerage_inventory::{Engine, Guest, GuestKey, Inventory, Kind, Load, Network};
+use tokio::time::Instant;
+
+/// Minimum interval over which CPU usage is measured.
+const CPU_INTERVAL_MIN: Duration = Duration::from_millis(500);
+
+/// The latest sample of each running guest.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Samples(BTreeMap<GuestKey, Sample>);
+
+#[derive(Debug, Clone)]
+struct Sample {
+    pid: Option<u32>,
+    at: Instant,
+    usage: Usage,
+    load: Load,
+    network: Network,
+    /// Whether this is the first sample of the process. CPU usage can only be computed from two
+    /// samples.
+    is_first: bool,
+}
+
+impl Samples {
+    /// Takes new samples of all running guests if `of_all` is set, otherwise only of those that
+    /// have just started. Blocks on file reads.
+    pub(super) fn resample(mut self, inventory: &Inventory, of_all: bool) -> Self {
+        let neighbours = Neighbours::read();
+        let sample = |guest: &Guest| {
+            let key = guest.full_key();
+            let sample = match self.0.remove(&key).filter(|before| before.pid == guest.pid) {
+                Some(before)
+                    if (!of_all && !before.is_first) || before.at.elapsed() < CPU_INTERVAL_MIN =>
+                {
+                    before
+                }
+                before => Sample::measure(guest, before, &neighbours),
+            };
+            (key, sample)
+        };
+        Self(inventory.guests.iter().filter(|guest| !guest.state.is_off()).map(sample).collect())
+    }
+
+    /// Returns whether any running guest has no load measurement yet.
+    pub(super) fn is_incomplete(&self, inventory: &Inventory) -> bool {
+        let lacks =
+            |guest: &Guest| self.sample_of_guest(guest).is_none_or(|sample| sample.is_first);
+        inventory.guests.iter().any(|guest| !guest.state.is_off() && lacks(guest))
+    }
+
+    pub(super) fn load_of_guest(&self, guest: &Guest) -> Load {
+        self.sample_of_guest(guest).map(|sample| sample.load).unwrap_or_default()
+    }
+
+    pub(super) fn networks(&self) -> BTreeMap<GuestKey, Network> {
+        let known = self.0.iter().filter(|(_, sample)| sample.network != Network::default());
+        known.map(|(key, sample)| (key.clone(), sample.network.clone())).collect()
+    }
+
+    fn sample_of_guest(&self, guest: &Guest) -> Option<&Sample> {
+        self.0
+            .get(&guest.full_key())
+            .filter(|sample| sample.pid == guest.pid && !guest.state.is_off())
+    }
+}
+
+impl Sample {
+    fn measure(guest: &Guest, before: Option<Self>, neighbours: &Neighbours) -> Self {
+        let at = Instant::now();
+        let usage = guest.pid.map(|pid| usage_of(pid, guest.kind)).unwrap_or_default();
+        let cpu = before.as_ref().and_then(|before| {
+            let used = usage.cpu?.checked_sub(before.usage.cpu?)?;
+            Some((used.div_duration_f64(at - before.at) * 1000.0).round() as u32)
+        });
+        let is_first = before.is_none();
+        let network = match (guest.kind, guest.engine, guest.pid) {
+            (Kind::Container, Engine::Docker | Engine::Podman, _) | (Kind::Container, _, None) => {
+                Network::default()
+            }
+            (Kind::Container, _, Some(pid)) => network_of(pid),
+            // Fall back to the previous addresses: the ARP entry of an idle VM expires although the
+            // VM keeps its address.
+            (Kind::Vm, ..) => match neighbours.addresses_of(&guest.macs) {
+                addresses if addresses.is_empty() => {
+                    before.map(|before| before.network).unwrap_or_default()
+                }
+                addresses => Network { addresses, macs: Vec::new() },
+            },
+        };
+        Self { pid: guest.pid, at, usage, load: Load(cpu, usage.memory_kib), network, is_first }
+    }
+}

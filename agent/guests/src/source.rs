@@ -1,0 +1,79 @@
+//! The task that watches one guest engine, such as libvirt or Docker. If the agent is denied
+//! access, it watches through the privileged helper.
+
+use std::fs;
+use std::time::Duration;
+
+use peerage_engines::{self as engines, EngineSite};
+use peerage_helper::HelperClient;
+use peerage_inventory::{Health, Report, Source};
+use peerage_types::backoff::Backoff;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+/// Backoff after the privileged helper refuses a request. It is needed because each request starts
+/// a helper process. The wait ends early if the helper's files change.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(600));
+
+/// Interval at which the privileged helper's files are checked for changes while waiting to retry.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Forwards an engine's reports until the future is dropped.
+pub(super) async fn watch_engine(
+    site: EngineSite,
+    helper: HelperClient,
+    collector: mpsc::Sender<(Source, Report)>,
+) {
+    let (reports, mut report_rx) = mpsc::channel(1);
+    let passing = async {
+        while let Some(report) = report_rx.recv().await {
+            collector.send((site.source, report)).await.ok()?;
+        }
+        Some(())
+    };
+    tokio::select! {
+        _ = passing => {}
+        _ = watch_with_fallback(&site, &helper, &reports) => {}
+    }
+}
+
+async fn watch_with_fallback(
+    site: &EngineSite,
+    helper: &HelperClient,
+    reports: &mpsc::Sender<Report>,
+) -> Option<()> {
+    let paths = helper.paths_to_watch();
+    let modified = |path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    let changed = || paths.iter().map(modified).collect::<Vec<_>>();
+    let mut refusals = 0;
+    loop {
+        let denied = engines::watch(site, reports).await?;
+        let files = changed();
+        match helper.watch_guests(site.source, site.is_configured.then(|| site.place.clone())).await
+        {
+            Ok(mut helper_reports) => {
+                let mut has_listed = false;
+                while let Some(report) = helper_reports.next().await {
+                    has_listed |= matches!(report, Report::Listed { .. });
+                    reports.send(report).await.ok()?;
+                }
+                if has_listed {
+                    refusals = 0;
+                } else {
+                    let why = "the privileged helper exited without listing this engine's guests"
+                        .to_owned();
+                    reports.send(Report::Trouble { health: Health::Failed, why }).await.ok()?;
+                }
+            }
+            Err(remedy) => {
+                let why = format!("{denied}; {remedy}");
+                reports.send(Report::Trouble { health: Health::Denied, why }).await.ok()?;
+            }
+        }
+        let retry = Instant::now() + RETRY.wait(refusals);
+        while Instant::now() < retry && changed() == files {
+            sleep(POLL_INTERVAL.min(retry - Instant::now())).await;
+        }
+        refusals = if changed() == files { refusals.saturating_add(1) } else { 0 };
+    }
+}

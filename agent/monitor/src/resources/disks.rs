@@ -1,0 +1,316 @@
+//! Checks the disks, arrays and pools of this host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use peerage_base::blocking::run_isolated;
+use peerage_helper::HelperClient;
+use peerage_helper::disks::{physical_disks, pool_states};
+use peerage_helper_proto::{HostRequest, HostResponse};
+use peerage_monitor_proto::resources::alerts::{AlertKind, CheckOutcome, Device};
+use peerage_monitor_proto::resources::disks::{
+    Counters, Disk, DiskCheck, DiskReport, Health, Pool,
+};
+use peerage_monitor_proto::resources::mdstat::parse_mdstat;
+use tokio::time::timeout;
+
+use super::Resources;
+use super::sampler::read;
+
+/// A little longer than the helper waits for its subprocess.
+const HELPER_TIMEOUT: Duration = Duration::from_secs(110);
+
+/// A driver can hold a lock on its files in `/proc` and `/sys` while its device hangs.
+const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
+
+const NOT_ALLOWED: &str =
+    "this node does not allow disk checks: as root, run `peerage helper allow disks`";
+
+/// What is known of the disks, arrays and pools.
+#[derive(Default)]
+pub(super) struct DiskState {
+    /// The disks and ZFS pools. A health is what was last observed.
+    report: DiskReport,
+    counters: BTreeMap<String, Counters>,
+    /// The identity of each disk, by its device.
+    identities: BTreeMap<String, Identity>,
+    /// The devices of the disks that have stopped answering.
+    silent: BTreeSet<String>,
+    outcome: CheckOutcome,
+    arrays: Vec<(Pool, Counters)>,
+    /// Whether the arrays could not be read the last time.
+    are_arrays_unknown: bool,
+    pool_states: BTreeMap<String, String>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Identity {
+    id: String,
+    is_removable: bool,
+}
+
+impl Resources {
+    /// Returns the result of the last check.
+    pub fn disks(&self) -> DiskReport {
+        self.state().disks.to_report()
+    }
+
+    /// Checks the disks, unless the last check is younger than `age_max`. Waits for one that runs.
+    pub async fn check_disks(&self, age_max: Duration) {
+        let asked = Instant::now();
+        let mut checked = self.0.disks_checked.lock().await;
+        if checked.is_some_and(|at| asked.saturating_duration_since(at) <= age_max) {
+            return;
+        }
+        let result = match run_isolated("/sys/block", KERNEL_TIMEOUT, list_from_kernel).await {
+            Ok(listed) => {
+                // The disks are listed at once, since SMART can take long.
+                self.state().disks.set_listed(listed);
+                ask_helper(self.0.helper.get()).await
+            }
+            Err(_) => Err(CheckOutcome::Failed("the kernel does not list the disks".to_owned())),
+        };
+        *checked = (result != Err(CheckOutcome::NotAllowed)).then(Instant::now);
+        self.state().disks.set_checked(result);
+        if let Some(measurement) = self.measure_live().await {
+            self.update_alerts(&measurement).await;
+        }
+    }
+
+    /// Returns whether the last check has failed, or a disk has not answered it.
+    pub(super) fn needs_early_disk_check(&self) -> bool {
+        let disks = &self.state().disks;
+        !disks.silent.is_empty() || disks.outcome.failure().is_some()
+    }
+
+    /// Reads the states of the software RAID arrays and ZFS pools, which needs no privilege. Returns
+    /// whether a pool has changed its state.
+    pub(super) async fn check_arrays(&self) -> bool {
+        let read_states = || match is_container() {
+            true => Default::default(),
+            false => (parse_mdstat(&read("/proc/mdstat")), pool_states()),
+        };
+        let states = run_isolated("/proc/mdstat", KERNEL_TIMEOUT, read_states).await;
+        let disks = &mut self.state().disks;
+        disks.are_arrays_unknown = states.is_err();
+        let Ok((arrays, pools)) = states else { return false };
+        disks.arrays = arrays;
+        std::mem::replace(&mut disks.pool_states, pools) != disks.pool_states
+            && disks.outcome != CheckOutcome::Pending
+    }
+
+    pub(super) fn observed_devices(&self) -> (Vec<Device>, CheckOutcome) {
+        let disks = &self.state().disks;
+        (disks.to_devices(), disks.outcome.clone())
+    }
+}
+
+impl DiskState {
+    /// Replaces the list of disks. One that was there before keeps its findings.
+    fn set_listed(&mut self, listed: Vec<(Disk, Identity)>) {
+        let identities = BTreeMap::from_iter(
+            listed.iter().map(|(disk, identity)| (disk.device.clone(), identity.clone())),
+        );
+        let is_same = |device: &String| self.identities.get(device) == identities.get(device);
+        self.silent.retain(is_same);
+        let earlier = |device: &String| {
+            self.report.disks.iter().find(|disk| disk.device == *device && is_same(device)).cloned()
+        };
+        let disks = listed.into_iter().map(|(disk, _)| earlier(&disk.device).unwrap_or(disk));
+        self.report.disks = disks.collect();
+        self.identities = identities;
+    }
+
+    fn set_checked(&mut self, result: Result<DiskCheck, CheckOutcome>) {
+        let (mut check, outcome) = match result {
+            Ok(check) => {
+                let outcome = match check.report.unchecked.clone() {
+                    None => CheckOutcome::Complete,
+                    Some(why) if check.has_all_disks => CheckOutcome::Partial(AlertKind::Disk, why),
+                    Some(why) if check.has_all_pools => CheckOutcome::Partial(AlertKind::Pool, why),
+                    Some(why) => CheckOutcome::Failed(why),
+                };
+                (check, outcome)
+            }
+            Err(outcome) => (DiskCheck::default(), outcome),
+        };
+        for disk in &mut self.report.disks {
+            let found = check.report.disks.iter().find(|checked| checked.device == disk.device);
+            match found {
+                Some(found) if found.health != Health::Unknown => {
+                    let model = if found.model.is_empty() { &disk.model } else { &found.model };
+                    let model = model.clone();
+                    let kind = disk.kind.clone();
+                    *disk = Disk { model, kind, size: disk.size, ..found.clone() };
+                    self.silent.remove(&disk.device);
+                }
+                Some(found) => {
+                    disk.asleep = found.asleep;
+                    if !found.asleep && disk.health != Health::Unknown {
+                        self.silent.insert(disk.device.clone());
+                    }
+                    let counters = self.counters.remove(&disk.device).unwrap_or_default();
+                    check.counters.insert(disk.device.clone(), counters);
+                }
+                None => {
+                    (disk.health, disk.temperature, disk.asleep) = (Health::Unknown, None, false);
+                    disk.problems.clear();
+                    self.silent.remove(&disk.device);
+                }
+            }
+        }
+        // After a failure, the pools are still listed, but nothing is known of them.
+        let is_failure = outcome.failure().is_some() && !outcome.covers(AlertKind::Pool);
+        let unknown = |Pool { name, kind, .. }| Pool { name, kind, ..Pool::default() };
+        if is_failure && check.report.pools.is_empty() {
+            check.report.pools = self.report.pools.drain(..).map(unknown).collect();
+        }
+        (self.report.pools, self.counters) = (check.report.pools, check.counters);
+        self.report.hidden_file_systems = check.report.hidden_file_systems;
+        self.report.unchecked = match &outcome {
+            CheckOutcome::NotAllowed => Some(NOT_ALLOWED.to_owned()),
+            outcome => outcome.failure().map(str::to_owned),
+        };
+        self.outcome = outcome;
+    }
+
+    fn to_report(&self) -> DiskReport {
+        let mut report = self.report.clone();
+        for disk in report.disks.iter_mut().filter(|disk| self.silent.contains(&disk.device)) {
+            (disk.health, disk.temperature) = (disk.health.or_worse(Health::Warning), None);
+            disk.problems.push("it no longer answers its health check".to_owned());
+        }
+        report.pools.splice(0..0, self.arrays().map(|(array, _)| array));
+        report
+    }
+
+    fn arrays(&self) -> impl Iterator<Item = (Pool, Counters)> {
+        self.arrays.iter().cloned().map(|(mut array, counters)| {
+            if self.are_arrays_unknown {
+                array.add_problem(Health::Warning, "its state cannot be read".to_owned());
+            }
+            (array, counters)
+        })
+    }
+
+    fn to_devices(&self) -> Vec<Device> {
+        let counters = |name: &String| self.counters.get(name).cloned().unwrap_or_default();
+        let of_disk = |disk: &Disk| {
+            let identity = self.identities.get(&disk.device)?;
+            let is_silent = self.silent.contains(&disk.device);
+            Some(Device {
+                kind: AlertKind::Disk,
+                identity: identity.id.clone(),
+                name: disk.device.clone(),
+                health: if is_silent { Health::Unknown } else { disk.health },
+                problems: disk.problems.clone(),
+                counters: counters(&disk.device),
+                is_asleep: disk.asleep && !is_silent,
+                is_removable: identity.is_removable,
+            })
+        };
+        let of_pool = |kind, (Pool { name, health, problems, .. }, counters)| Device {
+            kind,
+            identity: name.clone(),
+            name,
+            health,
+            problems,
+            counters,
+            is_asleep: false,
+            is_removable: false,
+        };
+        let pools = self.report.pools.iter().map(|pool| (pool.clone(), counters(&pool.name)));
+        (self.report.disks.iter().filter_map(of_disk))
+            .chain(self.arrays().map(|array| of_pool(AlertKind::Array, array)))
+            .chain(pools.map(|pool| of_pool(AlertKind::Pool, pool)))
+            .collect()
+    }
+}
+
+async fn ask_helper(helper: Option<&HelperClient>) -> Result<DiskCheck, CheckOutcome> {
+    let helper = helper.ok_or(CheckOutcome::NotAllowed)?;
+    let response =
+        timeout(HELPER_TIMEOUT, helper.request_host(&HostRequest::CheckDisksWithCounters));
+    let why = match response.await {
+        Ok(Ok(HostResponse::DiskCheck(check))) => return Ok(check),
+        Ok(Ok(_)) => return Err(CheckOutcome::NotAllowed),
+        Ok(Err(why)) => why,
+        Err(_) => "it did not finish in time".to_owned(),
+    };
+    match timeout(KERNEL_TIMEOUT, helper.list_capabilities()).await {
+        Ok(Ok(Some(allowed))) if allowed.get("disks") == Some(&true) => {
+            Err(CheckOutcome::Failed(why))
+        }
+        _ => Err(CheckOutcome::NoHelper(why)),
+    }
+}
+
+/// A container sees the disks and arrays of its host, which are not its own to report.
+fn is_container() -> bool {
+    ["/run/systemd/container", "/run/.containerenv", "/.dockerenv"]
+        .iter()
+        .any(|path| Path::new(path).exists())
+}
+
+/// Lists what the kernel shows to every user. It does not touch the disks.
+fn list_from_kernel() -> Vec<(Disk, Identity)> {
+    let mut ids = BTreeSet::new();
+    let disk = |name: String| {
+        let attribute = |path: &str| read(&format!("/sys/block/{name}/{path}")).trim().to_owned();
+        let kind = match name.as_str() {
+            name if name.starts_with("nvme") => "nvme",
+            name if name.starts_with("vd") || name.starts_with("xvd") => "virtual",
+            _ if attribute("queue/rotational") == "1" => "hdd",
+            _ => "ssd",
+        };
+        let size = attribute("size").parse::<u64>().unwrap_or_default().saturating_mul(512);
+        let device = format!("/dev/{name}");
+        let model = attribute("device/model");
+        // The paths of a multipath disk, and the disks of some USB enclosures, share one WWID.
+        let wwids = ["wwid", "device/wwid"].map(attribute).into_iter();
+        let mut wwids = wwids.map(|wwid| Vec::from_iter(wwid.split_whitespace()).join("_"));
+        let id = wwids
+            .find(|wwid| !wwid.is_empty() && ids.insert(wwid.clone()))
+            .unwrap_or(device.clone());
+        let bus = fs::read_link(format!("/sys/block/{name}")).unwrap_or_default();
+        let is_removable = ["/usb", "/session", "/virtual/"]
+            .iter()
+            .any(|part| bus.to_string_lossy().contains(part));
+        let disk = Disk { device, model, kind: kind.to_owned(), size, ..Disk::default() };
+        (disk, Identity { id, is_removable })
+    };
+    physical_disks().into_iter().filter(|_| !is_container()).map(disk).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sda(health: Health, asleep: bool) -> Disk {
+        Disk { device: "/dev/sda".into(), health, asleep, ..Disk::default() }
+    }
+
+    /// Returns the health that is shown after a check with this result.
+    fn check(state: &mut DiskState, id: &str, found: Option<Disk>) -> Health {
+        let identity = Identity { id: id.into(), is_removable: false };
+        state.set_listed(vec![(sda(Health::Unknown, false), identity)]);
+        let report = found.map(|disk| DiskReport { disks: vec![disk], ..DiskReport::default() });
+        let check = report.map(|report| DiskCheck { report, ..DiskCheck::default() });
+        state.set_checked(check.ok_or(CheckOutcome::Failed("it hangs".into())));
+        state.to_report().disks[0].health
+    }
+
+    #[test]
+    fn only_a_sleeping_disk_keeps_its_last_health() {
+        let state = &mut DiskState::default();
+        let silent = Some(sda(Health::Unknown, false));
+        assert_eq!(check(state, "a", Some(sda(Health::Ok, false))), Health::Ok);
+        assert_eq!(check(state, "a", Some(sda(Health::Unknown, true))), Health::Ok);
+        assert_eq!(check(state, "a", silent.clone()), Health::Warning);
+        assert_eq!(check(state, "b", silent), Health::Unknown, "it was replaced");
+        assert_eq!(check(state, "b", Some(sda(Health::Ok, false))), Health::Ok);
+        assert_eq!(check(state, "b", None), Health::Unknown, "the check has failed");
+    }
+}

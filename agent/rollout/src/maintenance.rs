@@ -1,0 +1,123 @@
+//! The maintenance that a step begins, and therefore ends. Errors name no guest, because a Deny may
+//! hide it from those who see the rollout.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_crdt::{Actor, Edit, Path};
+use peerage_guests::{Drain, Guests};
+use peerage_inventory::{Maintenance, Phase};
+use peerage_node::membership::Membership;
+use peerage_rollout_proto::Plan;
+use peerage_rollout_proto::updates::SHUTDOWN;
+use tokio::time::{Instant, sleep};
+
+use super::recorder::StepRecorder;
+
+/// How long the engines may take to list all guests, as they do after a boot.
+const ENGINES_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct RolloutMaintenance<'a> {
+    pub(super) membership: &'a Arc<Membership>,
+    pub(super) guests: &'a Guests,
+    pub(super) plan: &'a Plan,
+}
+
+impl RolloutMaintenance<'_> {
+    /// Waits until a drain can be complete, so that no guest is stopped in vain.
+    pub(super) async fn wait_until_drainable(
+        &self,
+        recorder: &StepRecorder<'_>,
+    ) -> Result<(), String> {
+        let started = Instant::now();
+        while let Some(why) = self.guests.drains.plan_drain(self.membership).await.unseen.pop() {
+            if started.elapsed() > ENGINES_TIMEOUT {
+                return Err(format!("nothing was done, because the node cannot be drained: {why}"));
+            }
+            recorder.report_wait(&why).await?;
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn drain(&self) -> Result<(), String> {
+        let drains = &self.guests.drains;
+        let drain = self.request();
+        let guests = drains.plan_drain(self.membership).await;
+        let guard = drains.begin(&drain).await.map_err(|error| error.message)?;
+        let report = drains
+            .drain_with(&drain, guests, guard, self.plan.migrate.then_some(self.guests))
+            .await
+            .map_err(|error| error.message)?;
+        match report.is_complete() {
+            true => Ok(()),
+            false if self.plan.migrate => Err("not all guests could be migrated or stopped: `peerage task list --action guest` shows which".to_owned()),
+            false => Err(
+                "not all guests could be stopped: `peerage task list --action guest` shows which"
+                    .to_owned(),
+            ),
+        }
+    }
+
+    /// Returns the edit that puts the node into maintenance, unless it is.
+    pub(super) fn mark_edit(&self, now_ms: u64) -> Option<(Path, Edit)> {
+        let me = &self.membership.me;
+        let mark =
+            Maintenance::in_phase(None, Phase::Marked, (&self.plan.by, self.reason()), now_ms);
+        self.membership.marks().maintenance(me).is_none().then(|| mark.edit(me))
+    }
+
+    /// Returns the edit that changes the mark of a shutdown, which hides a crash for good, into that
+    /// of a rollout.
+    pub(super) fn powered_on_edit(&self) -> Option<(Path, Edit)> {
+        let marks = self.membership.marks();
+        let me = &self.membership.me;
+        let mark = marks.maintenance(me).filter(|mark| mark.reason == Maintenance::SHUT_DOWN)?;
+        Some(Maintenance { reason: Maintenance::IN_ROLLOUT.to_owned(), ..mark.clone() }.edit(me))
+    }
+
+    /// Ends the maintenance if a rollout began it. Only a rollout that may stop guests starts them.
+    pub(super) async fn end(&self) -> Result<(), String> {
+        let marks = self.membership.marks();
+        let me = &self.membership.me;
+        if marks.maintenance(me).is_none_or(|mark| !is_of_rollout(mark))
+            || !self.plan.drain && !marks.stopped(me).is_empty()
+        {
+            return Ok(());
+        }
+        let report = self
+            .guests
+            .drains
+            .resume_with(&self.request(), self.plan.drain.then_some(self.guests))
+            .await
+            .map_err(|error| error.message)?;
+        match report.is_complete() {
+            true => Ok(()),
+            false => Err(
+                "not all guests could be started: `peerage task list --action guest` shows which"
+                    .to_owned(),
+            ),
+        }
+    }
+
+    fn reason(&self) -> &'static str {
+        if self.plan.command == SHUTDOWN { Maintenance::SHUT_DOWN } else { Maintenance::IN_ROLLOUT }
+    }
+
+    fn request(&self) -> Drain {
+        let marks = self.membership.marks();
+        let foreign = marks.maintenance(&self.membership.me).filter(|mark| !is_of_rollout(mark));
+        Drain {
+            membership: self.membership.clone(),
+            actor: Actor::agent(),
+            by: self.plan.by.clone(),
+            reason: foreign.map_or(self.reason(), |mark| &mark.reason).to_owned(),
+            timeout: None,
+        }
+    }
+}
+
+fn is_of_rollout(maintenance: &Maintenance) -> bool {
+    Maintenance::is_rollout_reason(&maintenance.reason)
+}

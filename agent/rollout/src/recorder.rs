@@ -1,0 +1,281 @@
+//! Records this node's step in the replica, and keeps its lease.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Actor, Edit, Path, Replica};
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_node::replica::{AcknowledgedWrite, TransactionError, Views};
+use peerage_rollout_proto::{REBOOT_MS, Rollout, RolloutRecords, Step, StepPhase};
+use peerage_types::id::NodeId;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use super::lease::{LEASE_MS, Lease};
+
+/// How often the lease is renewed.
+const RENEW_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a write waits for the other members.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same before a reboot. It outlasts the failure detection, so that a member that has just
+/// crashed is known to be down by then.
+const REBOOT_REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a refused write is repeated. After a reboot, writes are refused until the clock is set.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(180);
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How a step has ended, if it has not failed.
+pub(super) enum StepOutcome {
+    Done,
+    /// The rollout was paused or called off before anything was done, so the claim is withdrawn.
+    Withdrawn,
+}
+
+pub(super) struct StepRecorder<'a> {
+    node: &'a Node,
+    membership: &'a Membership,
+    /// The lock is held during a write, which keeps the writes in order.
+    step: Mutex<Step>,
+    lease: Mutex<Lease>,
+    /// The record that the claim has replaced.
+    earlier: Option<Step>,
+}
+
+impl<'a> StepRecorder<'a> {
+    /// Claims the turn, if it is this node's and another member learns of the claim.
+    pub(super) async fn claim(
+        node: &'a Node,
+        membership: &'a Membership,
+    ) -> Option<(Self, Rollout)> {
+        let me = membership.me;
+        let now_ms = node.now().wall_ms;
+        let had_peers = !membership.members.alive().is_empty();
+        let was_in_maintenance = membership.marks().maintenance(&me).is_some();
+        let claim = move |replica: &Replica, views: &Views| {
+            let records = RolloutRecords::of(replica);
+            let is_turn = records.is_turn_of(&me, |node| views.roster.is_current(node), now_ms);
+            let rollout = records.latest.clone().filter(|_| is_turn).ok_or(())?;
+            if !had_peers && needs_witness(&rollout, &views.roster, me) {
+                return Err(());
+            }
+            // What an earlier attempt has broken must not count as normal.
+            let Step { notices, problems, .. } = records.step(&me).cloned().unwrap_or_default();
+            let step = Step {
+                rollout: rollout.id.clone(),
+                attempt: rollout.control.attempt,
+                phase: StepPhase::Starting,
+                since_ms: now_ms,
+                lease_until_ms: now_ms + LEASE_MS,
+                notices,
+                problems,
+                had_peers,
+                drains: rollout.plan.drain,
+                was_in_maintenance,
+                ..Step::default()
+            };
+            let edit = Step::edit(Some(&step), &me);
+            Ok(((rollout, step, records.last_step(&me).cloned()), vec![edit]))
+        };
+        let ((rollout, step, earlier), write) =
+            membership.replica.transact(Actor::agent(), true, claim).await.ok()?;
+        let recorder = Self { earlier, ..Self::of(node, membership, step) };
+        let is_witnessed = recorder.wait_for_members(write, REPLICATION_TIMEOUT).await;
+        let roster = membership.roster();
+        let records = membership.replica.read(RolloutRecords::of).await.unwrap_or_default();
+        if (is_witnessed || !needs_witness(&rollout, &roster, me))
+            && records.upholds_claim(&rollout, &me, |node| roster.is_current(node), now_ms)
+        {
+            return Some((recorder, rollout));
+        }
+        recorder.write_or_warn(Step::edit(recorder.earlier.as_ref(), &me)).await;
+        None
+    }
+
+    /// Takes over the step that was in progress when the agent stopped, with its rollout unless
+    /// another has replaced it.
+    pub(super) async fn recover(
+        node: &'a Node,
+        membership: &'a Membership,
+    ) -> Option<(Self, Option<Rollout>)> {
+        let records = membership.replica.read(RolloutRecords::of).await.ok()?;
+        let step = records
+            .last_step(&membership.me)
+            .filter(|step| step.is_active(node.now().wall_ms))?
+            .clone();
+        let rollout = records.latest.filter(|rollout| rollout.id == step.rollout);
+        Some((Self::of(node, membership, step), rollout))
+    }
+
+    pub(super) fn of(node: &'a Node, membership: &'a Membership, step: Step) -> Self {
+        let lease = Mutex::new(Lease::of(&step, node.now()));
+        Self { node, membership, step: Mutex::new(step), lease, earlier: None }
+    }
+
+    pub(super) async fn holds_lease(&self, step: &Step) -> bool {
+        self.lease.lock().await.is_held(step, self.node.now())
+    }
+
+    pub(super) async fn step(&self) -> Step {
+        self.step.lock().await.clone()
+    }
+
+    /// Renews the lease during `work`, and records its result.
+    pub(super) async fn hold_lease_during(
+        &self,
+        work: impl Future<Output = Result<StepOutcome, String>>,
+    ) {
+        let renewing = async {
+            loop {
+                sleep(RENEW_INTERVAL).await;
+                // A shutdown is recorded as done before its command starts.
+                if self.step().await.phase != StepPhase::Done {
+                    self.update(|_| {}).await?;
+                }
+            }
+        };
+        match tokio::select! { result = work => result, result = renewing => result } {
+            Ok(StepOutcome::Withdrawn) => {
+                self.write_or_warn(Step::edit(self.earlier.as_ref(), &self.membership.me)).await
+            }
+            result => self.finish(result.map(drop)).await,
+        }
+    }
+
+    /// Records the result of the step.
+    pub(super) async fn finish(&self, result: Result<(), String>) {
+        let mut step = self.step.lock().await;
+        (step.phase, step.since_ms) = (StepPhase::Done, self.node.now().wall_ms);
+        if let Err(why) = result {
+            warn!("the rollout failed on this node: {why}");
+            (step.phase, step.message, step.is_shut_down) = (StepPhase::Failed, why, false);
+        }
+        self.write_or_warn(Step::edit(Some(&step), &self.membership.me)).await;
+    }
+
+    /// Sets the outcome so far. The next write records it.
+    pub(super) async fn set_message(&self, message: &str) {
+        message.clone_into(&mut self.step.lock().await.message);
+    }
+
+    pub(super) async fn set_shut_down(&self, is_shut_down: bool) {
+        self.step.lock().await.is_shut_down = is_shut_down;
+    }
+
+    /// Sets the problems that the host has before the step, unless an earlier attempt has.
+    pub(super) async fn set_baseline(&self, notices: Vec<String>, problems: BTreeSet<String>) {
+        let mut step = self.step.lock().await;
+        if step.problems.is_none() {
+            (step.notices, step.problems) = (notices, Some(problems));
+        }
+    }
+
+    /// Records what the step is waiting for, until its next phase.
+    pub(super) async fn report_wait(&self, why: &str) -> Result<(), String> {
+        let step = self.step().await;
+        // A message can contain a figure that keeps changing, and each write goes to every node.
+        let words = |text: &str| text.replace(|character: char| character.is_ascii_digit(), "");
+        if step.phase == StepPhase::Done
+            || step.waiting_for.is_some_and(|previous| words(&previous) == words(why))
+        {
+            return Ok(());
+        }
+        self.update(|step| step.waiting_for = Some(why.to_owned())).await.map(drop)
+    }
+
+    pub(super) async fn enter(&self, phase: StepPhase) -> Result<(), String> {
+        let now_ms = self.node.now().wall_ms;
+        let enter =
+            |step: &mut Step| (step.phase, step.since_ms, step.waiting_for) = (phase, now_ms, None);
+        self.update(enter).await.map(drop)
+    }
+
+    /// Records that the host is about to reboot. Fails if no other member learns of it: they may
+    /// have given this node up, and have gone on with the next.
+    pub(super) async fn enter_reboot(
+        &self,
+        rollout: &Rollout,
+        boot_id: String,
+    ) -> Result<(), String> {
+        let now_ms = self.node.now().wall_ms;
+        let is_witnessed = self.update(|step| {
+            (step.phase, step.since_ms, step.boot_id) = (StepPhase::Rebooting, now_ms, boot_id);
+            step.waiting_for = None;
+        });
+        match is_witnessed.await?
+            || !needs_witness(rollout, &self.membership.roster(), self.membership.me)
+        {
+            true => Ok(()),
+            false => Err("the node reaches no other member".to_owned()),
+        }
+    }
+
+    /// Changes the step, renews its lease and records it. Fails if the lease has ended.
+    async fn update(&self, change: impl FnOnce(&mut Step)) -> Result<bool, String> {
+        let mut step = self.step.lock().await;
+        if !self.holds_lease(&step).await {
+            return Err(step.failure());
+        }
+        let was_rebooting = step.phase == StepPhase::Rebooting;
+        change(&mut step);
+        let is_rebooting = step.phase == StepPhase::Rebooting;
+
+        // A reboot gets one long lease, which is not renewed.
+        if !(was_rebooting && is_rebooting) {
+            let length_ms = if is_rebooting { REBOOT_MS } else { LEASE_MS };
+            step.lease_until_ms = self.lease.lock().await.renew(length_ms, self.node.now());
+        }
+        let timeout = if is_rebooting { REBOOT_REPLICATION_TIMEOUT } else { REPLICATION_TIMEOUT };
+        self.write_within(Step::edit(Some(&step), &self.membership.me), timeout).await
+    }
+
+    /// Writes a record, and returns whether another member has stored it.
+    pub(super) async fn write(&self, edit: (Path, Edit)) -> Result<bool, String> {
+        self.write_within(edit, REPLICATION_TIMEOUT).await
+    }
+
+    async fn write_within(&self, edit: (Path, Edit), timeout: Duration) -> Result<bool, String> {
+        let started = Instant::now();
+        loop {
+            let edits = vec![edit.clone()];
+            let write = self
+                .membership
+                .replica
+                .transact(Actor::agent(), true, |_, _| Ok::<_, Infallible>(((), edits)));
+            match write.await {
+                Ok(((), write)) => return Ok(self.wait_for_members(write, timeout).await),
+                Err(_) if started.elapsed() < WRITE_TIMEOUT => sleep(WRITE_RETRY_DELAY).await,
+                Err(TransactionError::Failed(why)) => return Err(why.to_string()),
+            }
+        }
+    }
+
+    async fn write_or_warn(&self, edit: (Path, Edit)) {
+        if let Err(why) = self.write(edit).await {
+            warn!("the step of the rollout cannot be recorded: {why}");
+        }
+    }
+
+    /// Gives the members that are alive some time to store a write. Returns whether any has.
+    async fn wait_for_members(&self, write: AcknowledgedWrite, timeout: Duration) -> bool {
+        let Some(receipts) = write.receipts.filter(|receipts| !receipts.is_empty()) else {
+            return false;
+        };
+        let alive = self.membership.members.alive();
+        let deadline = Instant::now() + timeout;
+        let stored =
+            receipts.wait_for_confirmations(deadline, |nodes| alive.is_subset(nodes)).await;
+        stored.iter().any(|node| *node != self.membership.me)
+    }
+}
+
+/// Returns whether there is another member that the rollout has not given up.
+fn needs_witness(rollout: &Rollout, roster: &Roster, me: NodeId) -> bool {
+    roster.others(me).any(|node| rollout.control.needs(&node))
+}

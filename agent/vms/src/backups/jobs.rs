@@ -1,0 +1,133 @@
+//! The backup jobs as the scheduler sees them: which VMs a job selects, and when a run is due.
+//!
+//! A *run* is one scheduled or requested backup of one VM by one job.
+
+use peerage_api::pools::pool_labels;
+use peerage_api::target::{Key, PoolReading, Subject};
+use peerage_api::vm_backups::JobFilter;
+use peerage_backups::jobs::{BackupJob, BackupRecord};
+use peerage_cluster::roster::Roster;
+use peerage_crdt::Replica;
+use peerage_guest::vm::VmId;
+use peerage_inventory::Guest;
+use peerage_node::membership::Membership;
+
+/// Identifies the runs of one job for one VM.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RunKey {
+    pub(super) job_id: String,
+    pub(super) vm: VmId,
+}
+
+/// A backup job as a poll has read it from the replica.
+pub(super) struct JobEntry {
+    pub(super) id: String,
+    pub(super) job: BackupJob,
+    pub(super) filter: JobFilter,
+    /// Why the job cannot use its storage.
+    pub(super) obstacle: Option<String>,
+}
+
+/// A run that is due.
+pub(super) struct DueRun {
+    pub(super) key: RunKey,
+    pub(super) vm_name: String,
+    pub(super) job: BackupJob,
+    /// When the run became due.
+    pub(super) run_ms: u64,
+    /// The time up to which the job's runs for this VM are done.
+    pub(super) done_ms: u64,
+    /// Why the job cannot use its storage.
+    pub(super) obstacle: Option<String>,
+}
+
+impl JobEntry {
+    /// Returns this job's run for a VM, if one is due. The VM's `record` must already have an entry
+    /// for this job in `runs`.
+    pub(super) fn due_run(
+        &self,
+        vm: &VmId,
+        vm_name: &str,
+        record: &BackupRecord,
+        now_ms: u64,
+    ) -> Option<DueRun> {
+        let last_run = &record.runs[&self.id];
+        let run_ms = self.job.next_run_ms(last_run, now_ms)?;
+        if run_ms > now_ms {
+            return None;
+        }
+        Some(DueRun {
+            key: RunKey { job_id: self.id.clone(), vm: vm.clone() },
+            vm_name: vm_name.to_owned(),
+            job: self.job.clone(),
+            run_ms,
+            done_ms: last_run.done_ms,
+            obstacle: self.obstacle.clone(),
+        })
+    }
+}
+
+/// Reads the jobs, in the order of their IDs. Skips a job whose filter is invalid.
+pub(super) fn read_jobs(replica: &Replica, roster: &Roster) -> Vec<JobEntry> {
+    let mut entries = Vec::new();
+    for (id, job) in BackupJob::all(replica) {
+        let Ok(filter) = JobFilter::of(&job) else { continue };
+        let obstacle = job.storage_problem(&id, replica, roster);
+        entries.push(JobEntry { id, job, filter, obstacle });
+    }
+    entries
+}
+
+/// A VM of this node, in the form that a [`JobFilter`] can be matched against.
+pub(super) struct LocalVm<'a> {
+    pub(super) guest: &'a Guest,
+    pub(super) membership: &'a Membership,
+}
+
+impl LocalVm<'_> {
+    /// Returns the IDs of the jobs that the VM has dropped out of. A VM that another job newly selects
+    /// has moved to that job, and has lost none.
+    pub(super) fn lost_jobs(&self, jobs: &[JobEntry], record: &BackupRecord) -> Vec<String> {
+        let mut lost = Vec::new();
+        for JobEntry { id, job, filter, .. } in jobs {
+            match record.runs.get(id) {
+                Some(run) if filter.has_dropped(job, self, run) => lost.push(id.clone()),
+                None if job.enabled && filter.matches(self) => return Vec::new(),
+                _ => {}
+            }
+        }
+        lost
+    }
+}
+
+impl Subject for LocalVm<'_> {
+    /// Returns whether one of the VM's values for `key`, such as one of its tags, fits `predicate`.
+    fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool {
+        let Guest { engine, id, name, tags, .. } = self.guest;
+        let me = &self.membership.me;
+        let views = self.membership.replica.views().borrow().clone();
+        let any_matches = |texts: &[String]| texts.iter().any(|text| predicate(text));
+        match key {
+            Some(Key::Id) => predicate(id),
+            Some(Key::Name) => predicate(name),
+            Some(Key::Node) => any_matches(&[views.roster.name_of(me), me.to_string()]),
+            Some(Key::NodeTag) => any_matches(views.marks.tags_of_node(me)),
+            Some(Key::Tag) => {
+                if any_matches(tags) {
+                    return true;
+                }
+                // The cluster also stores tags for the VM, under each node that has hosted it.
+                // Despite its name, `pve_hosts` knows those nodes for libvirt VMs too.
+                let hosts = views.access.pve_hosts().hosts_of(me, *engine, id);
+                any_matches(&views.marks.tags_across(&hosts, *engine, id))
+            }
+            _ => false,
+        }
+    }
+
+    fn pool_labels(&self, reading: PoolReading) -> Vec<String> {
+        let access = self.membership.replica.views().borrow().access.clone();
+        let pools = access.pools_of(self.membership.me, self.guest.engine, &self.guest.id);
+        pool_labels(&access, &pools, reading)
+    }
+}

@@ -1,0 +1,319 @@
+//! The task that derives the problems of this node's VMs and containers. On a node without any it
+//! only sleeps.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_guest::vm::VmId;
+use peerage_guest::vm::health::{Outage, Outages, VmProblem, VmProblemKind};
+use peerage_guests::read_boot_id;
+use peerage_inventory::{Engine, Guest, Health, Inventory, Source, SourceStatus, State};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::conflicts::{Conflict, ConflictReport, find_conflicts, update_index};
+use super::inspector::{Inputs, Inspector};
+use super::reporter::Reporter;
+use super::starter::Starter;
+use super::status::HealthStatus;
+use crate::Vms;
+
+const OUTAGES_FILE: &str = "outages";
+
+/// The time between two passes without a change. Such a pass reads only this node's memory.
+const IDLE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The same while a start is outstanding, or a problem is in its grace period.
+const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The time in which changes are coalesced.
+const DEBOUNCE: Duration = Duration::from_millis(300);
+
+struct Monitor {
+    vms: Vms,
+    boot_id: String,
+    /// The contents of [`OUTAGES_FILE`].
+    outages: Option<Outages>,
+    inspector: Inspector,
+    starter: Starter,
+    reporter: Reporter,
+}
+
+impl Vms {
+    /// Monitors the health of this node's VMs. Never returns.
+    pub async fn run_health_monitor(self) {
+        let guests = &self.0.guests;
+        let mut changes = guests.changes();
+        let mut requests = self.0.health.requests.subscribe();
+        let mut stop_requests = guests.power.watch_stop_requests();
+        let mut frozen_vms = guests.power.watch_frozen();
+        guests.wait_for_inventory().await;
+        let mut monitor = Monitor {
+            vms: self.clone(),
+            // Without it no boot is noticed, and so no start is repeated.
+            boot_id: read_boot_id(),
+            outages: guests.cache().read_items(OUTAGES_FILE).await.pop(),
+            inspector: Inspector::new(),
+            starter: Starter::default(),
+            reporter: Reporter::default(),
+        };
+
+        loop {
+            changes.mark_unchanged();
+            let served_requests = Some(*requests.borrow_and_update());
+            let mut status = self.0.health.status.borrow().clone();
+            if status.served_requests != served_requests {
+                monitor.inspector.next_at = Instant::now();
+            }
+            let next_at = monitor.run_pass(&mut status).await;
+            self.0.health.status.send_replace(HealthStatus { served_requests, ..status });
+
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                Ok(()) = requests.changed() => {}
+                Ok(()) = frozen_vms.changed() => {}
+                Ok(()) = stop_requests.changed() => {}
+                () = sleep_until(next_at.unwrap_or_else(Instant::now)), if next_at.is_some() => {}
+            }
+            sleep(DEBOUNCE).await;
+        }
+    }
+}
+
+impl Monitor {
+    /// Updates `status`. Returns the time of the next pass, unless only a change calls for one.
+    async fn run_pass(&mut self, status: &mut HealthStatus) -> Option<Instant> {
+        let inventory = self.vms.0.guests.inventory();
+        let status_of = |engine| inventory.status(Source { engine, user: None });
+        let mut guests = list_guests(&inventory, Engine::Libvirt);
+        let mut containers = list_guests(&inventory, Engine::Incus);
+        let container_error =
+            self.check_container_engine(status_of(Engine::Incus), &containers).await;
+        status.has_unlisted_containers = container_error.is_some();
+        let has_containers = !containers.is_empty() || container_error.is_some();
+
+        // A host with only containers can lack libvirt, or the permission to use it.
+        let is_unused = |libvirt: &&SourceStatus| {
+            let is_off_limits = matches!(libvirt.health, Health::Absent | Health::Denied);
+            is_off_limits && guests.is_empty() && has_containers
+        };
+        match status_of(Engine::Libvirt).filter(|libvirt| !is_unused(libvirt)) {
+            None if !has_containers => {
+                status.problems = self.reporter.report(&self.vms, Vec::new());
+                return None;
+            }
+            // A first listing that is slow has neither guests nor an age.
+            Some(libvirt)
+                if !is_current(libvirt)
+                    || (libvirt.health == Health::Slow && guests.is_empty()) =>
+            {
+                let error = &libvirt.why;
+                status.error = Some(format!("libvirt: {error}"));
+                // A frozen QEMU can be the reason why libvirt does not answer.
+                self.update_frozen(&guests, &mut status.problems);
+                return None;
+            }
+            None | Some(_) => {}
+        }
+
+        if container_error.is_none() {
+            guests.append(&mut containers);
+        }
+
+        let mut outages = Outages::resume(self.outages.clone(), &self.boot_id, &guests);
+        self.inspect_if_due(&guests, &mut outages).await;
+        self.starter.poll_sync();
+        let ConflictReport { conflicts, unchecked } =
+            find_conflicts(&self.vms, &guests, &outages).await;
+        for conflict in &conflicts {
+            outages.supersede(&conflict.vm);
+        }
+        // The steps above can take seconds, so these requests are read just before a start.
+        for guest in self.vms.0.guests.power.take_stop_requests() {
+            if let Ok(id) = guest.key.parse() {
+                outages.acknowledge(&id);
+                self.vms.cancel_failover_start(&id);
+            }
+        }
+        self.starter.advance(&self.vms, &guests, &outages, &self.inspector, &unchecked).await;
+
+        let mut problems = Vec::new();
+        let unresponsive = self.vms.0.guests.find_unresponsive_vms().await;
+        for (id, guest) in &guests {
+            problems.extend(self.problems_of(id, guest, outages.of(id), &conflicts));
+            // A VM is paused while its QEMU is busy with a snapshot of its memory.
+            if guest.state == State::Running && unresponsive.contains(&guest.id) {
+                let message = "its QEMU does not answer".to_owned();
+                problems.push(self.new_problem(id, guest, VmProblemKind::Unresponsive, message));
+            }
+        }
+        self.update_frozen(&guests, &mut problems);
+        status.problems = self.reporter.report(&self.vms, problems);
+        status.error = self.inspector.error.clone().or(container_error);
+        status.shutdown_problem.clone_from(&self.inspector.host.shutdown_problem);
+        status.has_min_memory = self.inspector.host.vms.values().any(|vm| vm.has_min_memory);
+        let managed = self.inspector.host.vms.iter();
+        status.warnings = managed.map(|(id, vm)| (id.clone(), vm.warnings.clone())).collect();
+
+        let is_busy = outages.not_started().next().is_some() || self.reporter.is_waiting();
+        self.save(outages).await;
+        if guests.is_empty() && self.inspector.host.vms.is_empty() {
+            return None;
+        }
+        let interval = if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        Some(self.inspector.next_at.min(Instant::now() + interval))
+    }
+
+    /// Returns why the states of this node's containers are unknown, if it has any.
+    async fn check_container_engine(
+        &mut self,
+        engine: Option<&SourceStatus>,
+        containers: &BTreeMap<VmId, Guest>,
+    ) -> Option<String> {
+        let known = self.outages.clone().filter(Outages::has_containers);
+        match engine {
+            Some(engine) if engine.health == Health::Ok && is_current(engine) => {
+                if let Some(mut outages) = known.filter(|_| containers.is_empty()) {
+                    outages.forget_containers();
+                    self.save(outages).await;
+                }
+                None
+            }
+            _ if containers.is_empty() && known.is_none() => None,
+            Some(engine) if is_current(engine) && !containers.is_empty() => None,
+            Some(engine) => Some(format!("{}: {}", Engine::Incus, engine.why)),
+            None => Some("Incus or LXD does not run".to_owned()),
+        }
+    }
+
+    async fn inspect_if_due(&mut self, guests: &BTreeMap<VmId, Guest>, outages: &mut Outages) {
+        // The settings are unreadable only while the agent stops.
+        let active_paths = self.vms.settings().await.unwrap_or_default().active_paths();
+        let inspector = &mut self.inspector;
+        inspector.set_inputs(Inputs { vms: guests.keys().cloned().collect(), active_paths });
+        if Instant::now() < inspector.next_at {
+            return;
+        }
+
+        inspector.inspect(&self.vms).await;
+        if inspector.error.is_none() {
+            // Without any guest, no worker has looked for the records of containers.
+            if !guests.is_empty() {
+                outages.observe_host(&inspector.host);
+            }
+            outages.observe_guests(guests);
+            let ids = inspector.host.vms.keys();
+            let managed = ids.filter(|id| id.is_container() || guests.contains_key(*id));
+            let uuids = managed.map(VmId::to_string).collect();
+            update_index(&self.vms, uuids).await;
+        }
+        if inspector.has_problems() || outages.not_started().next().is_some() {
+            inspector.schedule_recheck();
+        }
+    }
+
+    fn problems_of(
+        &self,
+        id: &VmId,
+        guest: &Guest,
+        outage: Option<Outage>,
+        conflicts: &[Conflict],
+    ) -> Vec<VmProblem> {
+        let mut problems = Vec::new();
+        // A migration reports its own problems.
+        if guest.is_migrating() {
+            return problems;
+        }
+        let will_retry =
+            outage == Some(Outage::NotStarted) && self.starter.will_retry(id, &self.inspector);
+        let mut add = |kind: VmProblemKind, message: String| {
+            let mut problem = self.new_problem(id, guest, kind, message);
+            if kind == VmProblemKind::NotStarted && will_retry {
+                let remedy = &problem.remedy;
+                problem.remedy = format!(
+                    "the agent retries by itself once the VM's disks and networks are available; \
+                     you can also {remedy}"
+                );
+            }
+            problems.push(problem);
+        };
+
+        if guest.is_halted_by_error() {
+            add(VmProblemKind::Halted, format!("an error has halted it: {}", guest.word));
+        }
+        match outage {
+            Some(Outage::Crashed) => {
+                add(VmProblemKind::Crashed, "its QEMU has crashed or was killed".to_owned());
+            }
+            Some(Outage::NotStarted) if self.inspector.is_waiting_for_turn(id) => {}
+            Some(Outage::NotStarted) => add(VmProblemKind::NotStarted, self.explain_start(id)),
+            Some(Outage::Superseded) => {
+                let message = "it did not start at boot, and is left off because a duplicate or a \
+                    restored copy was seen";
+                add(VmProblemKind::NotStarted, message.to_owned());
+            }
+            Some(Outage::Acknowledged) | None => {}
+        }
+        for message in self.inspector.disk_faults(id) {
+            add(VmProblemKind::MissingDisk, message);
+        }
+        if let Some(why) = self.inspector.disk_error(id) {
+            add(VmProblemKind::Unknown, format!("its disks could not be checked: {why}"));
+        }
+        for conflict in conflicts.iter().filter(|conflict| conflict.vm == *id) {
+            if conflict.kind == VmProblemKind::Duplicate || !guest.state.is_off() {
+                add(conflict.kind, conflict.message.clone());
+            }
+        }
+        problems
+    }
+
+    /// Makes the freeze the only problem of a frozen VM. Its renamed disks and its duplicate follow
+    /// from the takeover, and their remedies would do harm.
+    fn update_frozen(&self, guests: &BTreeMap<VmId, Guest>, problems: &mut Vec<VmProblem>) {
+        problems.retain(|problem| problem.kind != VmProblemKind::Frozen);
+        for (id, guest) in guests {
+            if self.vms.0.guests.power.is_frozen(&guest.full_key()) {
+                problems.retain(|problem| problem.uuid != *id);
+                let message = "it is frozen, because another node has taken it over".to_owned();
+                problems.insert(0, self.new_problem(id, guest, VmProblemKind::Frozen, message));
+            }
+        }
+    }
+
+    fn new_problem(
+        &self,
+        id: &VmId,
+        guest: &Guest,
+        kind: VmProblemKind,
+        message: String,
+    ) -> VmProblem {
+        let name = guest.name.clone();
+        let remedy = kind.remedy(&format!("{}/{name}", self.vms.0.node.name()));
+        VmProblem { uuid: id.clone(), name, kind, message, remedy }
+    }
+
+    fn explain_start(&self, id: &VmId) -> String {
+        match self.inspector.obstacle(id).or_else(|| self.starter.error(id)) {
+            Some(why) => format!("it did not start at boot: {why}"),
+            None => "it did not start at boot".to_owned(),
+        }
+    }
+
+    async fn save(&mut self, outages: Outages) {
+        if self.outages.as_ref() != Some(&outages) {
+            self.vms.0.guests.cache().write_items(OUTAGES_FILE, vec![outages.clone()]).await;
+            self.outages = Some(outages);
+        }
+    }
+}
+
+/// Returns the VMs of libvirt, or the containers that peerage has created.
+fn list_guests(inventory: &Inventory, engine: Engine) -> BTreeMap<VmId, Guest> {
+    let guests = inventory.guests.iter().filter(|guest| guest.engine == engine);
+    let manageable = guests.filter(|guest| guest.is_manageable());
+    manageable.filter_map(|guest| Some((guest.id.parse().ok()?, guest.clone()))).collect()
+}
+
+fn is_current(engine: &SourceStatus) -> bool {
+    matches!(engine.health, Health::Ok | Health::Slow) && engine.known_ms.is_none()
+}

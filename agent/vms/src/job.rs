@@ -1,0 +1,255 @@
+//! The jobs that create, change, clone, remove, adopt and restore VMs.
+//!
+//! A job runs a worker, the privileged process that works on libvirt and the disks. It then waits
+//! until this node's list of guests shows the result.
+
+use futures_util::future::BoxFuture;
+use peerage_access_proto::Privilege;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_guest::vm::{
+    BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext,
+    VmDetails, VmId, VmRequest, VmResult,
+};
+use peerage_guests::{ChangeCause, PowerRequest};
+use peerage_inventory::{Action, Guest, State};
+use peerage_jobs::{Completion, JobContext, JobSpec};
+use peerage_monitor_proto::tasks::{TaskRecord, warning_line};
+use peerage_types::id::PoolId;
+
+use super::Vms;
+use super::identity::guest_key;
+use super::worker::into_vm;
+
+/// What a job does with its VM after the worker has ended. It returns the task's summary and result.
+pub type FollowUp = Box<
+    dyn FnOnce(VmDetails, JobContext) -> BoxFuture<'static, Result<(String, VmResult), ApiError>>
+        + Send,
+>;
+
+/// What a job does besides running its worker.
+#[derive(Default)]
+pub struct JobExtras {
+    /// The start of the task's output. The worker does not know these warnings.
+    pub warnings: Vec<String>,
+    /// The pool that a new VM joins.
+    pub pool: Option<PoolId>,
+    /// The job's last step.
+    pub follow_up: Option<FollowUp>,
+}
+
+pub(super) const CANCEL_EFFECT: &str =
+    "the work so far is undone; a task that is too far along for that runs to its end";
+
+impl Vms {
+    /// Starts the job for a request whose dry run has returned `plan`, and returns its task ID. The
+    /// task records none of the request's options, which can be secret.
+    pub async fn start_job(
+        &self,
+        request: VmRequest,
+        context: VmContext,
+        plan: &VmDetails,
+        user: &str,
+    ) -> String {
+        let extras = JobExtras::default();
+        self.start_job_after(|_| async { Ok(()) }, request, context, plan, user, extras).await
+    }
+
+    /// Like [`start_job`](Self::start_job), but the job first runs `preparation`.
+    pub async fn start_job_after<F: Future<Output = Result<(), ApiError>> + Send + 'static>(
+        &self,
+        preparation: impl FnOnce(JobContext) -> F,
+        request: VmRequest,
+        context: VmContext,
+        plan: &VmDetails,
+        user: &str,
+        extras: JobExtras,
+    ) -> String {
+        let (action, privilege) = match request {
+            VmRequest::Backup(ref restore) if restore.single_disk().is_some() => {
+                ("guest.restore", Privilege::GuestModify)
+            }
+            VmRequest::Relocate(.., RelocationStep::Compare) => {
+                ("guest.verify", Privilege::GuestModify)
+            }
+            VmRequest::Change(..) | VmRequest::Relocate(..) => {
+                ("guest.set", Privilege::GuestModify)
+            }
+            VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
+                ("guest.remove", Privilege::GuestModify)
+            }
+            VmRequest::Clone(..) => ("guest.clone", Privilege::GuestCreate),
+            VmRequest::Ownership(_) => ("guest.take-over", Privilege::GuestRecover),
+            VmRequest::Adopt(_) => ("guest.adopt", Privilege::GuestCreate),
+            VmRequest::UndoAdoption(_) => ("guest.release", Privilege::GuestModify),
+            VmRequest::Backup(
+                BackupRequest::Restore(_, RestoreOptions { in_place, .. })
+                | BackupRequest::RestoreFrom(_, RestoreOptions { in_place, .. }, _),
+            ) => (
+                "guest.restore",
+                if in_place { Privilege::GuestModify } else { Privilege::GuestCreate },
+            ),
+            _ => ("guest.create", Privilege::GuestCreate),
+        };
+
+        let target = format!("{}/{}:{}", context.node, plan.id.engine(), plan.name);
+        let task = TaskRecord::new(action, &target, task_subject(&plan.id)).by(user);
+        let spec = JobSpec::cancellable(task, privilege, CANCEL_EFFECT);
+        let job = self.0.guests.jobs().start(spec, |job| {
+            for warning in &extras.warnings {
+                job.report(&warning_line(warning));
+            }
+            let preparation = preparation(job.clone());
+            let work = self.clone().run_job(request, context, extras, user.to_owned(), job);
+            async move {
+                preparation.await?;
+                work.await
+            }
+        });
+        job.saved_id().await
+    }
+
+    async fn run_job(
+        self,
+        mut request: VmRequest,
+        context: VmContext,
+        JobExtras { pool, follow_up, .. }: JobExtras,
+        user: String,
+        job: JobContext,
+    ) -> Result<Completion<VmResult>, ApiError> {
+        let _cause_guard = expected_change(&request)
+            .map(|(id, cause)| self.0.guests.expect_change(guest_key(id), cause));
+        // A VM joins its pool first, so that it does so even if it cannot start.
+        let starts_later = pool.is_some() && request.take_start();
+        let mut vm = match self.run(request.clone(), context, &job).await {
+            Ok(outcome) => into_vm(outcome)?,
+            Err(error) => {
+                if let VmRequest::Backup(BackupRequest::Restore(backup, _)) = &request {
+                    self.recheck_backup(backup).await;
+                }
+                return Err(error);
+            }
+        };
+        // Only now is the UUID of a new VM known.
+        job.set_subject(task_subject(&vm.id));
+        if let Some(pool) = pool {
+            self.join_pool(&vm.id, pool).await?;
+        }
+        if let Err(error) = self.record_for_health(&request, vm.id.clone()).await {
+            job.report(&format!("the record of restored copies cannot be updated: {error}"));
+        }
+
+        if vm.hardware.min_memory.is_some_and(|minimum| minimum.0 > 0) {
+            self.0.health.request_check();
+        }
+
+        let key = guest_key(&vm.id);
+        let is_removal =
+            matches!(request, VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..));
+        self.0
+            .guests
+            .wait_for_listing(key.engine, |inventory| match inventory.guest(&key) {
+                Some(guest) => !is_removal && is_listed_as(guest, &vm),
+                None => is_removal,
+            })
+            .await;
+        // A removed VM loses its permissions, tags and history. If that fails, the background
+        // recovery of unfinished work tries again.
+        if is_removal && let Err(error) = self.end_identities(vec![key]).await {
+            job.report(&error.to_string());
+            self.request_recovery();
+        }
+
+        if starts_later {
+            self.start_new_vm(&vm.id, user).await.map_err(|why| not_started(&vm.name, &why))?;
+            vm.running = true;
+        }
+        if let Some(follow_up) = follow_up {
+            let (summary, result) = follow_up(vm, job).await?;
+            return Ok(Completion::ok(summary, result).stored());
+        }
+        let summary = describe_success(&request, &vm);
+        Ok(Completion::ok(summary, VmResult::from(vm)).stored())
+    }
+
+    /// Starts a VM that this node has just got. `by` names the user.
+    pub(super) async fn start_new_vm(&self, vm: &VmId, by: String) -> Result<(), ApiError> {
+        let guest = guest_key(vm);
+        self.0.guests.wait_until_listed(&guest).await;
+        let operation = PowerRequest::new_id();
+        let request = PowerRequest { guest, action: Action::Start, timeout: None, operation, by };
+        self.0.guests.power.perform(request).await.map(drop)
+    }
+
+    /// Updates a VM's backup record after a failed restore, which may have found `backup` damaged.
+    pub(super) async fn recheck_backup(&self, backup: &BackupRef) {
+        let list = BackupRequest::List(backup.storage.clone(), Some(backup.uuid.to_string()));
+        // Listing corrects the record as a side effect. The job reports the restore's own error.
+        let _ = self.query_backups(list).await;
+    }
+}
+
+pub(super) fn not_started(name: &str, why: &ApiError) -> ApiError {
+    let message = format!("{name} was created, but it did not start: {why}", why = why.message);
+    ApiError::new(ErrorCode::Failed, message)
+}
+
+fn expected_change(request: &VmRequest) -> Option<(&VmId, ChangeCause)> {
+    match request {
+        VmRequest::Ownership(OwnershipRequest::TakeOver(order)) => {
+            Some((&order.vm.id, ChangeCause::Recovery))
+        }
+        VmRequest::Remove(id, ..) | VmRequest::RemoveKeepingDisks(id, ..) => {
+            Some((id, ChangeCause::Removal))
+        }
+        _ => None,
+    }
+}
+
+fn describe_success(request: &VmRequest, VmDetails { id, name, .. }: &VmDetails) -> String {
+    if id.is_container() {
+        return match request {
+            VmRequest::Change(..) => format!("the container {name} was changed"),
+            VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
+                format!("the container {name} was removed")
+            }
+            VmRequest::Backup(_) => format!("the container {name} was restored"),
+            _ => format!("the container {name} was created"),
+        };
+    }
+    match request {
+        VmRequest::Relocate(.., RelocationStep::Compare) => {
+            format!("the VM {name} can follow its storage")
+        }
+        VmRequest::Change(..) | VmRequest::Relocate(..) => format!("the VM {name} was changed"),
+        VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
+            format!("the VM {name} was removed")
+        }
+        VmRequest::Ownership(_) => format!("the VM {name} was recovered"),
+        VmRequest::Adopt(_) => format!("the VM {name} was adopted"),
+        VmRequest::UndoAdoption(_) => format!("the VM {name} was given back to libvirt"),
+        VmRequest::Backup(restore) if restore.single_disk().is_some() => {
+            format!("a disk of the backup was added to the VM {name}")
+        }
+        VmRequest::Backup(_) => format!("the VM {name} was restored"),
+        _ => format!("the VM {name} was created"),
+    }
+}
+
+pub(super) fn task_subject(id: &VmId) -> String {
+    format!("guest/{}/{id}", id.engine())
+}
+
+/// Returns whether the listed `guest` shows the name, state, autostart and MAC addresses of `vm`.
+pub(super) fn is_listed_as(guest: &Guest, vm: &VmDetails) -> bool {
+    let macs = vm.nets.iter().map(|nic| nic.mac.clone()).collect();
+    // The list of guests limits the size of each entry, so apply those limits before comparing.
+    let expected_macs = Guest { macs, ..guest.clone() }.bounded().macs;
+    let is_running = !guest.state.is_off();
+    let starts_at_boot = guest.manager.is_some();
+    let expected_name = Guest { name: vm.name.clone(), ..guest.clone() }.bounded().name;
+    guest.state != State::Starting
+        && guest.name == expected_name
+        && is_running == vm.running
+        && starts_at_boot == (vm.onboot && vm.failover.is_none())
+        && guest.macs == expected_macs
+}

@@ -1,0 +1,79 @@
+//! The agent's side of the VMs and images on this node.
+//!
+//! The helper's workers own all state. This service gives them the settings, runs them as jobs, and
+//! has their unfinished work recovered. The API handlers authorize the requests.
+
+mod backups;
+mod dns_servers;
+mod failover;
+mod health;
+mod identity;
+mod image_privacy;
+pub mod images;
+mod import;
+mod import_reservations;
+mod job;
+mod migration;
+mod migration_options;
+mod owner_checks;
+mod pending;
+mod record_keys;
+mod recovery;
+mod settings;
+mod snapshots;
+mod worker;
+
+use std::sync::Arc;
+
+use peerage_apply::Programs;
+use peerage_guests::Guests;
+use peerage_monitor::resources::Resources;
+use peerage_node::node::Node;
+
+pub use self::dns_servers::DefaultDns;
+pub use self::health::HealthStatus;
+pub use self::import::{ImportJob, Inheritance};
+pub use self::job::{FollowUp, JobExtras};
+pub use self::migration::{Delivery, MigrationOrder, Search};
+pub use self::migration_options::MigrationOptions;
+pub use self::settings::{VmNetwork, VmSettings};
+pub use self::worker::{unexpected_outcome, vm_error};
+
+/// A handle to the service. Clones share their state.
+#[derive(Clone)]
+pub struct Vms(Arc<Shared>);
+
+struct Shared {
+    node: Arc<Node>,
+    programs: Programs,
+    guests: Guests,
+    resources: Resources,
+    failover: failover::FailoverState,
+    health: health::HealthState,
+    query_limits: worker::QueryLimits,
+    recovery: recovery::RecoveryState,
+    migrations: migration::Tracker,
+}
+
+impl Vms {
+    /// Creates the service. Nothing is recovered without [`run_recovery`](Self::run_recovery).
+    pub fn new(node: Arc<Node>, programs: Programs, guests: Guests, resources: Resources) -> Self {
+        let shared = Arc::new(Shared {
+            node,
+            programs,
+            guests,
+            resources,
+            failover: failover::FailoverState::default(),
+            health: health::HealthState::default(),
+            query_limits: worker::QueryLimits::default(),
+            recovery: recovery::RecoveryState::default(),
+            migrations: migration::Tracker::default(),
+        });
+        shared.guests.drains.set_migrator(Box::new(migration::WeakVms(Arc::downgrade(&shared))));
+        shared
+            .guests
+            .power
+            .set_pending_check(Box::new(migration::WeakVms(Arc::downgrade(&shared))));
+        Self(shared)
+    }
+}

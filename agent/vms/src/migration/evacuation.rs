@@ -1,0 +1,114 @@
+//! Migrates guests for a drain, and brings them back for a resume.
+//!
+//! A *drain* empties this node of running guests before maintenance, and a *resume* ends the
+//! maintenance. Their code calls this module through the [`Migrator`] trait.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use peerage_api::migration::explain_no_target;
+use peerage_guests::{Departure, Migrator, StopCheck};
+use peerage_inventory::{Guest, GuestKey};
+use peerage_mesh::BulkRoute;
+use peerage_types::id::NodeId;
+use tokio::time::timeout;
+
+use super::candidates::Search;
+use super::outgoing::MigrationOrder;
+use super::protocol::{Control, Request, Returned, read};
+use crate::{Shared, Vms};
+
+/// Interval at which a migration checks whether its drain has been stopped.
+const STOP_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The drains' handle to the VM service. It is weak because the service also holds the drains.
+pub(crate) struct WeakVms(pub(crate) Weak<Shared>);
+
+impl WeakVms {
+    fn upgrade(&self) -> Result<Vms, String> {
+        self.0.upgrade().map(Vms).ok_or_else(|| "the agent is shutting down".to_owned())
+    }
+
+    async fn build_order(&self, guest: &Guest, target: NodeId) -> Result<MigrationOrder, String> {
+        let settings = self.upgrade()?.settings().await.map_err(|error| error.message)?;
+        let bwlimit = settings.migration.bwlimit;
+        Ok(MigrationOrder {
+            guest: guest.clone(),
+            target,
+            storage: None,
+            bwlimit,
+            device_nodes: Arc::default(),
+        })
+    }
+}
+
+#[async_trait]
+impl Migrator for WeakVms {
+    fn is_migrating(&self) -> bool {
+        self.upgrade().is_ok_and(|vms| vms.0.migrations.is_migrating())
+    }
+
+    /// Returns the best target that has not `failed` before. `assigned` has the bytes of memory
+    /// that the drain has already assigned to each node.
+    async fn choose_target(
+        &self,
+        guest: &Guest,
+        assigned: &BTreeMap<NodeId, u64>,
+        failed: &[NodeId],
+    ) -> Result<NodeId, Departure> {
+        let vms = self.upgrade().map_err(Departure::Failed)?;
+        // The order's target is a placeholder, which the search replaces with each candidate.
+        let order = self.build_order(guest, vms.0.node.id()).await.map_err(Departure::Failed)?;
+        let candidates = vms
+            .check_candidates(&order, |node| !failed.contains(node), assigned, Search::First)
+            .await;
+
+        let passed = candidates.iter().find(|candidate| candidate.checks.failure().is_none());
+        if let Some(candidate) = passed
+            && let Ok(target) = candidate.id.parse::<NodeId>()
+        {
+            return Ok(target);
+        }
+
+        let why = explain_no_target(&candidates);
+        // After `Failed`, the drain leaves the guest running. After `Impossible`, it stops it.
+        let may_pass_later = candidates.first().is_some_and(|best| best.checks.may_pass_later());
+        if may_pass_later { Err(Departure::Failed(why)) } else { Err(Departure::Impossible(why)) }
+    }
+
+    async fn migrate(
+        &self,
+        guest: &Guest,
+        target: NodeId,
+        by: &str,
+        is_stopped: StopCheck<'_>,
+    ) -> Result<(), String> {
+        let vms = self.upgrade()?;
+        let order = self.build_order(guest, target).await?;
+        let job = vms.start_migration(order, by);
+        // Each timeout means that the job is still running.
+        while timeout(STOP_INTERVAL, job.clone().wait()).await.is_err() {
+            if is_stopped() {
+                vms.cancel_job(&job, by).await;
+                break;
+            }
+        }
+        job.wait().await.map(drop).map_err(|error| error.message)
+    }
+
+    /// Asks `host` to migrate a guest back to this node, and waits for the result.
+    async fn fetch(&self, guest: &GuestKey, host: NodeId, by: &str) -> Result<(), String> {
+        let membership = self.upgrade()?.0.node.membership().ok_or("this node is standalone")?;
+        let request = Request::Return { guest: guest.clone(), by: by.to_owned() };
+        let name = membership.roster().name_of(&host);
+        let mut control = Control::open(&membership, host, BulkRoute::Direct, &request)
+            .await
+            .map_err(|error| error.message)?;
+        match read::<Returned>(&mut control.recv).await {
+            Some(result) => result.map_err(|error| error.message),
+            None => Err(format!("the connection with {name} was lost")),
+        }
+    }
+}

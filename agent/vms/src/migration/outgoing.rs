@@ -1,0 +1,271 @@
+//! Checks and runs the migration of one of this node's guests.
+//!
+//! peerage itself sends a libvirt VM or a container that it has created, in `sender`. Proxmox VE and
+//! Incus, the other *engines* that can migrate, move their other guests themselves. A check takes the
+//! same path as a migration, as a dry run. So both return a list of checks, and a failed migration
+//! is a failed check.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_access_proto::Privilege;
+use peerage_api::migration::{CheckKind, MigrationChecks, MigrationResult};
+use peerage_api::{ApiError, ErrorCode, HumanDuration};
+use peerage_guest::vm::{ByteSize, CheckResult, MigrationCheck, VmId};
+use peerage_guest::{EngineMigration, GuestError};
+use peerage_inventory::{Engine, Guest, GuestKey};
+use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
+use peerage_monitor_proto::tasks::{TaskRecord, warning_line};
+use peerage_types::id::NodeId;
+use tokio::time::{Instant, timeout};
+
+use super::tracker::check_not_drained;
+use crate::Vms;
+
+const CANCEL_EFFECT: &str = "the VM stays on its node, unless that has already released it";
+const NO_LOCAL_MOVE: &str = "the VM is already on that node: move its disks with `peerage guest set \
+    NAME --move-disk DISK=STORAGE`";
+const CANCEL_REMEDY: &str = "its engine runs the migration: cancel it there";
+
+/// Timeout for the checks of one node.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// A migration that has been authorized.
+#[derive(Debug, Clone)]
+pub struct MigrationOrder {
+    /// A guest of this node.
+    pub guest: Guest,
+    /// The node to move it to.
+    pub target: NodeId,
+    /// The storage for its disks.
+    pub storage: Option<String>,
+    /// The bandwidth limit, in KiB/s.
+    pub bwlimit: Option<u64>,
+    /// The nodes whose PCI and USB devices the user may give to the guest.
+    pub device_nodes: Arc<BTreeSet<NodeId>>,
+}
+
+/// The statistics that the migration of a libvirt VM fills in while it runs.
+#[derive(Default)]
+pub(super) struct Measurements {
+    pub(super) downtime_ms: Option<u64>,
+    pub(super) bytes: u64,
+}
+
+impl Vms {
+    /// Makes the checks of a migration, and changes nothing.
+    pub async fn check_migration(&self, order: &MigrationOrder) -> MigrationChecks {
+        let mut measured = Measurements::default();
+        let dry_run = Box::pin(self.check_or_migrate(order, None, &mut measured));
+        match timeout(CHECK_TIMEOUT, dry_run).await {
+            Ok(checks) => checks,
+            Err(_) => {
+                let limit = HumanDuration(CHECK_TIMEOUT);
+                let message = format!(
+                    "libvirt or a storage on one of the nodes has not answered within {limit}"
+                );
+                CheckKind::State.unknown(message).into()
+            }
+        }
+    }
+
+    /// Starts the job, which makes the checks again.
+    pub fn start_migration(&self, order: MigrationOrder, by: &str) -> JobWaiter<MigrationResult> {
+        let key = order.guest.full_key();
+        let subject = format!("guest/{}/{}", key.engine, key.key);
+        let name = self.qualified_name(&key, &order.guest.name);
+        let task = TaskRecord::new("guest.migrate", &name, subject).by(by);
+        let spec = if order.guest.is_manageable() {
+            JobSpec::cancellable(task, Privilege::GuestMigrate, CANCEL_EFFECT)
+        } else {
+            JobSpec::uncancellable(task, Privilege::GuestMigrate, CANCEL_REMEDY)
+        };
+        self.0.guests.jobs().start(spec, |job| self.clone().run_migration(order, job))
+    }
+
+    pub(super) async fn cancel_job(&self, waiter: &JobWaiter<MigrationResult>, by: &str) {
+        if let Some(job) = self.0.guests.jobs().running(&waiter.saved_id().await) {
+            // This fails only if the job has just ended, or if the guest's engine runs the
+            // migration. There is nothing to cancel here in either case.
+            let _ = job.cancel(by);
+        }
+    }
+
+    pub(super) fn qualified_name(&self, guest: &GuestKey, name: &str) -> String {
+        format!("{}/{}:{name}", self.0.node.name(), guest.engine)
+    }
+
+    async fn run_migration(
+        self,
+        order: MigrationOrder,
+        job: JobContext,
+    ) -> Result<Completion<MigrationResult>, ApiError> {
+        let start = Instant::now();
+        let mut measured = Measurements::default();
+        let key = order.guest.full_key();
+        let node = match self.0.node.membership() {
+            Some(membership) => membership.roster().name_of(&order.target),
+            None => String::new(),
+        };
+        let name = order.guest.name.clone();
+
+        job.report(&format!("migrating {name} to {node}"));
+        let checks = Box::pin(self.check_or_migrate(&order, Some(&job), &mut measured)).await;
+        if let Some(why) = checks.failure() {
+            return Err(ApiError::new(ErrorCode::Failed, why));
+        }
+        let Measurements { downtime_ms, bytes } = measured;
+        let elapsed = start.elapsed();
+
+        if !self.wait_until_listed(&order).await {
+            let state = order.guest.state;
+            let warning = format!(
+                "{node} does not list {name} as {state} yet: check it with \
+                 `peerage guest list --on {node}`"
+            );
+            job.report(&warning_line(&warning));
+        }
+        if bytes > 0 {
+            report_transfer(&job, bytes, elapsed);
+        }
+
+        let summary = match downtime_ms {
+            Some(downtime) => {
+                format!("{name} was migrated to {node}, with a downtime of {downtime} ms")
+            }
+            None => format!("{name} was migrated to {node}"),
+        };
+        let GuestKey { engine, key } = key;
+        let node_id = order.target.to_string();
+        let elapsed_ms = elapsed.as_millis() as u64;
+        let result =
+            MigrationResult { node, node_id, engine, key, name, downtime_ms, bytes, elapsed_ms };
+        Ok(Completion::ok(summary, result).stored())
+    }
+
+    /// Waits until a migrated guest has left this node's list of guests and appears in the
+    /// target's, where the user's next command looks for it. Returns whether it has appeared in
+    /// time.
+    pub(super) async fn wait_until_listed(&self, order: &MigrationOrder) -> bool {
+        let MigrationOrder { guest, target, .. } = order;
+        let guests = &self.0.guests;
+        let key = guest.full_key();
+        let has_arrived = |listed: &Guest| listed.state == guest.state && !listed.is_migrating();
+        let departure =
+            guests.wait_for_listing(key.engine, |inventory| inventory.guest(&key).is_none());
+        let arrival = guests.wait_for_remote_listing(*target, |inventory| {
+            inventory.guest(&key).is_some_and(has_arrived)
+        });
+        let ((), is_listed) = tokio::join!(departure, arrival);
+        is_listed
+    }
+
+    /// Migrates a guest for `job`. Without a job, it is a dry run that only makes the checks.
+    /// Any failure is returned as a failed check.
+    pub(super) async fn check_or_migrate(
+        &self,
+        order: &MigrationOrder,
+        job: Option<&JobContext>,
+        measured: &mut Measurements,
+    ) -> MigrationChecks {
+        let Some(membership) = self.0.node.membership() else {
+            return CheckKind::State.failed("this node is standalone").into();
+        };
+        let guest = &order.guest;
+        let target_name = membership.roster().name_of(&order.target);
+        if let Err(why) = check_not_drained(&membership, &order.target) {
+            return CheckKind::State.failed(why).into();
+        }
+
+        let result = if order.target == membership.me {
+            Err(same_node_check(order, &target_name))
+        } else if guest.is_manageable()
+            && let Ok(vm) = guest.id.parse::<VmId>()
+        {
+            self.send_vm(&membership, order, &vm, job, measured).await
+        } else if matches!(guest.engine, Engine::Pve | Engine::Incus) {
+            self.check_or_migrate_in_engine(order, &target_name, job).await
+        } else {
+            let engine = guest.engine;
+            Err(CheckKind::State
+                .failed(format!("{engine} guests cannot be migrated"))
+                .for_any_target())
+        };
+
+        let mut checks = result.unwrap_or_else(MigrationChecks::from);
+        if membership.marks().maintenance(&order.target).is_some() {
+            let message = format!("{name} is in maintenance", name = target_name);
+            checks.checks.push(CheckKind::State.warning(message));
+        }
+        checks
+    }
+
+    /// Has Proxmox VE or Incus make its checks. With a job, reports their warnings and migrates.
+    async fn check_or_migrate_in_engine(
+        &self,
+        order: &MigrationOrder,
+        target: &str,
+        job: Option<&JobContext>,
+    ) -> Result<MigrationChecks, MigrationCheck> {
+        let checks = self.delegate_to_engine(order, target, None).await?;
+        let Some(job) = job else { return Ok(checks) };
+        if checks.failure().is_some() {
+            return Ok(checks);
+        }
+
+        for check in &checks.checks {
+            if check.result == CheckResult::Warning {
+                job.report(&warning_line(&check.message));
+            }
+        }
+        self.delegate_to_engine(order, target, Some(job)).await
+    }
+
+    /// Has Proxmox VE or Incus run the migration of its guest for `job`, which gets the engine's
+    /// log. Without a job, it is a dry run.
+    async fn delegate_to_engine(
+        &self,
+        order: &MigrationOrder,
+        target: &str,
+        job: Option<&JobContext>,
+    ) -> Result<MigrationChecks, MigrationCheck> {
+        let MigrationOrder { guest, storage, bwlimit, .. } = order.clone();
+        let is_running = !guest.state.is_off();
+        let target = target.to_owned();
+        let migration = EngineMigration {
+            guest: (&guest).into(),
+            target,
+            storage,
+            bwlimit,
+            is_running,
+            is_dry_run: job.is_none(),
+        };
+        let report = |line: &str| {
+            if let Some(job) = job {
+                job.report(line);
+            }
+        };
+        self.0.guests.migrate_in_engine(migration, &report).await.map_err(|why| match why {
+            GuestError::NotAllowed(_) => CheckKind::Permission
+                .failed(format!("{}: {why}", self.0.node.name()))
+                .for_any_target(),
+            _ => CheckKind::State.unknown(why),
+        })
+    }
+}
+
+fn report_transfer(job: &JobContext, bytes: u64, elapsed: Duration) {
+    let sent = ByteSize(bytes);
+    let rate = ByteSize((bytes as f64 / elapsed.as_secs_f64()) as u64);
+    job.report(&format!("sent {sent} in {:.1} s, at {rate}/s on average", elapsed.as_secs_f64()));
+}
+
+/// Returns the failed check for an order whose target, the node `name`, already has the guest.
+fn same_node_check(order: &MigrationOrder, name: &str) -> MigrationCheck {
+    if order.guest.is_manageable() && order.storage.is_some() {
+        CheckKind::State.failed(NO_LOCAL_MOVE)
+    } else {
+        CheckKind::State.failed(format!("the guest is already on {name}"))
+    }
+}

@@ -1,0 +1,148 @@
+//! Restores a backup that is on another node's storage, over the connection of a migration.
+//!
+//! The restoring node has the job, dials, and opens the data streams. In the [`Session`] it
+//! therefore has the role of a migration's source, although the data flows towards it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_api::{ApiError, ErrorCode, HumanDuration};
+use peerage_guest::vm::{
+    BackupRef, BackupRequest, VmBackup, VmContext, VmError, VmErrorKind, VmOutcome, VmRequest,
+};
+use peerage_jobs::JobContext;
+use peerage_node::membership::Membership;
+use peerage_types::id::NodeId;
+use tokio::time::timeout;
+
+use super::protocol::{Control, Frame, Request, read};
+use super::proxy::Meter;
+use super::sender::connect;
+use super::session::{PeerEnd, Role, Session, SessionEnd};
+use crate::{Vms, unexpected_outcome};
+
+/// How long another node may take to list a VM's backups.
+const FIND_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Vms {
+    /// Returns a backup on a storage of this node, if it exists.
+    ///
+    /// # Errors
+    /// The storage cannot be read.
+    pub async fn find_local_backup(&self, id: &BackupRef) -> Result<Option<VmBackup>, ApiError> {
+        let list = BackupRequest::List(id.storage.clone(), Some(id.uuid.to_string()));
+        let report = self.query_backups(list).await?;
+        Ok(report.backups.into_iter().find(|backup| backup.id == *id))
+    }
+
+    /// Returns a backup on a storage of `peer`, if it exists.
+    ///
+    /// # Errors
+    /// The peer cannot be reached, or cannot read the storage.
+    pub async fn find_remote_backup(
+        &self,
+        peer: NodeId,
+        id: &BackupRef,
+    ) -> Result<Option<VmBackup>, ApiError> {
+        let membership = self.0.node.membership().ok_or_else(unexpected_outcome)?;
+        let name = membership.roster().name_of(&peer);
+        let mut control = self.dial(&membership, peer, &Request::FindBackup(id.clone())).await?;
+        let response = read::<Result<Option<VmBackup>, ApiError>>(&mut control.recv);
+        match timeout(FIND_TIMEOUT, response).await {
+            Ok(Some(Ok(backup))) => Ok(backup.filter(|backup| backup.id == *id)),
+            Ok(Some(Err(why))) => Err(ApiError::new(why.code, cannot_send(&name, &why.message))),
+            _ => Err(ApiError::new(ErrorCode::NodeUnreachable, connection_lost(&name))),
+        }
+    }
+
+    /// Runs the worker for a [`BackupRequest::RestoreFrom`], and returns its result. Fails if it
+    /// cannot be started. A dry run has no job.
+    pub(crate) async fn restore_from_peer(
+        &self,
+        request: VmRequest,
+        context: VmContext,
+        job: Option<&JobContext>,
+    ) -> Result<Result<VmOutcome, VmError>, ApiError> {
+        let VmRequest::Backup(BackupRequest::RestoreFrom(id, _, peer)) = &request else {
+            return Err(unexpected_outcome());
+        };
+        let peer: NodeId = peer.parse().map_err(|_| unexpected_outcome())?;
+        let membership = self.0.node.membership().ok_or_else(unexpected_outcome)?;
+        let name = membership.roster().name_of(&peer);
+
+        let send = Request::SendBackup { id: id.clone(), is_dry_run: context.is_dry_run };
+        let control = self.dial(&membership, peer, &send).await?;
+        let worker = self.start_worker(request, context).await?;
+        if let Some(job) = job {
+            job.report(&format!("reading the backup from {name}"));
+        }
+        let meter = Arc::new(Meter::unlimited());
+        let session =
+            Session { membership: &membership, control, meter, role: Role::Source { job } };
+        let SessionEnd { result, peer: peer_end } = session.run(worker, drop).await;
+        Ok(result.map_err(|error| explain_failure(error, peer_end, &name)))
+    }
+
+    /// Sends a backup to the peer of `control`, within the bandwidth limit of migrations.
+    pub(super) async fn send_backup(
+        &self,
+        membership: &Membership,
+        control: Control,
+        id: BackupRef,
+        is_dry_run: bool,
+    ) {
+        // The settings are unavailable only while the agent stops.
+        let Ok(settings) = self.settings().await else { return };
+        let mut context = settings.context_with(|storage| storage == id.storage);
+        context.is_dry_run = is_dry_run;
+        let request = VmRequest::Backup(BackupRequest::Send(id.clone()));
+        let worker = match self.0.guests.helper().start_vm_worker(request, context).await {
+            Ok(worker) => worker,
+            Err(error) => return control.finish(&Frame::Ended(Some(error))).await,
+        };
+
+        let meter = Arc::new(Meter::new(settings.migration.bwlimit));
+        let session = Session { membership, control, meter, role: Role::Target };
+        if session.run(worker, drop).await.result.is_err() && !is_dry_run {
+            self.recheck_backup(&id).await;
+        }
+    }
+
+    async fn dial(
+        &self,
+        membership: &Membership,
+        peer: NodeId,
+        request: &Request,
+    ) -> Result<Control, ApiError> {
+        let network = self.settings().await?.migration.network;
+        connect(membership, peer, network, request)
+            .await
+            .map_err(|check| ApiError::new(ErrorCode::NodeUnreachable, check.message))
+    }
+}
+
+/// Adds what has happened to the sender, whose end the worker sees only as a cancellation or as a
+/// broken copy.
+fn explain_failure(error: VmError, peer_end: PeerEnd, name: &str) -> VmError {
+    let cause = match peer_end {
+        PeerEnd::Regular => return error,
+        PeerEnd::Failed(why) => why.kind.error(cannot_send(name, &why.message)),
+        PeerEnd::Disconnected => VmErrorKind::Failed.error(connection_lost(name)),
+        PeerEnd::Stalled(limit) => VmErrorKind::Failed.error(format_args!(
+            "nothing was copied from {name} for {}: check the storages of both nodes",
+            HumanDuration(limit)
+        )),
+    };
+    if error.kind == VmErrorKind::Cancelled {
+        return cause;
+    }
+    VmError { message: format!("{error}; {cause}"), ..error }
+}
+
+fn cannot_send(name: &str, why: &str) -> String {
+    format!("{name} cannot send the backup: {why}")
+}
+
+fn connection_lost(name: &str) -> String {
+    format!("the connection with {name} was lost")
+}

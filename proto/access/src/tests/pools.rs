@@ -1,0 +1,256 @@
+//! Which guests the rules on a pool reach, also after partitions and changes of nodes.
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Edit, Path};
+use peerage_inventory::{Engine, Guest, GuestKey, Kind, State, vm_index};
+use peerage_types::id::{NodeId, PoolId, TokenId};
+
+use super::{
+    ALICE, NOW_MS, Side, audit_stamp, partition_side, partition_side_with_founder, policy_of,
+    user_caller,
+};
+use crate::succession::replacement_edits;
+use crate::{
+    Access, ApiToken, AuditStamp, AuthMethod, BuiltInRole, Caller, Decision, Grant, Grantee, Pool,
+    Privilege, Resource, Scope, Subject, Token, User, decide, reused_vmid_edits,
+};
+
+const DEV: PoolId = PoolId([0xd1; 16]);
+const PROD: PoolId = PoolId([0xd2; 16]);
+const UUID: &str = "00000000-0000-4000-8000-000000000001";
+
+fn vm() -> GuestKey {
+    GuestKey { engine: Engine::Libvirt, key: UUID.to_owned() }
+}
+
+impl Side {
+    fn write_all(&mut self, edits: impl IntoIterator<Item = (Path, Edit)>) {
+        for (path, edit) in edits {
+            self.write_edit(path, edit);
+        }
+    }
+
+    fn move_vm(&mut self, node: NodeId, pool: Option<PoolId>) {
+        self.write_all(Access::of(&self.replica).move_guest_edits(node, &vm(), pool));
+    }
+
+    fn link_hosts(&mut self, from: NodeId, to: NodeId) {
+        self.write_all(Access::of(&self.replica).pve_hosts().vms().edit(UUID, from, to));
+    }
+
+    fn add_rule(&mut self, role: BuiltInRole, path: &str, forbid: bool) {
+        let grant = Grant::new(Grantee::User(ALICE), role.reference(), self.resource_path(path));
+        self.add_grant(&Grant { forbid, ..grant });
+    }
+
+    fn caller_may(&self, caller: &Caller, privilege: Privilege, node: NodeId) -> bool {
+        let vm = Resource::Guest { node: &node.to_string(), engine: "libvirt", key: UUID };
+        decide(&policy_of(self), caller, privilege.on(vm)).allows()
+    }
+
+    fn alice_may(&self, privilege: Privilege, node: NodeId) -> bool {
+        self.caller_may(&user_caller(ALICE), privilege, node)
+    }
+}
+
+/// Returns a cluster with alice, the pools `dev` and `prod`, and three nodes.
+fn cluster() -> (Side, [NodeId; 3]) {
+    let mut side = partition_side(1);
+    let nodes = [1, 2, 3].map(|seed| side.add_member(seed, &format!("pve-{seed}")));
+    side.add_user(ALICE, "alice");
+    for (id, name) in [(DEV, "dev"), (PROD, "prod")] {
+        side.write_all([Pool::create_edit(id, name, None, &audit_stamp())]);
+    }
+    (side, nodes)
+}
+
+/// Returns the other side of a partition, which starts with all that `side` has.
+fn split_from(side: &mut Side) -> Side {
+    let mut other = partition_side(2);
+    side.sync_with(&mut other);
+    other
+}
+
+#[test]
+fn grant_reaches_a_member_on_its_hosts_only_and_survives_a_rename() {
+    let (mut side, [first, second, unrelated]) = cluster();
+    side.add_rule(BuiltInRole::VmUser, "/pools/DEV", false);
+    assert!(!side.alice_may(Privilege::GuestAudit, first));
+
+    side.move_vm(first, Some(DEV));
+    side.link_hosts(first, second);
+    let dev = Access::of(&side.replica).pools().get(&DEV).unwrap().clone();
+    side.write_all(dev.update_edit(Some("staging"), None));
+    assert!(side.alice_may(Privilege::GuestConsole, first));
+    assert!(side.alice_may(Privilege::GuestConsole, second));
+    assert!(!side.alice_may(Privilege::GuestModify, second));
+    assert!(!side.alice_may(Privilege::GuestAudit, unrelated));
+
+    side.move_vm(second, Some(PROD));
+    assert!(!side.alice_may(Privilege::GuestAudit, first));
+    side.add_rule(BuiltInRole::VmUser, "/pools", false);
+    assert!(side.alice_may(Privilege::GuestAudit, first));
+    side.move_vm(second, None);
+    assert!(!side.alice_may(Privilege::GuestAudit, first));
+}
+
+#[test]
+fn concurrent_moves_keep_all_deny_rules_and_no_grant() {
+    for other_pool in [Some(PROD), None] {
+        let (mut side, [first, second, _]) = cluster();
+        let old = PoolId([0xd3; 16]);
+        side.write_all([Pool::create_edit(old, "old", None, &audit_stamp())]);
+        side.move_vm(first, Some(old));
+        side.link_hosts(first, second);
+        side.add_rule(BuiltInRole::VmAdministrator, "/pools", false);
+        side.add_rule(BuiltInRole::VmUser, "/nodes", false);
+        let mut other = split_from(&mut side);
+
+        side.move_vm(first, Some(DEV));
+        other.move_vm(second, other_pool);
+        side.sync_with(&mut other);
+        for side in [&side, &other] {
+            assert!(side.alice_may(Privilege::GuestPower, second));
+            assert!(!side.alice_may(Privilege::GuestModify, second), "{other_pool:?}");
+        }
+
+        side.move_vm(second, Some(DEV));
+        side.sync_with(&mut other);
+        assert!(other.alice_may(Privilege::GuestModify, second));
+    }
+
+    for denied in ["/pools/dev", "/pools/prod"] {
+        let (mut side, [first, ..]) = cluster();
+        side.add_rule(BuiltInRole::VmUser, "/", false);
+        side.add_rule(BuiltInRole::VmUser, denied, true);
+        let mut other = split_from(&mut side);
+        side.move_vm(first, Some(DEV));
+        other.move_vm(first, Some(PROD));
+        side.sync_with(&mut other);
+        assert!(!side.alice_may(Privilege::GuestAudit, first), "{denied}");
+    }
+}
+
+#[test]
+fn pool_removed_in_a_partition_keeps_a_concurrent_deny_rule_but_no_grant() {
+    let (mut side, [first, ..]) = cluster();
+    side.move_vm(first, Some(DEV));
+    let mut other = split_from(&mut side);
+    let dev = Access::of(&side.replica).pools().get(&DEV).unwrap().clone();
+    side.write_all([dev.remove_edit(&audit_stamp())]);
+    side.write_all([Pool::create_edit(PoolId([9; 16]), "dev", None, &audit_stamp())]);
+    other.add_rule(BuiltInRole::VmAdministrator, "/pools/dev", false);
+    side.sync_with(&mut other);
+    assert!(!side.alice_may(Privilege::GuestAudit, first));
+
+    let place = Access::of(&side.replica).grants().next().unwrap().place.clone();
+    let deny = Grant::new(Grantee::User(ALICE), BuiltInRole::VmUser.reference(), place);
+    side.add_rule(BuiltInRole::VmUser, "/", false);
+    assert!(side.alice_may(Privilege::GuestAudit, first));
+    side.add_grant(&Grant { forbid: true, ..deny });
+    assert!(!side.alice_may(Privilege::GuestAudit, first));
+}
+
+#[test]
+fn removed_vm_loses_the_grants_of_its_pool_and_stays_hidden_by_its_deny_rules() {
+    let (mut side, [first, ..]) = cluster();
+    side.add_rule(BuiltInRole::VmUser, "/pools/dev", false);
+    side.move_vm(first, Some(DEV));
+    side.write_all(Access::of(&side.replica).removed_guest_edits(first, &vm()));
+    assert!(!side.alice_may(Privilege::GuestAudit, first));
+    assert_eq!(Access::of(&side.replica).pools().entries().count(), 0);
+
+    side.add_rule(BuiltInRole::VmUser, "/", false);
+    side.add_rule(BuiltInRole::VmUser, "/pools/prod", true);
+    side.move_vm(first, Some(PROD));
+    side.write_all(Access::of(&side.replica).removed_guest_edits(first, &vm()));
+    assert!(!side.alice_may(Privilege::GuestAudit, first));
+    assert!(Access::of(&side.replica).removed_guest_edits(first, &vm()).is_empty());
+}
+
+#[test]
+fn scope_on_a_pool_limits_a_token_and_counts_as_a_rule_in_a_move() {
+    let (mut side, [first, ..]) = cluster();
+    side.add_rule(BuiltInRole::Administrator, "/", false);
+    let token = ApiToken::new(TokenId([7; 16]), [0; 24]);
+    let scopes = [Scope::Role(BuiltInRole::VmUser.reference(), side.resource_path("/pools/dev"))];
+    let edit = Token::create_edit("ci", ALICE, &token, &scopes, None, &audit_stamp());
+    side.write_edit(Subject::Token(token.id).path(), edit);
+    let by = AuthMethod::Token(token.id);
+    let caller = Caller::User(User { id: ALICE, name: "alice".into(), by });
+
+    let access = Access::of(&side.replica);
+    let before = access.pools_of(first, Engine::Libvirt, UUID);
+    assert!(access.pool_change(&before, Some(DEV), NOW_MS).changes_rules_of_guest);
+    assert!(!access.pool_change(&before, Some(PROD), NOW_MS).changes_rules_of_guest);
+
+    assert!(!side.caller_may(&caller, Privilege::GuestPower, first));
+    side.move_vm(first, Some(DEV));
+    assert!(side.caller_may(&caller, Privilege::GuestPower, first));
+    assert!(!side.caller_may(&caller, Privilege::GuestModify, first));
+}
+
+#[test]
+fn pool_follows_a_replaced_node_and_a_restored_cluster() {
+    let (mut side, [old, new, third]) = cluster();
+    side.add_rule(BuiltInRole::VmUser, "/pools/dev", false);
+    side.move_vm(old, Some(DEV));
+    side.write_all(vm_index::listing_edits(&side.replica, old, &[UUID.into()].into(), |_| true));
+    side.write_all(replacement_edits(&side.replica, &Access::of(&side.replica), old, new));
+    assert!(side.alice_may(Privilege::GuestPower, new));
+    assert!(!side.alice_may(Privilege::GuestPower, third));
+
+    let mut restored = partition_side_with_founder(8, 8);
+    let successor = restored.add_member(8, "pve-8");
+    let replacement_of = |node: &NodeId| (*node == new).then_some(successor);
+    let roster = Roster::of(&side.replica);
+    let plan = Access::of(&side.replica).plan_restore(&roster, replacement_of, &audit_stamp());
+    assert_eq!(plan.left_out, [""; 0]);
+    restored.write_all(plan.edits);
+    assert!(restored.alice_may(Privilege::GuestPower, successor));
+
+    // The entries under both nodes change together, or the VM would end up in two pools.
+    side.move_vm(new, Some(PROD));
+    assert_eq!(Access::of(&side.replica).pools_of(old, Engine::Libvirt, UUID).sure, Some(PROD));
+}
+
+#[test]
+fn new_guest_with_a_reused_vmid_is_not_in_the_pool() {
+    let (mut side, [node, ..]) = cluster();
+    let stamp = AuditStamp { by: node, ..audit_stamp() };
+    let guest = |machine| Guest {
+        machine: Some(machine),
+        ..Guest::new(Engine::Pve, "100", "web", Kind::Vm, State::Running, "running")
+    };
+    side.write_all(Access::of(&side.replica).move_guest_edits(
+        node,
+        &guest(1).full_key(),
+        Some(DEV),
+    ));
+    for (machine, expected) in [(1, Some(DEV)), (1, Some(DEV)), (2, None)] {
+        let access = Access::of(&side.replica);
+        side.write_all(reused_vmid_edits(&side.replica, &access, &[guest(machine)], &stamp));
+        assert_eq!(Access::of(&side.replica).pools_of(node, Engine::Pve, "100").sure, expected);
+    }
+}
+
+#[test]
+fn hint_for_a_team_never_covers_other_guests() {
+    let (mut side, [_, target, _]) = cluster();
+    side.add_rule(BuiltInRole::VmAdministrator, "/pools/dev", false);
+    let policy = policy_of(&side);
+    let caller = user_caller(ALICE);
+    let node = target.to_string();
+
+    for requirement in [
+        Privilege::GuestMigrate.on(Resource::Node(&node)),
+        Privilege::GuestPower.on(Resource::Node(&node)),
+        Privilege::GuestBackup.on(Resource::Root),
+    ] {
+        let Decision::Refused(refusal) = decide(&policy, &caller, requirement) else {
+            panic!("allowed")
+        };
+        let hint = refusal.hint();
+        assert!(!hint.contains("grant add") || hint.contains("--no-propagate"), "{hint}");
+    }
+}

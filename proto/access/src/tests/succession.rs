@@ -1,0 +1,44 @@
+//! Which VMs the rules of a replaced node reach.
+
+use peerage_inventory::vm_index;
+use peerage_types::id::NodeId;
+
+use super::{ALICE, Side, admin_grant, partition_side};
+use crate::succession::{replacement_edits, restore_edits};
+use crate::{Access, Grant, Grantee};
+
+const OWN_VM: &str = "00000000-0000-4000-8000-000000000001";
+const FOREIGN_VM: &str = "00000000-0000-4000-8000-000000000002";
+const UNLISTED_VM: &str = "00000000-0000-4000-8000-000000000003";
+
+fn list_vm(side: &mut Side, node: NodeId, uuid: &str) {
+    let edits = vm_index::listing_edits(&side.replica, node, &[uuid.to_owned()].into(), |_| true);
+    for (path, edit) in edits {
+        side.write_edit(path, edit);
+    }
+}
+
+#[test]
+fn successor_is_linked_only_to_vms_that_the_old_node_had() {
+    let mut side = partition_side(1);
+    let old = side.add_member(1, "pve-1");
+    let other = side.add_member(2, "pve-2");
+    let new = side.add_member(3, "pve-3");
+    list_vm(&mut side, old, OWN_VM);
+    list_vm(&mut side, other, FOREIGN_VM);
+    side.add_user(ALICE, "alice");
+    for uuid in [OWN_VM, FOREIGN_VM, UNLISTED_VM] {
+        let place = side.resource_path(&format!("/nodes/{old}/guests/libvirt/{uuid}"));
+        side.add_grant(&Grant { place, ..admin_grant(Grantee::User(ALICE)) });
+    }
+
+    let access = Access::of(&side.replica);
+    for edits in [
+        replacement_edits(&side.replica, &access, old, new),
+        restore_edits(&side.replica, &access, Some(old), new),
+    ] {
+        let linked: Vec<&str> =
+            edits.iter().filter_map(|(path, _)| path.as_str().strip_prefix("@vm/")).collect();
+        assert_eq!(linked, [OWN_VM]);
+    }
+}

@@ -1,0 +1,5 @@
+//! What is backed up and when: the jobs and the retention of guests' backups, and the schedule of
+//! the cluster's own.
+
+pub mod jobs;
+pub mod schedule;

@@ -1,0 +1,376 @@
+//! User-assigned labels on nodes and guests (tags and maintenance state), as a view of the replica.
+//!
+//! `@tags/NODE` and `@tags/NODE/GUEST` have one field per tag, so tags added on both sides of a
+//! partition survive the merge. `@maintenance/NODE` has the field `state`, and one field for each
+//! guest that a drain has stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_crdt::{Document, Edit, Field, Path, Replica};
+use peerage_settings::is_tag;
+use peerage_types::id::NodeId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::engine::Engine;
+use super::guest::{GuestKey, sanitize_text};
+use super::hash::stable_hash;
+use super::pve_origins::{PveOrigin, VMID_TAG_PREFIX};
+
+/// Maximum number of tags on a node or guest.
+pub const TAGS_MAX: usize = 32;
+
+pub const TAGS: &str = "@tags/";
+const MAINTENANCE: &str = "@maintenance/";
+const STATE: &str = "state";
+
+/// How long a node in maintenance may be offline before it is reported as down.
+const OFFLINE_MS_MAX: u64 = 30 * 60_000;
+
+/// Maximum length of a tag, in bytes.
+const TAG_BYTES_MAX: usize = 64;
+
+/// Maximum length of a maintenance reason, in bytes.
+const REASON_BYTES_MAX: usize = 200;
+
+/// The tags and maintenance states of all nodes and guests in the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Labels {
+    /// Keyed by node, then by the hash of the guest's key (`None` for the node itself).
+    tags: BTreeMap<NodeId, BTreeMap<Option<u64>, Vec<String>>>,
+    maintenances: BTreeMap<NodeId, (Maintenance, Vec<DrainedGuest>)>,
+}
+
+/// The maintenance state of a node. Alerts about the node are suppressed while it is in
+/// maintenance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Maintenance {
+    /// Progress of stopping or restarting the node's guests.
+    pub phase: Phase,
+    /// Start time, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// The user who started the maintenance.
+    pub by: String,
+    /// The reason that the user gave; may be empty.
+    #[serde(default)]
+    pub reason: String,
+}
+
+/// The phase of a node's maintenance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// The node is marked as in maintenance, but its guests are left running.
+    Marked,
+    /// The node's guests are being stopped.
+    Draining,
+    /// The drain has finished stopping guests.
+    Drained,
+    /// The node's guests are being started again.
+    Resuming,
+    /// A drain or resume failed or was interrupted. Either can be retried.
+    #[serde(other)]
+    Incomplete,
+}
+
+impl Phase {
+    /// Returns the serialized name of the phase.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Marked => "marked",
+            Self::Draining => "draining",
+            Self::Drained => "drained",
+            Self::Resuming => "resuming",
+            Self::Incomplete => "incomplete",
+        }
+    }
+}
+
+/// A guest that a drain has stopped, or was about to stop.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainedGuest {
+    /// The guest's position in the shutdown order.
+    pub turn: u32,
+    /// The guest's key.
+    pub guest: GuestKey,
+    /// The guest's name.
+    pub name: String,
+    /// The local user whose rootless engine runs the guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<u32>,
+}
+
+impl Labels {
+    /// Returns whether the view depends on the document at `path`.
+    pub fn reads(path: &Path) -> bool {
+        path.begins_with(TAGS) || path.begins_with(MAINTENANCE)
+    }
+
+    /// Builds the view from the replica.
+    pub fn of(replica: &Replica) -> Self {
+        let all = replica.documents(TAGS).chain(replica.documents(MAINTENANCE));
+        Self::default().after(replica, all.map(|(path, _)| path))
+    }
+
+    /// Returns a copy of the view, updated for the documents at the `changed` paths.
+    #[must_use]
+    pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
+        let mut labels = self.clone();
+        for path in changed {
+            labels.update_from_document(
+                path,
+                replica.document(path).filter(|document| document.exists()),
+            );
+        }
+        labels
+    }
+
+    /// Returns the tags of a node.
+    pub fn tags_of_node(&self, node: &NodeId) -> &[String] {
+        self.tags.get(node).and_then(|all| all.get(&None)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the tags assigned to a guest in peerage. Its engine may report more.
+    pub fn tags_of_guest(&self, node: &NodeId, engine: Engine, key: &str) -> &[String] {
+        let tags = self.tags.get(node).and_then(|all| all.get(&Some(guest_hash(engine, key))));
+        tags.map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the tags of a guest that has run on each of `hosts`, sorted.
+    pub fn tags_across(&self, hosts: &[NodeId], engine: Engine, key: &str) -> Vec<String> {
+        let tags = hosts.iter().flat_map(|host| self.tags_of_guest(host, engine, key));
+        tags.collect::<BTreeSet<_>>().into_iter().cloned().collect()
+    }
+
+    /// Returns the maintenance state of a node, if it is in maintenance.
+    pub fn maintenance(&self, node: &NodeId) -> Option<&Maintenance> {
+        self.maintenances.get(node).map(|(maintenance, _)| maintenance)
+    }
+
+    /// Returns the guests to start when the node resumes, in the order in which they were stopped.
+    pub fn stopped(&self, node: &NodeId) -> &[DrainedGuest] {
+        self.maintenances.get(node).map_or(&[], |(_, stopped)| stopped)
+    }
+
+    /// Returns the edit that adds and removes tags on a node or one of its guests, or `None` if
+    /// nothing would change.
+    ///
+    /// # Errors
+    /// A tag is malformed, or there would be more than [`TAGS_MAX`].
+    pub fn tag_edit(
+        &self,
+        node: &NodeId,
+        guest: Option<&GuestKey>,
+        (add, remove): (&[String], &[String]),
+    ) -> Result<Option<(Path, Edit)>, String> {
+        let (path, has) = match guest {
+            Some(GuestKey { engine, key }) => {
+                let path = format!("{TAGS}{node}/{:016x}", guest_hash(*engine, key));
+                (path, self.tags_of_guest(node, *engine, key))
+            }
+            None => (format!("{TAGS}{node}"), self.tags_of_node(node)),
+        };
+        let mut edit = Edit::default();
+        for tag in add.iter().chain(remove) {
+            let field = Field::named(tag).ok().filter(|_| is_valid_tag(tag)).ok_or_else(|| {
+                format!(
+                    "\"{tag:.80}\" is not a valid tag: use at most {TAG_BYTES_MAX} lowercase \
+                     letters, digits and _ - + ."
+                )
+            })?;
+            match (has.contains(tag), remove.contains(tag)) {
+                (false, false) => drop(edit.set.insert(field, json!(true))),
+                (true, true) => drop(edit.unset.insert(field)),
+                _ => {}
+            }
+        }
+        if has.len() + edit.set.len() - edit.unset.len() > TAGS_MAX {
+            return Err(format!("a node or a guest has at most {TAGS_MAX} tags"));
+        }
+        Ok((edit != Edit::default()).then(|| (parse_record_path(&path), edit)))
+    }
+
+    fn update_from_document(&mut self, path: &Path, document: Option<&Document>) -> Option<()> {
+        if let Some(node) = path.as_str().strip_prefix(MAINTENANCE) {
+            let node = node
+                .parse()
+                .ok()
+                .filter(|node| *path == Maintenance::record_path_for_node(node))?;
+            self.maintenances.remove(&node);
+            self.maintenances.insert(node, Maintenance::from_document(document?)?);
+            return Some(());
+        }
+        let rest = path.as_str().strip_prefix(TAGS)?;
+        let (node, guest) =
+            rest.split_once('/').map_or((rest, None), |(node, guest)| (node, Some(guest)));
+        let node = node.parse().ok().filter(|id: &NodeId| id.to_string() == node)?;
+        let guest = match guest {
+            Some(text) => Some(
+                u64::from_str_radix(text, 16)
+                    .ok()
+                    .filter(|number| format!("{number:016x}") == text)?,
+            ),
+            None => None,
+        };
+        let fields = document.into_iter().flat_map(Document::fields);
+        let tags = fields.map(|(field, ..)| field.as_str()).filter(|tag| is_valid_tag(tag));
+        let tags: Vec<String> = tags.take(2 * TAGS_MAX).map(str::to_owned).collect();
+        let all = self.tags.entry(node).or_default();
+        if tags.is_empty() {
+            all.remove(&guest)
+        } else {
+            all.insert(guest, tags)
+        };
+        if all.is_empty() {
+            self.tags.remove(&node);
+        }
+        Some(())
+    }
+}
+
+impl Maintenance {
+    /// The stored reason of a node that was shut down through peerage.
+    pub const SHUT_DOWN: &str = "shut down through peerage";
+
+    /// The stored reason of a node during any other rollout.
+    pub const IN_ROLLOUT: &str = "rollout in progress";
+
+    /// Returns whether a rollout, and not a user, has given this reason.
+    pub fn is_rollout_reason(reason: &str) -> bool {
+        [Self::IN_ROLLOUT, Self::SHUT_DOWN].contains(&reason)
+    }
+
+    /// Returns whether a node that has been offline for this long should have been back.
+    pub fn is_overdue(&self, offline_ms: u64) -> bool {
+        offline_ms >= OFFLINE_MS_MAX && self.reason != Self::SHUT_DOWN
+    }
+
+    /// Returns the maintenance state after a transition to `phase`. An ongoing maintenance keeps
+    /// its start time and user, and also its reason if `reason` is empty.
+    pub fn in_phase(
+        before: Option<Self>,
+        phase: Phase,
+        (by, reason): (&str, &str),
+        now_ms: u64,
+    ) -> Self {
+        let begun = before.unwrap_or(Self {
+            phase,
+            since_ms: now_ms,
+            by: by.to_owned(),
+            reason: String::new(),
+        });
+        Self {
+            phase,
+            reason: if reason.is_empty() { begun.reason } else { reason.to_owned() },
+            ..begun
+        }
+    }
+
+    /// Returns the edit that stores this maintenance state for `node`.
+    pub fn edit(&self, node: &NodeId) -> (Path, Edit) {
+        let mut kept = self.clone();
+        sanitize_text(&mut kept.reason, REASON_BYTES_MAX);
+        (Self::record_path_for_node(node), set_field_edit(STATE, json!(kept)))
+    }
+
+    /// Returns the edit that ends the maintenance of `node`.
+    pub fn end(node: &NodeId) -> (Path, Edit) {
+        (Self::record_path_for_node(node), Edit { remove: true, ..Edit::default() })
+    }
+
+    pub(super) fn record_path_for_node(node: &NodeId) -> Path {
+        parse_record_path(&format!("{MAINTENANCE}{node}"))
+    }
+
+    fn from_document(document: &Document) -> Option<(Self, Vec<DrainedGuest>)> {
+        let mut maintenance = Self::deserialize(document.value(STATE)?).ok()?;
+        sanitize_text(&mut maintenance.reason, REASON_BYTES_MAX);
+        sanitize_text(&mut maintenance.by, REASON_BYTES_MAX);
+        let stopped =
+            document.fields().filter_map(|(_, value, _)| DrainedGuest::deserialize(value).ok());
+        let mut stopped: Vec<DrainedGuest> = stopped.collect();
+        stopped.sort_by_key(|one| one.turn);
+        Some((maintenance, stopped))
+    }
+}
+
+impl DrainedGuest {
+    /// Returns the edit that records this guest as stopped. It is written before the guest is
+    /// stopped, so that a crash cannot lose the record.
+    pub fn edit(&self, node: &NodeId) -> (Path, Edit) {
+        (Maintenance::record_path_for_node(node), set_field_edit(&self.field_name(), json!(self)))
+    }
+
+    /// Returns the edit that removes this guest from the list of stopped guests, once it is running
+    /// again.
+    pub fn end(&self, node: &NodeId) -> (Path, Edit) {
+        let unset = Field::named(&self.field_name()).into_iter().collect();
+        (Maintenance::record_path_for_node(node), Edit { unset, ..Edit::default() })
+    }
+
+    fn field_name(&self) -> String {
+        format!("guest-{:016x}", guest_hash(self.guest.engine, &self.guest.key))
+    }
+}
+
+/// Rules that reserve tags for administrators: `registered-tags` and `user-tag-access` in the
+/// `options` document, and the VMIDs that `import proxmox` has recorded.
+#[derive(Debug)]
+pub struct TagRules {
+    registered: BTreeSet<String>,
+    /// The tags that non-administrators may add and remove; `None` allows all.
+    allowed: Option<BTreeSet<String>>,
+}
+
+impl TagRules {
+    /// Reads the rules from the current settings.
+    pub fn of(replica: &Replica, labels: &Labels) -> Self {
+        let options = replica.document(&parse_record_path("options"));
+        let field =
+            |name| options.and_then(|options| options.value(name)).cloned().unwrap_or_default();
+        let list = |value: &Value| BTreeSet::<String>::deserialize(value).unwrap_or_default();
+        let access = field("user-tag-access");
+        let mut listed = list(&access["user-allow-list"]);
+        let existing = labels.tags.values().flat_map(BTreeMap::values);
+        let allowed = match access["user-allow"].as_str() {
+            Some("none") => Some(BTreeSet::new()),
+            Some("list") => Some(listed),
+            Some("existing") => {
+                listed.extend(existing.flatten().cloned());
+                Some(listed)
+            }
+            _ => None,
+        };
+        let mut registered = list(&field("registered-tags"));
+        registered.extend(
+            PveOrigin::all(replica).map(|origin| format!("{VMID_TAG_PREFIX}{}", origin.vmid)),
+        );
+        Self { registered, allowed }
+    }
+
+    /// Returns whether only an administrator may add or remove this tag.
+    pub fn is_reserved(&self, tag: &str) -> bool {
+        self.registered.contains(tag) || self.allowed.as_ref().is_some_and(|all| !all.contains(tag))
+    }
+}
+
+fn is_valid_tag(tag: &str) -> bool {
+    tag.len() <= TAG_BYTES_MAX && is_tag(tag)
+}
+
+/// Hashes a guest key, which may be long or contain characters that are invalid in a path.
+pub fn guest_hash(engine: Engine, key: &str) -> u64 {
+    stable_hash(format!("{engine}:{key}").as_bytes())
+}
+
+fn parse_record_path(path: &str) -> Path {
+    path.parse().expect("ids and hashes in hex are well-formed parts of a path")
+}
+
+pub(super) fn set_field_edit(field: &str, value: Value) -> Edit {
+    Edit {
+        set: Field::named(field).map(|field| (field, value)).into_iter().collect(),
+        ..Edit::default()
+    }
+}

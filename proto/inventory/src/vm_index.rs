@@ -1,0 +1,88 @@
+//! The replicated index from a VM's UUID to the nodes that have it, and to its restored copies.
+//!
+//! It spares each node from asking all others whether they have one of its VMs. An entry is only a
+//! hint at whom to ask, and changes only when a VM comes or goes. Each entry is a document of its
+//! own, `@vm-node/UUID/NODE` or `@vm-copy/ORIGINAL/COPY`, so concurrent writes never conflict.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use peerage_crdt::{Edit, Path, Replica};
+use peerage_settings::system_record;
+use peerage_types::id::NodeId;
+
+const NODES: &str = "@vm-node/";
+const COPIES: &str = "@vm-copy/";
+
+/// Returns the nodes that have listed a VM.
+pub fn nodes_of(replica: &Replica, uuid: &str) -> Vec<NodeId> {
+    values_of(replica, NODES, uuid)
+}
+
+/// Returns the UUIDs of the VMs that were restored from the backups of `original`.
+pub fn copies_of<T: FromStr>(replica: &Replica, original: &str) -> Vec<T> {
+    values_of(replica, COPIES, original)
+}
+
+/// Returns the edits after which `me` lists exactly the VMs `uuids`, and no former member lists one
+/// of them.
+pub fn listing_edits(
+    replica: &Replica,
+    me: NodeId,
+    uuids: &BTreeSet<String>,
+    is_member: impl Fn(&NodeId) -> bool,
+) -> Vec<(Path, Edit)> {
+    let me = me.to_string();
+    let mut unlisted = uuids.clone();
+    let mut edits = removal_edits(replica, NODES, |uuid, node| {
+        if node == me {
+            return !unlisted.remove(uuid);
+        }
+        uuids.contains(uuid) && !node.parse::<NodeId>().is_ok_and(|node| is_member(&node))
+    });
+    edits.extend(unlisted.iter().filter_map(|uuid| entry_edit(NODES, uuid, &me)));
+    edits
+}
+
+/// Returns the edit that records a restored copy.
+pub fn link_edit(original: &str, copy: &str) -> Option<(Path, Edit)> {
+    entry_edit(COPIES, original, copy)
+}
+
+/// Returns the edits that remove each pair of an original and its copy that `is_selected`.
+pub fn unlink_edits(
+    replica: &Replica,
+    is_selected: impl FnMut(&str, &str) -> bool,
+) -> Vec<(Path, Edit)> {
+    removal_edits(replica, COPIES, is_selected)
+}
+
+fn values_of<T: FromStr>(replica: &Replica, root: &str, uuid: &str) -> Vec<T> {
+    let prefix = format!("{root}{uuid}/");
+    replica
+        .documents(&prefix)
+        .filter_map(|(path, _)| path.as_str().strip_prefix(&prefix)?.parse().ok())
+        .collect()
+}
+
+fn entry_edit(root: &str, uuid: &str, value: &str) -> Option<(Path, Edit)> {
+    let path = format!("{root}{uuid}/{value}").parse().ok()?;
+    Some(system_record::set(path, "listed", &true))
+}
+
+fn removal_edits(
+    replica: &Replica,
+    root: &str,
+    mut is_selected: impl FnMut(&str, &str) -> bool,
+) -> Vec<(Path, Edit)> {
+    let mut edits = Vec::new();
+    for (path, _) in replica.documents(root) {
+        if let Some(entry) = path.as_str().strip_prefix(root)
+            && let Some((uuid, value)) = entry.split_once('/')
+            && is_selected(uuid, value)
+        {
+            edits.push(system_record::remove(path.clone()));
+        }
+    }
+    edits
+}

@@ -1,0 +1,77 @@
+//! Matchers: which notifications go to which targets.
+
+use peerage_settings::Condition;
+use serde::Deserialize;
+
+use super::{Notification, Severity};
+
+/// Maximum number of field conditions per matcher.
+const CONDITIONS_MAX: usize = 16;
+
+/// Reads one field of a notification.
+type Field = fn(&Notification) -> &str;
+
+/// The fields that conditions can name.
+const FIELDS: [(&str, Field); 3] =
+    [("kind", |one| &one.kind), ("node", |one| &one.node), ("path", |one| &one.path)];
+
+/// A rule that routes matching notifications to targets, parsed from a document of type `matcher`.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Matcher {
+    /// The names of the targets.
+    #[serde(rename = "target")]
+    pub targets: Vec<String>,
+    #[serde(default)]
+    match_severity: Vec<Severity>,
+    #[serde(default)]
+    match_field: Vec<Condition>,
+    mode: Mode,
+    invert_match: bool,
+}
+
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Mode {
+    All,
+    Any,
+}
+
+impl Matcher {
+    /// Validates the matcher and returns it.
+    ///
+    /// # Errors
+    /// It has too many conditions, or one refers to a field that notifications do not have.
+    pub fn checked(self) -> Result<Self, String> {
+        if self.match_field.len() > CONDITIONS_MAX {
+            return Err(format!("a matcher has at most {CONDITIONS_MAX} conditions"));
+        }
+        match self.match_field.iter().find(|one| field_getter(&one.field).is_none()) {
+            None => Ok(self),
+            Some(Condition { field, .. }) => {
+                let known = FIELDS.map(|(name, _)| name).join(", ");
+                Err(format!("notifications have no field {field}; valid fields: {known}"))
+            }
+        }
+    }
+
+    /// Returns whether the notification should go to this matcher's targets. A matcher without
+    /// conditions matches everything.
+    pub fn matches(&self, notification: &Notification) -> bool {
+        let severities = Some(&self.match_severity).filter(|named| !named.is_empty());
+        let by_severity = severities.map(|named| named.contains(&notification.severity));
+        let holds = |condition: &Condition| {
+            field_getter(&condition.field).is_some_and(|read| condition.matches(read(notification)))
+        };
+        let mut held = by_severity.into_iter().chain(self.match_field.iter().map(holds)).peekable();
+        let matches = match self.mode {
+            Mode::All => held.all(|holds| holds),
+            Mode::Any => held.peek().is_none() || held.any(|holds| holds),
+        };
+        matches != self.invert_match
+    }
+}
+
+fn field_getter(name: &str) -> Option<Field> {
+    FIELDS.into_iter().find(|(known, _)| *known == name).map(|(_, read)| read)
+}

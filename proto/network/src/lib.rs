@@ -1,0 +1,49 @@
+//! Turns the `network/` settings into the devices, addresses and rules that one node needs.
+//!
+//! The agent builds a [`Plan`] and sends it to the helper, which makes the host match it. The helper
+//! does not trust the agent, so a plan consists only of types that are validated when deserialized.
+
+mod boundaries;
+mod checkpoint;
+mod claims;
+mod cluster;
+mod conflicts;
+mod dependencies;
+mod dhcp;
+mod documents;
+mod elements;
+mod firewall;
+mod gateways;
+mod leases;
+mod monitor;
+mod nft_syntax;
+mod plan;
+mod planner;
+mod record;
+mod request;
+pub mod storage_servers;
+#[cfg(test)]
+mod tests;
+mod tunnels;
+
+pub use boundaries::METADATA_SERVICES;
+pub use checkpoint::Checkpoint;
+pub use claims::{Claims, ClientId, Leases};
+pub use cluster::{Cluster, Host};
+pub use conflicts::{Conflict, find_conflicts};
+pub use dependencies::{GuestBridge, bridges_of_host};
+pub use dhcp::{VnetDhcp, dnsmasq_options, vnet_dhcp};
+pub use documents::{Documents, SECTION, bridge_names, guest_bridges, nodes_by_document};
+pub use elements::Element;
+pub use firewall::{NftTable, forward_rules, guard_table, nft_tables};
+pub use gateways::small_mtu_problem;
+pub use leases::{claims_edit, next_claims, parse_leases, read_claims};
+pub use monitor::{CHECK_INTERVAL, TunnelMonitor, TunnelState};
+pub use plan::{
+    Cidr, DhcpRange, ETHERNET_MTU, HOST_GROUP, IPV6_MTU_MIN, Keyword, Link, LinkKind, LinkName,
+    Plan, Route, Subnet, VLAN_TAG_BYTES, VNET_GROUP, vxlan_overhead,
+};
+pub use planner::{NodePlan, plan_for_host};
+pub use record::{RECORDS, Underlay, read_documents, record_edits};
+pub use request::{NetworkAction, NetworkReport, NetworkRequest, Probe, ProbeOutcome};
+pub use storage_servers::{Service, storage_servers};

@@ -1,0 +1,28 @@
+//! Reads and writes typed values in the fields of system records.
+
+use peerage_crdt::{Document, Edit, Field, Path};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+/// Parses a path that is built from constants and IDs.
+pub fn path(text: &str) -> Path {
+    text.parse().expect("words and IDs are well-formed parts of a path")
+}
+
+pub fn field(name: &'static str) -> Field {
+    name.parse().expect("a word is the name of a field")
+}
+
+/// Returns the value of a field, unless it is missing or has another form.
+pub fn read<T: DeserializeOwned>(document: &Document, name: &str) -> Option<T> {
+    T::deserialize(document.value(name)?).ok()
+}
+
+pub fn set(path: Path, name: &'static str, value: &impl Serialize) -> (Path, Edit) {
+    (path, Edit { set: [(field(name), json!(value))].into(), ..Edit::default() })
+}
+
+pub fn remove(path: Path) -> (Path, Edit) {
+    (path, Edit { remove: true, ..Edit::default() })
+}

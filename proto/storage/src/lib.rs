@@ -1,0 +1,7 @@
+//! Storages without I/O: the mount units of shares and directories, and the pools of volumes.
+
+mod mount;
+mod volume;
+
+pub use mount::{GUEST_UNITS, Layout, MOUNT_SECONDS, MountMatch, MountUnit, Storage};
+pub use volume::{Usage, Volume, ceph_key, parse_block_size};
