@@ -12,7 +12,7 @@ use peerage::daemon::{self};
 use peerage::demo;
 use peerage_api::{ApiError, ErrorCode, Exit};
 use peerage_base::transient_unit;
-use peerage_cli::config::{ConfigCommand, Setting};
+use peerage_cli::host::config::{ConfigCommand, Setting};
 use peerage_cli::{
     AgentArgs, ClientEnvironment, Command, CommandLine, Console, DemoArgs, GuideArgs, HelperArgs,
 };
@@ -74,7 +74,9 @@ fn run_subprocess() -> Option<ExitCode> {
         peerage_helper::vms::OBSERVER => report(peerage_worker::observer_main()),
         peerage_worker::DISARM => report(peerage_worker::disarm_main()),
         peerage_worker::GUARD => report(peerage_worker::guard_main()),
-        peerage_helper::watchdog::CHOOSE => report(peerage_helper::watchdog::choose_main()),
+        peerage_helper::units::watchdog::CHOOSE => {
+            report(peerage_helper::units::watchdog::choose_main())
+        }
         peerage_worker::SHUTDOWN => report(peerage_worker::shutdown_main()),
         peerage_worker::STARTUP => {
             let step = arguments.next().and_then(|step| step.into_string().ok());
@@ -161,7 +163,10 @@ fn run_command(line: CommandLine) -> Exit {
             if let Some(warning) = loaded.as_ref().ok().and_then(Config::warning) {
                 console.warn(warning);
             }
-            peerage_cli::config::show(loaded.map(|config| config_settings(&config)), &mut console)
+            peerage_cli::host::config::show(
+                loaded.map(|config| config_settings(&config)),
+                &mut console,
+            )
         }
         Command::Reset(args) if args.data_dir.is_some() => {
             let folder = args.data_dir.clone().unwrap_or_default();
@@ -221,7 +226,7 @@ fn run_command(line: CommandLine) -> Exit {
                 let config =
                     Config::load(&Flags { config: args.config.clone(), ..flags }, &environment)
                         .map_err(doctor_config_error);
-                let host = peerage_cli::doctor::LocalHost {
+                let host = peerage_cli::monitor::doctor::LocalHost {
                     settings: config.as_ref().map(config_settings).map_err(Clone::clone),
                     check: &|agent_runs| {
                         config
@@ -230,7 +235,7 @@ fn run_command(line: CommandLine) -> Exit {
                             .collect()
                     },
                 };
-                peerage_cli::doctor::run(args, Some(host), &client, &mut console).await
+                peerage_cli::monitor::doctor::run(args, Some(host), &client, &mut console).await
             };
             block_on(command_future).unwrap_or_else(|error| console.end_of(Err(error)))
         }

@@ -10,7 +10,7 @@ use std::path::{Path as File, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::apply_status::Use;
+use peerage_api::settings::apply_status::Use;
 use peerage_base::task::spawn;
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_node::node::Node;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use peerage_api::apply_status::TestTarget;
+use peerage_api::settings::apply_status::TestTarget;
 use peerage_crdt::{Path, Replica};
 use peerage_egress::{DeliveryError, Egress, RefusedRecipient, compose};
 use peerage_helper::HelperClient;

@@ -10,20 +10,16 @@ mod consumer;
 mod consumers;
 mod context;
 mod credentials;
-mod deferred_mail;
 mod delivery;
 mod file_group;
 mod folder;
 mod hook;
-mod jinja;
 mod mirror;
 mod network;
-mod notifier;
+mod notify;
 pub mod overdue_trials;
 mod permissions;
 mod queue;
-mod render;
-mod routes;
 pub mod scheduled_backups;
 mod section;
 mod snapshot;
@@ -38,7 +34,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use peerage_access::Rights;
-use peerage_api::apply_status::{TestTarget, Use};
+use peerage_api::settings::apply_status::{TestTarget, Use};
 use peerage_api::storage::{StorageOnNode, StorageState};
 use peerage_base::task::spawn;
 use peerage_crdt::{Path, Stamp};
@@ -58,13 +54,12 @@ pub use self::delivery::MetricsSource;
 use self::delivery::{TargetSender, with_timeout};
 use self::mirror::Mirror;
 pub use self::mirror::MirrorCounts;
-pub use self::network::HostUnderlay;
 use self::network::NetworkConsumer;
-pub use self::network::NetworkState;
-pub use self::notifier::NotifyCounts;
-use self::notifier::{Notifier, NotifierStatus};
-pub use self::render::{RENDER, find_syntax_error, render_main};
+pub use self::network::{HostUnderlay, NetworkState};
+pub use self::notify::NotifyCounts;
+use self::notify::{Notifier, NotifierStatus};
 use self::status::ConsumerStatus;
+pub use self::template::render::{RENDER, find_syntax_error, render_main};
 
 /// Subdirectory of the data directory that records what each hook, template and other consumer of
 /// settings last applied.

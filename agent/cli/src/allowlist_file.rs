@@ -4,9 +4,9 @@
 use std::any::Any;
 use std::path::Path;
 
-use peerage_api::devices::{DeviceMapping, DeviceName, DeviceSelector};
-use peerage_api::vm_import::LocalVm;
-use peerage_api::vms::VmId;
+use peerage_api::guests::devices::{DeviceMapping, DeviceName, DeviceSelector};
+use peerage_api::guests::import::LocalVm;
+use peerage_api::guests::vms::VmId;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 

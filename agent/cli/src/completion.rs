@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use clap::Command;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate};
+use peerage_api::access::pools::ListPools;
 use peerage_api::access::{ListGroups, ListRoles, ListTokens, ListUsers};
 use peerage_api::certs::{ListAccounts, ListCerts, ListPlugins, open_directories};
+use peerage_api::cluster::members::ListMembers;
 use peerage_api::guests::GetTree;
-use peerage_api::images::catalog::CATALOG;
-use peerage_api::images::{ImageName, ListImageStorages, ListImages};
-use peerage_api::members::ListMembers;
-use peerage_api::pools::ListPools;
-use peerage_api::schema::ListSections;
+use peerage_api::guests::images::catalog::CATALOG;
+use peerage_api::guests::images::{ImageName, ListImageStorages, ListImages};
+use peerage_api::settings::schema::ListSections;
 use peerage_api::settings::{GetDocument, ListDocuments};
 use peerage_api::{FiniteResponse, Operation, Output};
 

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use peerage_api::events::{Gap, StreamEntry};
+use peerage_api::monitor::events::{Gap, StreamEntry};
 use peerage_api::{ApiError, ErrorCode, Operation, Restricted, Streamed};
 use tokio::time::Instant;
 
-use super::sse::Subscription;
 use super::{CliError, CliResult, Client, Console};
+use crate::client::sse::Subscription;
 
 /// Retry interval while the agent is unreachable.
 const RETRY_EVERY: Duration = Duration::from_millis(500);

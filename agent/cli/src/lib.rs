@@ -4,103 +4,57 @@
 //! and messages to stderr. With `--json`, the data is the agent's response, and an error is one
 //! JSON object on stderr. [`Exit`] lists the exit codes.
 
-mod agent;
-mod alerts;
-mod allowlist;
+mod access;
 mod allowlist_file;
-mod api_token;
-mod attach;
-mod backup;
-mod backup_schedule;
 mod certs;
 mod client;
+mod cluster;
+mod cluster_backups;
 mod completion;
-pub mod config;
-mod confirm;
-mod connect_error;
-mod console;
-mod create;
 mod demo;
-mod details;
-mod devices;
-pub mod doctor;
-mod events;
-mod examples;
-mod failover;
-mod findings;
 mod follow;
-mod grant;
-mod group;
 mod guests;
-mod guide;
 mod habits;
 mod help;
-mod helper;
-mod https;
+pub mod host;
 mod images;
 mod import;
-mod inspect;
 mod installer;
-mod interfaces;
-mod inventory;
-mod invite;
 mod jobs;
-mod join;
-mod leave;
-mod links;
-mod local_time;
-mod logs;
-mod members;
-mod offline;
-mod passphrase;
-mod peer_process;
-mod qr;
-mod reachability;
-mod realm;
-mod reconnect;
+pub mod monitor;
+mod output;
 mod remote;
-mod reset;
-mod restore;
 mod rollout;
 mod settings;
-mod setup;
-mod source;
-mod sse;
-mod status;
 mod storage;
-mod table;
-mod tasks;
-mod text;
-mod token;
-mod top;
 mod ui;
-mod updates;
-mod user;
 mod vm_warnings;
 
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 
-use agent::AgentCommandLine;
+pub use allowlist_file::{AllowlistEntry, AllowlistFile, OpenAllowlist};
 use clap::{FromArgMatches, Parser, Subcommand};
+pub use client::Client;
+pub use demo::DemoArgs;
+pub use help::command_tree;
+pub use installer::{Installer, MissingSoftware};
 use peerage_api::{ApiError, ErrorCode, Exit};
+pub use remote::ClientEnvironment;
 use settings::objects;
 
-pub use agent::AgentArgs;
-pub use allowlist_file::{AllowlistEntry, AllowlistFile, OpenAllowlist};
-pub use client::Client;
-pub use console::{Console, Terminal};
-pub use demo::DemoArgs;
-pub use guide::GuideArgs;
-pub use help::command_tree;
-pub use helper::HelperArgs;
-pub use installer::{Installer, MissingSoftware};
-pub use offline::{Backups, ListMissingSecrets};
-pub use remote::ClientEnvironment;
-pub use reset::reset_stopped;
-pub use restore::{RestoreArgs, confirm_identity_restore, print_identity_restore};
-pub use source::BackupInput;
+pub use self::client::offline::{Backups, ListMissingSecrets};
+pub use self::client::source::BackupInput;
+pub use self::cluster::reset::reset_stopped;
+pub use self::cluster_backups::restore::{
+    RestoreArgs, confirm_identity_restore, print_identity_restore,
+};
+pub use self::help::guide::GuideArgs;
+pub use self::host::agent::AgentArgs;
+use self::host::agent::AgentCommandLine;
+pub use self::host::helper::HelperArgs;
+pub use self::output::console::{Console, Terminal};
 
 /// The quick-start lines at the top of the help.
 const QUICK_START: &str = "  peerage create NAME     Create Cluster, on the first host
@@ -152,20 +106,20 @@ pub enum Command {
     /// Run the agent in the foreground
     Agent(AgentArgs),
     /// Create a cluster on this node
-    Create(create::CreateArgs),
+    Create(cluster::create::CreateArgs),
     /// Print Join Information for another node
-    Invite(invite::InviteArgs),
+    Invite(cluster::invite::InviteArgs),
     /// Join a cluster with its Join Information
-    Join(join::JoinArgs),
+    Join(cluster::join::JoinArgs),
     /// Reconnect to members whose addresses have changed
     ///
     /// This needs Join Information from one of them.
-    Reconnect(reconnect::ReconnectArgs),
+    Reconnect(cluster::reconnect::ReconnectArgs),
     /// Show the status of this node
     Status,
     /// List the members of the cluster
     #[command(hide = true)]
-    Members(members::ListArgs),
+    Members(cluster::members::ListArgs),
     /// Show the Data Center with its nodes and their guests
     Tree(guests::tree::TreeArgs),
     /// Create VMs, and list, start and stop the guests of all nodes
@@ -182,33 +136,33 @@ pub enum Command {
     /// links follow the addresses of the host's interfaces. The configuration file can specify
     /// others (`[[link]]`, `advertise`), and `peerage links set` overrides both until
     /// `peerage links auto`.
-    Links(links::LinksArgs),
+    Links(cluster::links::LinksArgs),
     /// Show the CPU, memory, disk and network usage of each node
-    Top(top::TopArgs),
+    Top(monitor::top::TopArgs),
     /// Show who did what on all nodes, and follow or cancel running tasks
     #[command(subcommand)]
-    Task(tasks::TaskCommand),
+    Task(monitor::tasks::TaskCommand),
     /// Show the log of a node's agent
-    Logs(logs::AgentLogArgs),
+    Logs(monitor::logs::AgentLogArgs),
     /// Check this node and its cluster, and show what to do about each problem
-    Doctor(doctor::DoctorArgs),
+    Doctor(monitor::doctor::DoctorArgs),
     /// Show the pending package updates of all nodes, and which need a reboot
-    Updates(updates::UpdatesArgs),
+    Updates(rollout::updates::UpdatesArgs),
     /// Run a command, such as an upgrade, on one node at a time
     #[command(subcommand_negates_reqs = true, subcommand_value_name = "ACTION")]
     Rollout(rollout::RolloutArgs),
     /// Make encrypted backups to a storage at intervals
     #[command(subcommand)]
-    BackupSchedule(backup_schedule::ScheduleCommand),
+    BackupSchedule(cluster_backups::schedule::ScheduleCommand),
     /// Manage storages, and show their state and usage
     #[command(subcommand)]
     Storage(objects::ObjectCommand),
     /// Leave the cluster
-    Leave(leave::LeaveArgs),
+    Leave(cluster::leave::LeaveArgs),
     /// Give this host a new identity, after its disk was cloned or it was removed
-    Reset(reset::ResetArgs),
+    Reset(cluster::reset::ResetArgs),
     /// Back up a running node's cluster data to a file
-    Backup(backup::BackupArgs),
+    Backup(cluster_backups::BackupArgs),
     /// Create a new cluster from a backup, or restore the backed-up node on this host
     ///
     /// A new cluster gets the settings, users, groups, roles and grants, but no members. With
@@ -231,37 +185,37 @@ pub enum Command {
     #[command(subcommand)]
     Ca(certs::ca::CaCommand),
     /// Show the event log
-    Events(events::EventsArgs),
+    Events(monitor::events::EventsArgs),
     /// Print a sign-in link for this node's web UI
     Ui,
     /// Manage users and check their permissions
     #[command(subcommand)]
-    User(user::UserCommand),
+    User(access::user::UserCommand),
     /// Manage groups of users
     #[command(subcommand)]
-    Group(group::GroupCommand),
+    Group(access::group::GroupCommand),
     /// Manage roles, which are sets of privileges
     #[command(subcommand)]
-    Role(group::RoleCommand),
+    Role(access::group::RoleCommand),
     /// Manage permissions: who has which role on which path
     #[command(subcommand)]
-    Grant(grant::GrantCommand),
+    Grant(access::grant::GrantCommand),
     /// Manage API tokens
     #[command(subcommand)]
-    Token(api_token::TokenCommand),
+    Token(access::api_token::TokenCommand),
     /// Read the guide
     Guide(GuideArgs),
     /// Run the privileged helper, which performs root-only operations for the agent
-    #[command(subcommands = allowlist::AllowlistCommand::definitions())]
+    #[command(subcommands = host::allowlist::AllowlistCommand::definitions())]
     Helper(HelperArgs),
     /// A subcommand of `peerage helper`. Only [`CommandLine::read`] produces it.
     #[command(skip)]
-    Allowlist(allowlist::AllowlistCommand),
+    Allowlist(host::allowlist::AllowlistCommand),
     /// Run a demo cluster of real agents on this host
     Demo(DemoArgs),
     /// Show the agent's configuration
     #[command(subcommand)]
-    Config(config::ConfigCommand),
+    Config(host::config::ConfigCommand),
     /// Manage bridges, bonds, VLANs and the zones, vnets and subnets of guests
     #[command(subcommand)]
     Network(objects::ObjectCommand),
@@ -275,7 +229,7 @@ pub enum Command {
     ///
     /// `peerage guest set VM --failover true` turns it on. See `peerage guide failover`.
     #[command(subcommand)]
-    Failover(failover::FailoverCommand),
+    Failover(guests::failover::FailoverCommand),
     /// Manage the ISO and disk images from which VMs are created
     #[command(subcommand)]
     Image(images::ImageCommand),
@@ -284,16 +238,16 @@ pub enum Command {
     Archive(images::archives::ArchiveCommand),
     /// List the PCI and USB devices of a host, and name them for VMs
     #[command(subcommand)]
-    Device(devices::DeviceCommand),
+    Device(guests::devices::DeviceCommand),
     /// Let users sign in with OpenID Connect or LDAP
     #[command(subcommand)]
-    Realm(realm::RealmCommand),
+    Realm(access::realm::RealmCommand),
     /// Make this host ready for VMs
     ///
     /// Installs the missing packages, allows the helper's capabilities for VMs, and adds the storage
     /// `local` and a bridge to the LAN. It shows its plan and asks first. Run it as root on each
     /// host, before or after the host joins. A second run changes nothing.
-    Setup(setup::SetupArgs),
+    Setup(host::setup::SetupArgs),
     /// Use a cluster from this machine with an API token, or list the saved logins
     ///
     /// The token is asked for, or read from stdin or PEERAGE_TOKEN. It is sent only once the server's
@@ -362,7 +316,7 @@ impl CommandLine {
     }
 
     fn from_matches(matches: &mut clap::ArgMatches) -> Result<Self, clap::Error> {
-        let allowlist = allowlist::AllowlistCommand::from_root_matches(matches)?;
+        let allowlist = host::allowlist::AllowlistCommand::from_root_matches(matches)?;
         let mut line = Self::from_arg_matches_mut(matches)?;
         if let Some(allowlist) = allowlist {
             line.command = Some(Command::Allowlist(allowlist));
@@ -386,42 +340,50 @@ pub async fn run_command(command: Command, client: Client, console: &mut Console
         }
         Command::Pool(command) => guests::pool::run_pool_command(command, &client, console).await,
         Command::Failover(command) => {
-            failover::run_failover_command(command, &client, console).await
+            guests::failover::run_failover_command(command, &client, console).await
         }
         Command::Image(command) => images::run_image_command(command, &client, console).await,
         Command::Archive(command) => {
             images::archives::run_archive_command(command, &client, console).await
         }
-        Command::Device(command) => devices::run_device_command(command, &client, console).await,
-        Command::Realm(command) => realm::run_realm_command(command, &client, console).await,
-        Command::Setup(args) => setup::run_setup(args, &client, console).await,
-        Command::Create(args) => create::create_cluster(args, &client, console).await,
-        Command::Invite(args) => invite::run_invite_command(args, &client, console).await,
-        Command::Join(args) => join::join_cluster(args, &client, console).await,
-        Command::Reconnect(args) => reconnect::reconnect_to_members(args, &client, console).await,
-        Command::Status => status::print_status(&client, console).await,
-        Command::Members(args) => members::list_members(args, &client, console).await,
+        Command::Device(command) => {
+            guests::devices::run_device_command(command, &client, console).await
+        }
+        Command::Realm(command) => {
+            access::realm::run_realm_command(command, &client, console).await
+        }
+        Command::Setup(args) => host::setup::run_setup(args, &client, console).await,
+        Command::Create(args) => cluster::create::create_cluster(args, &client, console).await,
+        Command::Invite(args) => cluster::invite::run_invite_command(args, &client, console).await,
+        Command::Join(args) => cluster::join::join_cluster(args, &client, console).await,
+        Command::Reconnect(args) => {
+            cluster::reconnect::reconnect_to_members(args, &client, console).await
+        }
+        Command::Status => cluster::status::print_status(&client, console).await,
+        Command::Members(args) => cluster::members::list_members(args, &client, console).await,
         Command::Tree(args) => guests::tree::print_tree(args, &client, console).await,
         Command::Guest(command) => {
             guests::guest::run_guest_command(command, &client, console).await
         }
         Command::WhoHas(args) => guests::list::run_who_has(args, &client, console).await,
         Command::Node(command) => guests::node::run_node_command(command, &client, console).await,
-        Command::Links(args) => links::run_links_command(args, &client, console).await,
-        Command::Top(args) => top::print_usage(args, &client, console).await,
-        Command::Task(command) => tasks::run_task_command(command, &client, console).await,
-        Command::Logs(args) => logs::print_agent_log(args, &client, console).await,
-        Command::Doctor(args) => return doctor::run(args, None, &client, console).await,
-        Command::Updates(args) => updates::print_updates(args, &client, console).await,
+        Command::Links(args) => cluster::links::run_links_command(args, &client, console).await,
+        Command::Top(args) => monitor::top::print_usage(args, &client, console).await,
+        Command::Task(command) => monitor::tasks::run_task_command(command, &client, console).await,
+        Command::Logs(args) => monitor::logs::print_agent_log(args, &client, console).await,
+        Command::Doctor(args) => return monitor::doctor::run(args, None, &client, console).await,
+        Command::Updates(args) => rollout::updates::print_updates(args, &client, console).await,
         Command::Rollout(args) => rollout::run_rollout_command(args, &client, console).await,
         Command::BackupSchedule(command) => {
-            backup_schedule::run_schedule_command(command, &client, console).await
+            cluster_backups::schedule::run_schedule_command(command, &client, console).await
         }
         Command::Storage(command) => storage::run_storage_command(command, &client, console).await,
-        Command::Reset(args) => reset::reset_identity(args, &client, console).await,
-        Command::Backup(args) => backup::run_backup(args, &client, console).await,
-        Command::Restore(args) => restore::restore_cluster(args, &client, console).await,
-        Command::Leave(args) => leave::leave_cluster(args, &client, console).await,
+        Command::Reset(args) => cluster::reset::reset_identity(args, &client, console).await,
+        Command::Backup(args) => cluster_backups::run_backup(args, &client, console).await,
+        Command::Restore(args) => {
+            cluster_backups::restore::restore_cluster(args, &client, console).await
+        }
+        Command::Leave(args) => cluster::leave::leave_cluster(args, &client, console).await,
         Command::Settings(command) => {
             settings::run_settings_command(command, &client, console).await
         }
@@ -429,15 +391,21 @@ pub async fn run_command(command: Command, client: Client, console: &mut Console
         Command::Cert(command) => certs::cert::run_cert_command(command, &client, console).await,
         Command::Acme(command) => certs::run_acme_command(command, &client, console).await,
         Command::Ca(command) => certs::ca::run_ca_command(command, &client, console).await,
-        Command::Events(args) => events::print_events(args, &client, console).await,
+        Command::Events(args) => monitor::events::print_events(args, &client, console).await,
         Command::Ui => ui::print_sign_in_link(&client, console).await,
-        Command::User(command) => user::run_user_command(command, &client, console).await,
-        Command::Group(command) => group::run_group_command(command, &client, console).await,
-        Command::Role(command) => group::run_role_command(command, &client, console).await,
-        Command::Grant(command) => grant::run_grant_command(command, &client, console).await,
-        Command::Token(command) => api_token::run_token_command(command, &client, console).await,
+        Command::User(command) => access::user::run_user_command(command, &client, console).await,
+        Command::Group(command) => {
+            access::group::run_group_command(command, &client, console).await
+        }
+        Command::Role(command) => access::group::run_role_command(command, &client, console).await,
+        Command::Grant(command) => {
+            access::grant::run_grant_command(command, &client, console).await
+        }
+        Command::Token(command) => {
+            access::api_token::run_token_command(command, &client, console).await
+        }
         Command::Allowlist(command) => {
-            allowlist::run_allowlist_command(command, &client, console).await
+            host::allowlist::run_allowlist_command(command, &client, console).await
         }
         Command::Agent(_)
         | Command::Helper(_)

@@ -4,9 +4,9 @@ use peerage_api::ByteSize;
 use peerage_api::storage::ListStorage;
 
 use super::settings::objects::{ObjectCommand, STORAGE, run_object_command};
-use super::table::Table;
-use super::text::or_unknown;
 use super::{CliResult, Client, Console};
+use crate::output::table::Table;
+use crate::output::text::or_unknown;
 
 pub(super) async fn run_storage_command(
     command: ObjectCommand,

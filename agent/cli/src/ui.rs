@@ -2,8 +2,8 @@
 
 use peerage_api::access::MakeLink;
 
-use super::qr::TerminalQr;
 use super::{CliResult, Client, Console};
+use crate::output::qr::TerminalQr;
 
 pub(super) async fn print_sign_in_link(client: &Client, console: &mut Console) -> CliResult {
     let link = client.call(&MakeLink {}).await?;

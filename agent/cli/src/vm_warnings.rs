@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use peerage_api::ApiError;
-use peerage_api::node::GetStatus;
-use peerage_api::node_vms::{GetNodeVms, NodeVms, join_names};
+use peerage_api::cluster::node::GetStatus;
+use peerage_api::guests::node_vms::{GetNodeVms, NodeVms, join_names};
 
-use super::text::to_single_line;
 use super::{Client, Console};
+use crate::output::text::to_single_line;
 
 /// What VMs lose with each name of the helper's allowlist.
 const DENIAL_EFFECTS: [(&str, &str); 8] = [

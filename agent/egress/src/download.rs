@@ -28,9 +28,9 @@ const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy)]
 pub struct DownloadRules {
     /// Whether it may reach loopback and link-local addresses.
-    pub(crate) allows_local: bool,
+    pub allows_local: bool,
     /// Whether the caller verifies a checksum, and so need not trust the transport.
-    pub(crate) has_checksum: bool,
+    pub has_checksum: bool,
 }
 
 /// Why a download has failed.
@@ -70,12 +70,12 @@ pub struct Download {
 
 impl Download {
     /// Returns the number of bytes that remain, if the server has stated it.
-    pub(crate) fn size(&self) -> Option<u64> {
+    pub fn size(&self) -> Option<u64> {
         self.body.size_hint().exact()
     }
 
     /// Returns the next data, or `None` once the file is complete. The caller applies the timeout.
-    pub(crate) async fn read(&mut self) -> Result<Option<Bytes>, DownloadError> {
+    pub async fn read(&mut self) -> Result<Option<Bytes>, DownloadError> {
         let frame = self.body.frame().await.transpose().map_err(|_| DownloadError::Truncated)?;
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
@@ -83,7 +83,7 @@ impl Download {
 
 impl Egress {
     /// Requests a file. `on_redirect` gets only the origin, since a signed address is a secret.
-    pub(crate) async fn download(
+    pub async fn download(
         &self,
         mut url: DownloadUrl,
         rules: DownloadRules,

@@ -26,7 +26,7 @@ pub enum UrlError {
 }
 
 impl DownloadUrl {
-    pub(crate) fn parse(text: &str) -> Result<Self, UrlError> {
+    pub fn parse(text: &str) -> Result<Self, UrlError> {
         Self::validate(Url::parse(text))
     }
 

@@ -178,10 +178,7 @@ pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     }
 }
 
-pub fn build_request(
-    request: &WebRequest,
-    url: &Uri,
-) -> Result<Request<Full<Bytes>>, String> {
+pub fn build_request(request: &WebRequest, url: &Uri) -> Result<Request<Full<Bytes>>, String> {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     if authority.contains('@') {
         return Err(

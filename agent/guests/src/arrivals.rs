@@ -19,10 +19,10 @@ const START_TIME_ERROR_MS: u64 = 1_100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrival {
     /// When the VM was started on an earlier node.
-    pub(crate) started_ms: u64,
+    pub started_ms: u64,
     /// When the migration began and ended.
-    pub(crate) begun_ms: u64,
-    pub(crate) ended_ms: u64,
+    pub begun_ms: u64,
+    pub ended_ms: u64,
 }
 
 /// The latest arrival of each VM, by UUID.

@@ -18,7 +18,7 @@ const EXTENSION: &str = "v1";
 
 /// A directory of files that are each replaced atomically. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct FileCache(Arc<Mutex<PathBuf>>);
+pub struct FileCache(Arc<Mutex<PathBuf>>);
 
 impl FileCache {
     /// Creates a cache in `folder`, which is created on the first write.
@@ -27,10 +27,7 @@ impl FileCache {
     }
 
     /// Reads the items in a file. Returns none if it is missing or damaged.
-    pub async fn read_items<T: DeserializeOwned + Send + 'static>(
-        &self,
-        name: &str,
-    ) -> Vec<T> {
+    pub async fn read_items<T: DeserializeOwned + Send + 'static>(&self, name: &str) -> Vec<T> {
         let file = self.0.lock().await.join(name).with_extension(EXTENSION);
         let read = spawn_blocking(move || codec::decode(&fs::read(file).ok()?, usize::MAX).ok());
         read.await.ok().flatten().unwrap_or_default()

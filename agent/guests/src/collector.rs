@@ -68,8 +68,8 @@ pub(super) enum CollectorRequest {
 #[derive(Debug, Default)]
 pub struct MigrationSummary {
     /// The status words that replace libvirt's, by UUID.
-    pub(crate) statuses: BTreeMap<String, &'static str>,
-    pub(crate) is_in_doubt: bool,
+    pub statuses: BTreeMap<String, &'static str>,
+    pub is_in_doubt: bool,
 }
 
 /// Spawns the collector task. Returns a watch on this node's guests, and a sender for requests.

@@ -27,7 +27,7 @@ pub enum ChangeCause {
 }
 
 /// Attributes a guest's changes to a [`ChangeCause`] until it is dropped.
-pub(crate) struct CauseGuard {
+pub struct CauseGuard {
     history: GuestHistory,
     guest: GuestKey,
 }

@@ -5,19 +5,16 @@
 //! interested, and `replication` stores inventories for when their nodes are offline. Data that
 //! cannot be fetched now is shown as last known, with its age.
 
-mod agent_addresses;
+mod addresses;
 mod arrivals;
 mod boot_id;
 mod cache;
 mod collector;
 mod dispatch;
 mod drain;
-mod drain_request;
-mod evacuation;
 mod history;
 mod listing;
 mod local;
-mod observed_addresses;
 mod operations;
 mod power;
 mod problems;
@@ -39,10 +36,7 @@ pub use arrivals::Arrival;
 pub use boot_id::read_boot_id;
 pub use collector::MigrationSummary;
 pub use drain::Drains;
-pub use drain_request::Drain;
-pub use evacuation::{Departure, Migrator, StopCheck};
-pub use observed_addresses::ObservedAddresses;
-use peerage_api::vm_statistics::VmStatistics;
+use peerage_api::guests::statistics::VmStatistics;
 use peerage_base::task::spawn;
 use peerage_engines::EnginePaths;
 use peerage_guest::vm::health::VmProblem;
@@ -52,18 +46,20 @@ use peerage_jobs::Jobs;
 use peerage_mesh::Session;
 use peerage_node::node::Node;
 use peerage_types::id::NodeId;
-pub use power::PendingCheck;
-pub use power::{Power, PowerCounts, PowerRequest};
+pub use power::{PendingCheck, Power, PowerCounts, PowerRequest};
 pub use remote::NodeGuests;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+pub use self::addresses::observed::ObservedAddresses;
+use self::addresses::observed::ObserverTask;
 use self::cache::FileCache;
 use self::collector::CollectorRequest;
+pub use self::drain::evacuation::{Departure, Migrator, StopCheck};
+pub use self::drain::request::Drain;
 pub use self::history::ChangeCause;
 use self::history::{CauseGuard, GuestHistory};
 use self::local::LocalGuests;
-use self::observed_addresses::ObserverTask;
 use self::remote::RemoteInventories;
 use self::replication::InventoryReplicator;
 use self::vm_statistics::VmStatisticsPoller;
@@ -116,7 +112,7 @@ impl Guests {
             history.clone(),
             change_count.clone(),
         );
-        spawn(agent_addresses::poll_guest_agents(own.clone(), helper.clone(), collector.clone()));
+        spawn(addresses::agent::poll_guest_agents(own.clone(), helper.clone(), collector.clone()));
         let guests = Self::from_parts(own, collector, helper, cache, history, change_count);
         let observer = ObserverTask {
             observed: guests.observed_addresses.clone(),
@@ -231,7 +227,7 @@ impl Guests {
         &self.power.helper
     }
 
-    pub(crate) fn cache(&self) -> &FileCache {
+    pub fn cache(&self) -> &FileCache {
         &self.cache
     }
 
@@ -300,7 +296,7 @@ impl Guests {
     }
 
     /// Returns the latest statistics of this node's libvirt VMs, without asking libvirt.
-    pub(crate) fn vm_statistics(&self) -> Vec<VmStatistics> {
+    pub fn vm_statistics(&self) -> Vec<VmStatistics> {
         self.vm_statistics.latest()
     }
 

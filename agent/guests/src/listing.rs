@@ -29,11 +29,7 @@ impl Guests {
     }
 
     /// Waits until the inventory `is_current`, or until a timeout.
-    pub async fn wait_for_listing(
-        &self,
-        engine: Engine,
-        is_current: impl Fn(&Inventory) -> bool,
-    ) {
+    pub async fn wait_for_listing(&self, engine: Engine, is_current: impl Fn(&Inventory) -> bool) {
         let inventory = LocalGuests::wait_complete(&self.local_guests).await.inventory;
         let is_active =
             inventory.guests.iter().any(|guest| guest.engine == engine && !guest.state.is_off());

@@ -1,6 +1,6 @@
 //! The logs, consoles and delegated migrations of this node's guests.
 
-use peerage_api::consoles::{ConsoleKind, GuestConsole, console_error};
+use peerage_api::guests::consoles::{ConsoleKind, GuestConsole, console_error};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_engines::EngineSite;
 use peerage_guest::vm::MigrationChecks;
@@ -111,10 +111,7 @@ impl Guests {
     }
 
     /// Passes an operation to its engine on this host.
-    pub(crate) async fn perform(
-        &self,
-        operation: &GuestOperation,
-    ) -> Result<GuestOutcome, GuestError> {
+    pub async fn perform(&self, operation: &GuestOperation) -> Result<GuestOutcome, GuestError> {
         perform(self.helper(), &self.engine_site(operation.source())?, operation).await
     }
 

@@ -1,6 +1,6 @@
 //! The notices about this node's engines and VMs.
 
-use peerage_api::migration::IN_DOUBT_NOTICE;
+use peerage_api::guests::migration::IN_DOUBT_NOTICE;
 use peerage_node::notices::Notices;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 

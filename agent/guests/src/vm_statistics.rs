@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::vm_statistics::{VmStatistics, VmTransfers};
+use peerage_api::guests::statistics::{VmStatistics, VmTransfers};
 use peerage_engines::{
     DeviceCounters, DomainStatistics, find_unresponsive_domains, read_domain_statistics,
 };

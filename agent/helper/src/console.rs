@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::unistd::{User, geteuid};
-use peerage_api::consoles::console_error;
 use peerage_api::duplex::Control;
+use peerage_api::guests::consoles::console_error;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_console::{AttachedProcess, Attachment, MessageSocket, Role, serve_attachment};
 use peerage_engines::EngineSite;
@@ -25,8 +25,8 @@ use tokio::time::{sleep, timeout};
 
 use super::allowlist::Allowlist;
 use super::guest_protocol::ConsoleTarget;
-use super::guests::EngineAccess;
 use super::unconfined::{spawn_with_socket, unconfined_command};
+use crate::allowlist::guests::EngineAccess;
 
 /// The first argument that selects the process.
 pub const CONSOLE: &str = "@console";

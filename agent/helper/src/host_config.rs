@@ -9,7 +9,7 @@ use peerage_helper_proto::Text;
 use serde::Deserialize;
 
 use super::exec::Command;
-use super::write::FileDraft;
+use crate::files::write::FileDraft;
 
 /// Name prefix of our files in a shared directory.
 const FILE_PREFIX: &str = "peerage-";

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::allowlist::Allowlist;
 use super::exec::{self, Command, RunOptions, run_command};
-use super::write::FileDraft;
+use crate::files::write::FileDraft;
 
 /// A file that differs from the one on disk.
 struct ChangedFile<'a> {

@@ -15,7 +15,7 @@ use peerage_base::process::Runner;
 
 use super::program::{capture, clean_command, run_within};
 use super::updates::{PackageJob, PackageManager, RunFailure};
-use super::vm_policy::has_container_engine;
+use crate::allowlist::vm_policy::has_container_engine;
 
 /// Long enough for a slow mirror. A package manager that is killed leaves packages unconfigured.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(3 * 3600);

@@ -22,9 +22,10 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
 use super::allowlist::{Allowlist, FILE};
-use super::libvirt_pool::{self, Pool};
-use super::pool_status::PoolStatus;
-use super::{ceph, disks, network, volume};
+use super::network;
+use crate::storage::libvirt_pool::Pool;
+use crate::storage::pool_status::PoolStatus;
+use crate::storage::{ceph, disks, libvirt_pool, volume};
 
 /// The first argument that selects the subprocess.
 pub const HOST_TASK: &str = "@host-task";

@@ -5,16 +5,14 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::thread;
 
-use peerage_api::devices::{DeviceMapping, DeviceName, DeviceSelector};
-use peerage_api::vm_import::LocalVm;
-use peerage_api::vms::VmId;
+use peerage_api::guests::devices::{DeviceMapping, DeviceName, DeviceSelector};
+use peerage_api::guests::import::LocalVm;
+use peerage_api::guests::vms::VmId;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cli::{AllowlistEntry, AllowlistFile};
-use peerage_helper::vms::AdoptionPermit;
-use peerage_helper::{
-    AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE, failover_units,
-    host_support, shutdown_unit,
-};
+use peerage_helper::units::{failover, shutdown};
+use peerage_helper::vms::{AdoptionPermit, host_support};
+use peerage_helper::{AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE};
 use peerage_vms::vm_error;
 use peerage_worker::{NewMapping, map_device};
 
@@ -70,8 +68,7 @@ impl AllowlistFile for LocalAllowlist {
     fn configure_vm_shutdown(&self) -> std::io::Result<()> {
         let mut allowed = self.entries().into_iter().filter(|entry| entry.allowed);
         let is_allowed = allowed.any(|entry| entry.name == "vms" || entry.name == "containers");
-        let configure =
-            if is_allowed { shutdown_unit::install } else { shutdown_unit::remove_if_unused };
+        let configure = if is_allowed { shutdown::install } else { shutdown::remove_if_unused };
         let path = self.path().to_owned();
         // It runs programs on a runtime of its own, which cannot be nested in the CLI's.
         thread::spawn(move || configure(&path)).join().expect("it does not panic")
@@ -79,7 +76,7 @@ impl AllowlistFile for LocalAllowlist {
 
     fn configure_failover(&self) -> std::io::Result<()> {
         let path = self.path().to_owned();
-        thread::spawn(move || failover_units::install(&path)).join().expect("it does not panic")
+        thread::spawn(move || failover::install(&path)).join().expect("it does not panic")
     }
 
     fn support_warnings(&self, names: &[&str]) -> Vec<String> {

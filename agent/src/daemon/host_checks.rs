@@ -5,7 +5,7 @@ use std::net::{TcpListener, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerage_api::doctor::Finding;
+use peerage_api::monitor::doctor::Finding;
 use peerage_helper::{AllowlistEditor, FILE};
 use peerage_host::config::Config;
 use peerage_types::address::Host;

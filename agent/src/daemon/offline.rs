@@ -10,8 +10,8 @@ use std::path::Path;
 use std::process::Command;
 
 use peerage_access::HostUser;
-use peerage_api::backup::RestoredIdentity;
-use peerage_api::node::IdentityReset;
+use peerage_api::cluster::node::IdentityReset;
+use peerage_api::cluster_backups::RestoredIdentity;
 use peerage_api::{ApiError, ErrorCode, Named};
 use peerage_host::config;
 use peerage_node::backup::{Backup, BackupError, BackupReadError};

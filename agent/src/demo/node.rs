@@ -9,8 +9,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use peerage_api::members::{ListMembers, Member};
-use peerage_api::node::GetStatus;
+use peerage_api::cluster::members::{ListMembers, Member};
+use peerage_api::cluster::node::GetStatus;
 use peerage_api::settings::{Fields, GetDocument};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cli::Client;

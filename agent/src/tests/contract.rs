@@ -294,7 +294,7 @@ impl<T: Restricted> CallableShape for Streamed<T> {
         agent.run_cli_ok("settings set storages/nas1 size=3").await;
         let first = tokio::time::timeout(DEADLINE, items.next()).await.expect("an item in time")?;
         match first {
-            Some(peerage_api::events::StreamEntry::Item(item)) => Ok(item),
+            Some(peerage_api::monitor::events::StreamEntry::Item(item)) => Ok(item),
             _ => panic!("{} has ended, or begins with a gap", O::PATH),
         }
     }

@@ -4,7 +4,7 @@ use std::net::UdpSocket;
 
 use data_encoding::BASE64;
 use peerage_api::Operation;
-use peerage_api::backup::MakeBackup;
+use peerage_api::cluster_backups::MakeBackup;
 use peerage_api::settings::GetDocument;
 use peerage_cli::Client;
 use serde_json::{Map, Value, json};

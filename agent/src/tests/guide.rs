@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::{Arg, Command};
-use peerage_api::schema::FieldInfo;
+use peerage_api::settings::schema::FieldInfo;
 use peerage_guide::{TOPICS, Topic};
 use peerage_monitor_proto::notify::EVENT_KINDS;
 use peerage_server::api::describe_section;

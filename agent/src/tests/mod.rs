@@ -1,41 +1,25 @@
 //! End-to-end tests of the CLI, its client, HTTP and the socket against real in-process agents,
 //! with in-memory disks and a loopback network.
 
+mod access;
 mod agent;
 mod allowlist;
-mod audit;
 mod calls;
 mod certs;
+mod cluster;
 mod commands;
 mod contract;
 mod example;
 mod following;
-mod form_input;
-mod forms;
 mod guide;
 mod https;
 mod import_proxmox;
 mod input;
-mod joining;
-mod membership;
-mod navigation;
 mod networks;
-mod node_rename;
 mod objects;
-mod options;
 mod over_http;
-mod pages;
-mod permissions;
-mod realms;
-mod rights;
-mod secrets;
-mod sections;
 mod settings;
-mod sign_in;
-mod stored_only;
-mod totp;
-mod trials;
-mod unauthenticated;
+mod web;
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;

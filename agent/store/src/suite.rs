@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock, Mutex, mpsc};
 use std::time::Duration;
 
-use peerage_crdt::gc_watermark::ClosedWriter;
+use peerage_crdt::gc::watermark::ClosedWriter;
 use peerage_crdt::{
     Actor, Change, Dot, Edit, GcCertificate, GcProposal, GcWatermark, Limits, Replica,
     SignedChange, SignedHead, StoreOp, VersionVector, Writer,
@@ -23,9 +23,8 @@ use super::header::Header;
 use super::journal::COMPACT_BYTES_MIN;
 use super::{
     Damage, DataDir, Disk, Failure, Folder, Journal, MemoryDisk, RecoveredState, Report, Store,
-    StoreError,
+    StoreError, VALUE_BYTES_MAX, Write,
 };
-use super::{VALUE_BYTES_MAX, Write};
 
 // ---- Tests that run on both storage backends.
 

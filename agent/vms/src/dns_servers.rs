@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use peerage_api::vms::CloudInitDetails;
+use peerage_api::guests::vms::CloudInitDetails;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_network::{Documents, bridge_names, read_documents};

@@ -4,7 +4,7 @@
 //! is the software that runs a guest, such as libvirt or Incus.
 
 use peerage_access_proto::Privilege;
-use peerage_api::snapshots::SNAPSHOT_ENGINES;
+use peerage_api::guests::snapshots::SNAPSHOT_ENGINES;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::snapshot::{SnapshotChange, SnapshotList};
 use peerage_guest::vm::{VmDetails, VmId, VmOutcome, VmRequest};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use peerage_api::vm_recovery::LEASE_BREAK_TIMEOUT;
+use peerage_api::guests::recovery::LEASE_BREAK_TIMEOUT;
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode, HumanDuration};
 use peerage_base::task::spawn;
 use peerage_guest::GuestError;

@@ -13,17 +13,17 @@ use peerage_settings::SECTIONS;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
-use super::filter::Filter;
-use super::form::{Draft, describe_value, render_summary};
 use super::guests::render_guest_search_results;
 use super::guide::localized;
 use super::i18n::{Language, MessageCatalog};
-use super::lists::add_url;
 use super::menu::{JOIN_INFORMATION, Page};
 use super::page::short_id;
 use super::settings::{document_url, matches_filter};
 use super::state::render_node_link;
 use super::view::View;
+use crate::settings::lists::add_url;
+use crate::widgets::filter::Filter;
+use crate::widgets::form::{Draft, describe_value, render_summary};
 
 /// Maximum number of documents, and of guests, in the results.
 const SHOWN_MAX: usize = 50;

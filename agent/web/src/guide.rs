@@ -10,9 +10,9 @@ use peerage_guide::{TOPICS, TOPICS_ZH_HANT, Topic};
 use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
 
 use super::i18n::Language;
-use super::markdown::render_events;
 use super::page::{Width, with_inline_code};
 use super::view::View;
+use crate::widgets::markdown::render_events;
 
 /// Starts the ID of a heading, which could otherwise equal one that a style or a script uses.
 const ID_PREFIX: &str = "section-";

@@ -4,85 +4,33 @@
 //! Every page but the console works without JavaScript, using plain form posts. With the script, an
 //! open page updates live: it fetches itself again and patches the differences.
 
-mod account;
-mod administrator;
-mod age;
-mod all_settings;
-mod apply_status;
-mod approval;
+mod access;
 mod assets;
-mod audit;
-mod backup;
-mod backup_schedule;
 mod certs;
-mod change;
 mod cluster;
+mod cluster_backups;
 mod command_links;
-mod conflicts;
-mod console;
-mod document;
-mod editor;
-mod events;
-mod filter;
 mod find;
-mod form;
-mod gauge;
 mod guests;
 mod guide;
-mod history;
 mod i18n;
 mod icons;
-mod identity;
 mod images;
-mod impact;
 mod impersonate;
-mod input;
-mod invitations;
-mod join;
-mod layout;
-mod lists;
-mod logs;
-mod markdown;
-mod membership;
 mod menu;
 mod message;
-mod network;
-mod node;
-mod nodes;
-mod oidc;
+mod monitor;
 mod operations;
-mod origin;
-mod own_addresses;
-mod own_links;
 mod page;
-mod permissions;
-mod pool_tree;
-mod preferences;
-mod qr;
-mod reachability;
-mod replication_status;
-mod resources;
-mod reveal;
-mod section;
-mod sessions;
+mod rollout;
 mod settings;
-mod setup;
-mod sign_in;
-mod start;
 mod state;
 mod summary;
-mod table;
-mod tag_style;
 mod tasks;
-mod token_input;
-mod totp;
 mod tree;
-mod unsent_form;
-mod updates;
-mod value;
 mod view;
 mod vm_warnings;
-mod wizard;
+mod widgets;
 
 use axum::Router;
 use axum::extract::{Extension, Request, State};
@@ -95,7 +43,7 @@ use peerage_api::text::url_encoded;
 use peerage_server::api::Agent;
 use peerage_types::id::NodeId;
 
-use self::all_settings::{checks, import, rollback};
+use self::settings::all_settings::{checks, import, rollback};
 use self::summary::checklist;
 
 /// Redirects to the start page. Handles a GET of a POST-only path, which happens when the sign-in
@@ -116,7 +64,7 @@ async fn require_sign_in(
     }
     let here = request.uri().path_and_query().filter(|_| request.method() == Method::GET);
     let back = url_encoded(here.map_or("/", |here| here.as_str()), true);
-    let kept = unsent_form::offer_to_resend(&agent, request).await;
+    let kept = access::unsent_form::offer_to_resend(&agent, request).await;
     kept.unwrap_or_else(|| Redirect::to(&format!("/sign-in?to={back}")).into_response())
 }
 
@@ -158,83 +106,115 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/nodes", get(cluster::show_cluster))
         .route(checklist::PATH, post(checklist::dismiss_or_restore).get(redirect_home))
         .route(
-            administrator::PATH,
-            get(administrator::show_form).post(administrator::add_administrator),
+            access::administrator::PATH,
+            get(access::administrator::show_form).post(access::administrator::add_administrator),
         )
-        .route("/add/{*section}", get(editor::show_new_form))
-        .route("/edit/{*section}", get(editor::show_new_form).post(editor::review_or_save))
-        .route("/nodes/{node}", get(node::show_node))
+        .route("/add/{*section}", get(settings::editor::show_new_form))
+        .route(
+            "/edit/{*section}",
+            get(settings::editor::show_new_form).post(settings::editor::review_or_save),
+        )
+        .route("/nodes/{node}", get(cluster::node::show_node))
         .route(
             "/nodes/{node}/rename",
-            get(membership::show_rename_member_form).post(membership::rename_member),
+            get(cluster::membership::show_rename_member_form)
+                .post(cluster::membership::rename_member),
         )
         .merge(tasks::routes())
-        .merge(logs::routes())
-        .merge(console::routes())
-        .merge(updates::routes())
-        .merge(backup::routes())
-        .route("/nodes/{node}/alerts", post(resources::acknowledge_alert))
-        .route("/nodes/{node}/disks", get(resources::show_disks))
-        .route("/nodes/{node}/accept", post(membership::accept_member).get(redirect_home))
-        .route("/nodes/{node}/audit", get(audit::show_audit_log).post(audit::revert_node_changes))
-        .route("/nodes/{node}/confirm", post(membership::confirm_member_removal).get(redirect_home))
-        .route(own_links::PATH, get(own_links::show_links_form).post(own_links::handle_links_form))
+        .merge(monitor::logs::routes())
+        .merge(guests::console::routes())
+        .merge(rollout::routes())
+        .merge(cluster_backups::routes())
+        .route("/nodes/{node}/alerts", post(monitor::resources::acknowledge_alert))
+        .route("/nodes/{node}/disks", get(monitor::resources::show_disks))
+        .route("/nodes/{node}/accept", post(cluster::membership::accept_member).get(redirect_home))
+        .route(
+            "/nodes/{node}/audit",
+            get(cluster::audit::show_audit_log).post(cluster::audit::revert_node_changes),
+        )
+        .route(
+            "/nodes/{node}/confirm",
+            post(cluster::membership::confirm_member_removal).get(redirect_home),
+        )
+        .route(
+            cluster::own_links::PATH,
+            get(cluster::own_links::show_links_form).post(cluster::own_links::handle_links_form),
+        )
         .route(
             "/rename",
-            get(membership::show_rename_cluster_form).post(membership::rename_cluster),
+            get(cluster::membership::show_rename_cluster_form)
+                .post(cluster::membership::rename_cluster),
         )
-        .route("/remove", get(membership::show_removal_form).post(membership::remove_members))
-        .route("/leave", get(membership::show_leave_form).post(membership::leave_cluster))
+        .route(
+            "/remove",
+            get(cluster::membership::show_removal_form).post(cluster::membership::remove_members),
+        )
+        .route(
+            "/leave",
+            get(cluster::membership::show_leave_form).post(cluster::membership::leave_cluster),
+        )
         .route("/settings", get(settings::show_settings_list))
         .route(
             "/settings/{*path}",
-            get(editor::show_document).post(document::preview_or_save_document),
+            get(settings::editor::show_document).post(settings::document::preview_or_save_document),
         )
         .route(
             "/remove-document/{*path}",
-            get(change::confirm_or_remove_document).post(change::confirm_or_remove_document),
+            get(settings::change::confirm_or_remove_document)
+                .post(settings::change::confirm_or_remove_document),
         )
-        .route("/revert/{*path}", post(change::handle_revert_form).get(redirect_home))
-        .route("/undo/{*path}", post(change::undo_change).get(redirect_home))
-        .route("/confirm/{*path}", post(change::confirm_trial).get(redirect_home))
-        .route("/approve/{*path}", post(approval::approve_destination).get(redirect_home))
-        .route("/history/{*path}", get(history::show_history))
+        .route("/revert/{*path}", post(settings::change::handle_revert_form).get(redirect_home))
+        .route("/undo/{*path}", post(settings::change::undo_change).get(redirect_home))
+        .route("/confirm/{*path}", post(settings::change::confirm_trial).get(redirect_home))
+        .route("/approve/{*path}", post(settings::approval::approve_destination).get(redirect_home))
+        .route("/history/{*path}", get(settings::history::show_history))
         .route(
             "/apply-status/{*path}",
-            get(apply_status::show_apply_status).post(apply_status::send_test_message),
+            get(settings::apply_status::show_apply_status)
+                .post(settings::apply_status::send_test_message),
         )
-        .route("/reveal/{*path}", post(reveal::reveal_secrets).get(redirect_home))
+        .route("/reveal/{*path}", post(settings::reveal::reveal_secrets).get(redirect_home))
         .route(import::PATH, get(import::show_import_form).post(import::preview_or_import))
         .route(
             rollback::PATH,
             get(rollback::show_rollback_form).post(rollback::preview_or_roll_back),
         )
         .route(checks::PATH, get(checks::show_checks).post(checks::verify_signatures))
-        .route("/conflicts", get(conflicts::show_conflicts).post(conflicts::resolve_conflict))
-        .route("/reachability", get(reachability::show_reachability))
-        .route("/permissions", get(permissions::show_permissions_overview))
-        .route("/permissions/{what}", post(permissions::handle_permissions_form).get(redirect_home))
-        .route("/permissions/{what}/{id}", get(permissions::show_confirmation))
+        .route(
+            "/conflicts",
+            get(settings::conflicts::show_conflicts).post(settings::conflicts::resolve_conflict),
+        )
+        .route("/reachability", get(cluster::reachability::show_reachability))
+        .route("/permissions", get(access::permissions::show_permissions_overview))
+        .route(
+            "/permissions/{what}",
+            post(access::permissions::handle_permissions_form).get(redirect_home),
+        )
+        .route("/permissions/{what}/{id}", get(access::permissions::show_confirmation))
         .route(
             "/guests/{node}/{engine}/{key}/permissions",
-            get(permissions::show_guest_permissions),
+            get(access::permissions::show_guest_permissions),
         )
-        .route("/users/{id}", get(permissions::show_user))
-        .route("/groups/{id}", get(permissions::show_group))
-        .route("/roles/{id}", get(permissions::show_role))
-        .route("/events", get(events::show_events))
+        .route("/users/{id}", get(access::permissions::show_user))
+        .route("/groups/{id}", get(access::permissions::show_group))
+        .route("/roles/{id}", get(access::permissions::show_role))
+        .route("/events", get(monitor::events::show_events))
         .route("/find", get(find::show_search_results))
         .route(
             menu::JOIN_INFORMATION,
-            get(invitations::show_invitations).post(invitations::create_invitation),
+            get(cluster::invitations::show_invitations)
+                .post(cluster::invitations::create_invitation),
         )
-        .route("/join-information/revoke", post(invitations::revoke_invitation).get(redirect_home))
-        .merge(permissions::realm_routes())
-        .merge(permissions::pool_routes())
+        .route(
+            "/join-information/revoke",
+            post(cluster::invitations::revoke_invitation).get(redirect_home),
+        )
+        .merge(access::permissions::realm_routes())
+        .merge(access::permissions::pool_routes())
         .merge(certs::routes())
         .merge(guests::routes())
         .merge(images::routes())
-        .merge(lists::routes())
+        .merge(settings::lists::routes())
         .route_layer(from_fn_with_state(agent.clone(), follow_renames))
         .route_layer(from_fn_with_state(agent.clone(), require_cluster))
 }
@@ -243,23 +223,32 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
 pub fn pages(agent: Agent) -> Router {
     let of_the_signed_in = cluster_routes(&agent)
         .route("/", get(summary::show_front_page))
-        .route("/create", post(start::create_cluster).get(redirect_home))
-        .route("/join", post(join::handle_join_form).get(redirect_home))
-        .route(identity::PATH, get(identity::show_reset_form).post(identity::reset_identity))
-        .route("/account", get(account::show_account).post(account::handle_account_form))
-        .route(totp::PATH, get(totp::show_totp_enrollment).post(totp::enable_or_disable_totp))
-        .route("/impersonate", post(permissions::set_impersonated_user).get(redirect_home))
+        .route("/create", post(cluster::start::create_cluster).get(redirect_home))
+        .route("/join", post(cluster::join::handle_join_form).get(redirect_home))
+        .route(
+            access::identity::PATH,
+            get(access::identity::show_reset_form).post(access::identity::reset_identity),
+        )
+        .route(
+            "/account",
+            get(access::account::show_account).post(access::account::handle_account_form),
+        )
+        .route(
+            access::totp::PATH,
+            get(access::totp::show_totp_enrollment).post(access::totp::enable_or_disable_totp),
+        )
+        .route("/impersonate", post(access::permissions::set_impersonated_user).get(redirect_home))
         .route("/api", get(operations::show_api_reference))
         .route_layer(from_fn_with_state(agent.clone(), require_sign_in));
     Router::new()
-        .route("/joining", get(join::show_join_progress))
+        .route("/joining", get(cluster::join::show_join_progress))
         .route("/guide", get(guide::show_table_of_contents))
         .route("/guide/{topic}", get(guide::show_topic))
-        .route("/preferences", post(preferences::save_preferences))
-        .route("/sign-in", get(sign_in::show_sign_in_form).post(sign_in::sign_in))
-        .route("/sign-in/{realm}", get(oidc::begin_flow))
-        .route("/sign-in/{realm}/callback", get(oidc::finish_flow))
-        .route("/sign-out", post(sign_in::sign_out))
+        .route("/preferences", post(access::preferences::save_preferences))
+        .route("/sign-in", get(access::sign_in::show_sign_in_form).post(access::sign_in::sign_in))
+        .route("/sign-in/{realm}", get(access::oidc::begin_flow))
+        .route("/sign-in/{realm}/callback", get(access::oidc::finish_flow))
+        .route("/sign-out", post(access::sign_in::sign_out))
         .merge(of_the_signed_in)
         .with_state(agent)
         .merge(assets::routes())

@@ -2,13 +2,13 @@
 
 use maud::{Markup, html};
 use peerage_api::ApiError;
-use peerage_api::events::Event;
-use peerage_api::node::Notice;
+use peerage_api::cluster::node::Notice;
+use peerage_api::monitor::events::Event;
 use peerage_settings::Section;
 
 use super::i18n::Language;
-use super::value::truncate;
 use super::view::View;
+use crate::widgets::value::truncate;
 
 /// Maximum number of characters shown of a message, which can come from another node.
 const CHARS_MAX: usize = 4_000;

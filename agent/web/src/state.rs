@@ -1,11 +1,11 @@
 //! Renders member and guest states as an icon, a label and a colour.
 
 use maud::{Markup, html};
+use peerage_api::cluster::members::{Member, MemberState, relay_in};
+use peerage_api::guests::migration::MIGRATING_STATUS;
+use peerage_api::guests::vms::TEMPLATE_STATUS;
 use peerage_api::guests::{Guest, Kind, State};
-use peerage_api::members::{Member, MemberState, relay_in};
-use peerage_api::migration::MIGRATING_STATUS;
 use peerage_api::text::url_encoded;
-use peerage_api::vms::TEMPLATE_STATUS;
 
 use super::icons::Icon;
 use super::view::View;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
+use peerage_api::cluster::members::{Member, MemberState};
+use peerage_api::guests::migration::MIGRATING_STATUS;
 use peerage_api::guests::{Branch, Guest};
-use peerage_api::members::{Member, MemberState};
-use peerage_api::migration::MIGRATING_STATUS;
 use peerage_api::target::Target;
 use peerage_api::text::url_encoded;
 use peerage_server::api::NodeOutline;
@@ -15,8 +15,8 @@ use super::state::{
     guest_state_class, guest_url, is_template, member_state_class, migration_duplicates,
     render_state_icon,
 };
-use super::table::SortKey;
 use super::view::View;
+use crate::widgets::table::SortKey;
 
 /// Cluster size above which the sidebar tree is compacted: adjacent healthy members are collapsed
 /// into one entry, and only the current node lists its guests.

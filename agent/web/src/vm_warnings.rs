@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use peerage_api::node_vms::GetNodeVms;
+use peerage_api::guests::node_vms::GetNodeVms;
 
 use super::page::Width;
 use super::view::View;

@@ -8,7 +8,7 @@ use peerage_vm::spec::Disk;
 use peerage_vm::storage::DiskSource;
 use serde_json::Value;
 
-use crate::durable;
+use crate::state::durable;
 
 /// Works on images that are already open. A chain is given as its layers, from the top down.
 pub(crate) trait ImageTool: Send + Sync {

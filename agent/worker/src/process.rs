@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use peerage_guest::vm::failover::FailoverRequest;
 use peerage_guest::vm::{OwnershipRequest, VmDetails, VmErrorKind, VmEvent, VmOutcome, VmRequest};
-use peerage_helper::ceph::Urgency;
+use peerage_helper::storage::ceph::Urgency;
 use peerage_helper::vms::{WorkerInput, create_state_dir, read_policy, state_dir};
 use peerage_inventory::Kind;
 use peerage_vm::Result;
@@ -18,7 +18,6 @@ use crate::channel::Channel;
 use crate::container::Containers;
 use crate::error::AtPath as _;
 use crate::host::Host;
-use crate::host_system::LocalSystem;
 use crate::hypervisor::SNAPSHOT_TIMEOUT;
 use crate::libvirt::Libvirt;
 use crate::operations::release::undo_adoption;
@@ -31,6 +30,7 @@ use crate::operations::{
 use crate::state::StateDir;
 use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;
+use crate::system::LocalSystem;
 use crate::vm::Vm;
 use crate::worker::Worker;
 use crate::{

@@ -45,8 +45,8 @@
 //! the hook refuses a start with a disk that would be deleted or zeroed.
 
 use peerage_guest::vm::{VmError, VmErrorKind, VmId};
-use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::Domain;
+use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::passthrough::{Inventory, NamedInventory};
 use peerage_vm::plan::Plan;
 use peerage_vm::render::named_domain_xml;
@@ -57,16 +57,16 @@ use tracing::{info, warn};
 
 use crate::error::interrupted;
 use crate::hypervisor::parse_live_domain;
-use crate::ownership;
 use crate::ownership::local::LocalOwnership;
 use crate::passthrough::sysfs::read_addresses;
-use crate::seed;
-use crate::staged_snapshots::record_staged;
+use crate::records::staged_snapshots::record_staged;
+use crate::records::state_files::Kind;
+use crate::records::{domain_name, moved_snapshots, seed, state_files};
+use crate::running::mirror;
 use crate::state::{Record, SEED};
-use crate::state_files::{self, Kind};
 use crate::storage::{dependents, rbd_settings, volumes};
 use crate::worker::Worker;
-use crate::{domain_name, lease, mirror, moved_snapshots};
+use crate::{lease, ownership};
 
 /// Writes the data of the new volumes of a spec, and updates their sizes.
 pub(crate) type VolumeFiller<'w> = Box<dyn FnOnce(&mut VmSpec) -> Result<()> + 'w>;

@@ -10,14 +10,15 @@ use peerage_vm::relocation::Relocation;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
-use crate::guest_ports::GuestPorts;
 use crate::hypervisor::parse_live_domain;
-use crate::migration_journal::find_lock;
 use crate::ownership::local::LocalOwnership;
 use crate::passthrough::start::definition_warning;
+use crate::records::seed;
+use crate::state::migration_journal::find_lock;
 use crate::storage::{direct_io, locations, rbd_settings, volumes};
+use crate::system::guest_ports::GuestPorts;
+use crate::system::selinux;
 use crate::worker::Worker;
-use crate::{seed, selinux};
 
 /// What to do about changes that were made to a definition outside of peerage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +92,7 @@ impl Vm {
         })
     }
 
-    /// Returns its name in libvirt, which can differ from its own: see [`crate::domain_name`].
+    /// Returns its name in libvirt, which can differ from its own: see [`crate::records::domain_name`].
     pub(crate) fn domain_name(&self) -> &str {
         self.defined.as_ref().map_or(&self.spec.name, |domain| &domain.name)
     }

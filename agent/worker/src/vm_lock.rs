@@ -5,13 +5,15 @@ use std::fs::File;
 use peerage_guest::vm::VmId;
 use peerage_vm::{Result, fail};
 
-use crate::state::{HOTPLUG_INTENT, LOCK_TIMEOUT, LockMode, SNAPSHOT_INTENT, STAGED_SNAPSHOTS};
+use crate::records::staged_snapshots;
+use crate::running::hotplug;
+use crate::state::{
+    HOTPLUG_INTENT, LOCK_TIMEOUT, LockMode, SNAPSHOT_INTENT, STAGED_SNAPSHOTS, migration_journal,
+};
 use crate::transaction::settle;
 use crate::vm::Vm;
 use crate::worker::Worker;
-use crate::{
-    backup_export, hotplug, lease, migration_journal, ownership, snapshots, staged_snapshots,
-};
+use crate::{export, lease, ownership, snapshots};
 
 /// Locks a VM against starts and other operations, and first ends an interrupted operation.
 /// Fails if another host owns the VM, or if this one lacks a lease that the VM needs.
@@ -43,7 +45,7 @@ pub(crate) fn lock_definition(worker: &Worker, id: &VmId, mode: LockMode) -> Res
         );
     }
     if !worker.context.is_dry_run {
-        backup_export::recover(worker, id, LOCK_TIMEOUT)?;
+        export::recover(worker, id, LOCK_TIMEOUT)?;
     }
     Ok((vm, lock))
 }

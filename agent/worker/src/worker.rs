@@ -10,11 +10,11 @@ use peerage_vm::spec::Volume;
 use wildmatch::WildMatch;
 
 use crate::channel::Channel;
-use crate::host_system::HostSystem;
 use crate::hypervisor::Hypervisor;
 use crate::image_tool::ImageTool;
 use crate::state::StateDir;
 use crate::storage_driver::{DriverContext, StorageDriver, StorageDrivers};
+use crate::system::HostSystem;
 
 /// The default of `max_disk`.
 const DISK_MAX: ByteSize = ByteSize::gib(16 * 1024);

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::names::{Name, Named};
 use super::realm::{LINK_FIELDS, REALM_MARK, RealmLink, Realms};
 use super::record::{AuditStamp, REMOVED, Record, parse_field};
-use super::totp::TotpState;
+use crate::credentials::totp::TotpState;
 
 /// Maximum nesting depth of groups.
 pub const NESTING_MAX: usize = 8;

@@ -13,18 +13,12 @@
 mod access_map;
 mod account;
 pub mod approval;
-mod attempts;
 mod caller;
-mod decision;
+mod credentials;
 mod events;
 mod grant;
-mod inheritance;
 mod names;
-mod narrowing;
-mod password;
-mod policy;
 mod pool;
-mod pool_membership;
 mod privilege;
 mod privilege_set;
 mod realm;
@@ -34,30 +28,21 @@ mod resource;
 mod resource_path;
 mod restore;
 mod role;
+mod rules;
 pub mod succession;
 #[cfg(test)]
 mod tests;
-mod ticket;
 mod token;
-mod totp;
-mod unmatched;
-mod vmid_reuse;
 
 pub use access_map::{Access, CustomRole};
 pub use account::{Account, AccountUpdate, COMMENT_CHARS_MAX, Group, Groups, NESTING_MAX};
-pub use attempts::{Attempt, Attempts, TooManyAttempts};
 pub use caller::{
     AuthMethod, CallHead, Caller, Forwarded, Local, OriginalCaller, Process, Rank, User,
     forwarded_label, split_forwarded_label,
 };
-pub use decision::{AllowReason, Decision, Refusal, decide, is_allowed_everywhere};
 pub use grant::{Grant, Grantee, REASON_CHARS_MAX};
-pub use inheritance::inherited_grants;
 pub use names::{ACCESS_NAME_CHARS_MAX, BadName, Name, access_name, same_name};
-pub use password::{PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, PasswordError, check_password};
-pub use policy::{Host, Policy};
 pub use pool::{ExpectedVm, POOLS_MAX, Pool, PoolEntry, Pools};
-pub use pool_membership::{GuestPools, PoolChange};
 pub use privilege::{ParsePrivilegeError, Privilege, PrivilegeArea, Requirement};
 pub use privilege_set::PrivilegeSet;
 pub use realm::{
@@ -71,13 +56,24 @@ pub use resource::Resource;
 pub use resource_path::{POOLS_PATH, ResourcePath, ResourcePathError, pool_path};
 pub use restore::AccessRestorePlan;
 pub use role::{BuiltInRole, RoleRef};
-pub use ticket::{Bearer, COOKIE_NAME, IDLE_MAX, SESSION_LIFETIME_MAX, Ticket, TicketError, Times};
 pub use token::{
     ApiToken, LAST_USED_INTERVAL_MS, SCOPES_MAX, Scope, TOKEN_PREFIX, Token, TokenError,
 };
-pub use totp::{
+
+pub use self::credentials::attempts::{Attempt, Attempts, TooManyAttempts};
+pub use self::credentials::password::{
+    PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, PasswordError, check_password,
+};
+pub use self::credentials::totp::{
     RECOVERY_BYTES, RECOVERY_CODES, TOTP_KEY_BYTES, TotpKey, TotpState, VerifiedCode,
     is_recovery_code, recovery_code,
 };
-pub use unmatched::{KnownObjects, is_mistyped_path, unmatched_path_warning};
-pub use vmid_reuse::reused_vmid_edits;
+pub use self::rules::decision::{AllowReason, Decision, Refusal, decide, is_allowed_everywhere};
+pub use self::rules::inheritance::inherited_grants;
+pub use self::rules::policy::{Host, Policy};
+pub use self::rules::pool_membership::{GuestPools, PoolChange};
+pub use self::rules::ticket::{
+    Bearer, COOKIE_NAME, IDLE_MAX, SESSION_LIFETIME_MAX, Ticket, TicketError, Times,
+};
+pub use self::rules::unmatched::{KnownObjects, is_mistyped_path, unmatched_path_warning};
+pub use self::rules::vmid_reuse::reused_vmid_edits;

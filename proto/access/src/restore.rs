@@ -17,7 +17,7 @@ use super::names::Name;
 use super::realm::RealmTrust;
 use super::record::{AuditStamp, Subject};
 use super::role::{BuiltInRole, RoleRef};
-use super::totp::TotpState;
+use crate::credentials::totp::TotpState;
 
 /// The edits that restore the RBAC configuration in the new cluster.
 #[derive(Debug, Default)]

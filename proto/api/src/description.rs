@@ -8,11 +8,11 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value};
 
-use super::events::Gap;
 use super::{
     ApiError, ErrorCode, IF_MATCH, Kind, Method, Operation, Outline, ParamLocation, ROOT, Shape,
     operations,
 };
+use crate::monitor::events::Gap;
 
 /// The location of shared response schemas in an OpenAPI document.
 const SCHEMAS: &str = "/components/schemas";

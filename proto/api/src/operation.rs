@@ -160,7 +160,7 @@ pub struct Large<T>(PhantomData<T>);
 pub struct Listed<T>(PhantomData<T>);
 
 /// A stream of server-sent events, unbounded unless the request sets a limit. Each event carries a
-/// [`StreamEntry`](super::events::StreamEntry) and a cursor, which a client passes as
+/// [`StreamEntry`](crate::monitor::events::StreamEntry) and a cursor, which a client passes as
 /// `Last-Event-ID` to resume.
 #[derive(Debug)]
 pub struct Streamed<T>(PhantomData<T>);

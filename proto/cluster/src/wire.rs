@@ -387,7 +387,7 @@ pub enum StreamKind {
     InviteUses,
     /// Bidirectional: an exchange of clock readings. A response also shows that the peer is alive.
     Clock,
-    /// Bidirectional: a request in a GC round. See [`peerage_crdt::gc_watermark`].
+    /// Bidirectional: a request in a GC round. See [`peerage_crdt::gc::watermark`].
     Cut,
     /// Bidirectional: a forwarded API call. A frame that identifies the caller
     /// (`peerage_access_proto::CallHead`), an empty frame when the peer accepts it, then HTTP/1.1.

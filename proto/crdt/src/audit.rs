@@ -177,11 +177,11 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
-    use super::super::laws::{
+    use super::*;
+    use crate::tests::laws::{
         arbitrary_steps, new_replica, node_key, run_steps, set_field_edit, test_actor, test_field,
         test_path, time_at_ms,
     };
-    use super::*;
     use crate::{Change, Document, Field};
 
     /// The time, in milliseconds, at which the tests revert changes. It is early enough that no

@@ -85,13 +85,13 @@ impl Replica {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::laws::{
-        DC, new_replica, node_key, set_field_edit, test_actor, test_field, test_path, time_at_ms,
-    };
     use super::super::{
         Edit, GcWatermark, Limits, PendingConfirm, Replica, SmallMap, TrialMode, VersionVector,
     };
     use super::*;
+    use crate::tests::laws::{
+        DC, new_replica, node_key, set_field_edit, test_actor, test_field, test_path, time_at_ms,
+    };
 
     fn write_edit(node: &mut Replica, edit: Edit, at_ms: u64) -> SignedChange {
         let written = node

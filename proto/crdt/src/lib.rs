@@ -15,26 +15,15 @@ mod audit;
 pub mod change;
 mod commit;
 mod commit_confirm;
-#[cfg(test)]
-mod commit_tests;
 mod content_diff;
 pub mod document;
 mod document_copy;
 pub mod epoch;
 mod equivocation;
-#[cfg(test)]
-mod eviction_tests;
-mod gc_round;
-pub mod gc_watermark;
-#[cfg(test)]
-mod hostile;
+pub mod gc;
 mod intern;
-#[cfg(test)]
-mod laws;
 pub mod path;
 pub mod pipeline;
-#[cfg(test)]
-mod pressure;
 pub mod quota;
 mod quota_error;
 mod register;
@@ -43,6 +32,8 @@ mod sizes;
 mod small_map;
 pub mod sync;
 pub mod sync_trigger;
+#[cfg(test)]
+mod tests;
 pub mod vector;
 mod write;
 
@@ -61,24 +52,24 @@ use commit_confirm::TrialDeadlines;
 pub use content_diff::DIFF_BUCKETS;
 pub use document::{ActiveTrial, Conflict, ConflictSide, Document, TrialMode, UndoPlan};
 use document::{ENDING_FIELDS, Evictable};
-pub use gc_round::{GcRejection, Membership};
-pub use gc_watermark::{GcAck, GcCertificate, GcProposal, GcWatermark};
 pub use path::{Field, NameError, Path, to_nfc};
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::identity::Keypair;
+use peerage_types::sealing::Keyring;
+use peerage_types::time::{HybridClock, Now};
 use quota::Pool;
 pub use quota::{EVICTIONS_MAX, QuotaUsage, RESERVE_BYTES};
 pub use quota_error::QuotaExceeded;
 pub use resync::{ReplicaSnapshot, Resync};
 pub use sizes::Sizes;
 pub use small_map::{SmallMap, SmallSet};
+use sync::ProvenVector;
 use vector::hex_digest;
 pub use vector::{Dot, VersionVector, Writer};
 pub use write::{Edit, EditOutcome, WriteError};
 
-use peerage_types::id::{DataCenterId, NodeId};
-use peerage_types::identity::Keypair;
-use peerage_types::sealing::Keyring;
-use peerage_types::time::{HybridClock, Now};
-use sync::ProvenVector;
+pub use self::gc::round::{GcRejection, Membership};
+pub use self::gc::watermark::{GcAck, GcCertificate, GcProposal, GcWatermark};
 
 /// Maximum size of a document in bytes, measured as the JSON of its fields, including their names.
 pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;

@@ -1,6 +1,6 @@
 //! Resync: a node adopts a member's full snapshot, and adds the changes that only it has.
 //!
-//! A node resyncs if it lacks changes below the GC watermark ([`super::gc_watermark`]), because its
+//! A node resyncs if it lacks changes below the GC watermark ([`crate::gc::watermark`]), because its
 //! disk was rolled back or damaged, or because it was admitted by a member that did not have them
 //! yet. Merging change by change would resurrect garbage-collected data, which newer changes no
 //! longer reference. So the node loads the member's changes and its own together, as if from one
@@ -13,10 +13,10 @@ use peerage_types::time::Now;
 
 use super::change::{SignedChange, SignedHead};
 use super::document::Document;
-use super::gc_watermark::GcWatermark;
 use super::path::Path;
 use super::vector::{Dot, VersionVector};
 use super::{Commit, Replica, StoreOp};
+use crate::gc::watermark::GcWatermark;
 
 /// A snapshot of a replica's durable state.
 #[derive(Debug, Clone, Default)]

@@ -6,7 +6,7 @@
 //! ([`SyncFrame::Done`]). Finally it sends its durable vector after merging the peer's changes
 //! ([`SyncFrame::Kept`]).
 //!
-//! If the GC watermarks differ ([`super::gc_watermark`]), each side first sends its recent GC
+//! If the GC watermarks differ ([`crate::gc::watermark`]), each side first sends its recent GC
 //! rounds ([`SyncFrame::Cuts`]) and applies the peer's as far as it can. If they still differ, the
 //! side with the lower [`GcVersion`] *resyncs*: it receives the peer's full snapshot, including the
 //! watermark ([`SyncFrame::Floor`]), and sends nothing. Its own extra changes are sent in the next
@@ -34,9 +34,9 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::change::{CHANGE_BYTES_MAX, ChangeError, SignatureCache, SignedChange, SignedHead};
-use super::gc_round::GcRejection;
-use super::gc_watermark::{GcAck, GcCertificate, GcProposal, GcVersion, GcWatermark};
 use super::vector::{Dot, VersionVector, Writer};
+use crate::gc::round::GcRejection;
+use crate::gc::watermark::{GcAck, GcCertificate, GcProposal, GcVersion, GcWatermark};
 
 /// Maximum size of an encoded frame: the largest possible change plus framing.
 pub const FRAME_BYTES_MAX: usize = CHANGE_BYTES_MAX + 4096;

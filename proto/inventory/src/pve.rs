@@ -68,12 +68,7 @@ impl PveHosts {
     }
 
     /// Returns whether a key denotes the same guest of this engine on two nodes.
-    pub fn has_moved_between(
-        &self,
-        [one, other]: [&NodeId; 2],
-        engine: &str,
-        key: &str,
-    ) -> bool {
+    pub fn has_moved_between(&self, [one, other]: [&NodeId; 2], engine: &str, key: &str) -> bool {
         match engine == Engine::of_uuid(key).as_str() {
             true => self.1.with(one, key).is_some_and(|hosts| hosts.contains(other)),
             false => engine == Engine::Pve.as_str() && self.is_same_guest(one, other, key),
@@ -99,11 +94,7 @@ impl PveHosts {
     }
 
     /// Returns the nodes that have hosted this VMID in a Proxmox VE cluster, given in hexadecimal.
-    pub fn hosts_in<'a>(
-        &'a self,
-        cluster: &'a str,
-        vmid: u32,
-    ) -> impl Iterator<Item = &'a NodeId> {
+    pub fn hosts_in<'a>(&'a self, cluster: &'a str, vmid: u32) -> impl Iterator<Item = &'a NodeId> {
         self.0
             .iter()
             .filter(move |(_, host)| host.cluster == cluster && host.vmids.contains(&vmid))

@@ -266,11 +266,7 @@ impl Storage {
     }
 
     /// Like [`Self::layout`], with the field of the problem.
-    pub fn checked_layout(
-        &self,
-        id: &str,
-        credentials: &Path,
-    ) -> Result<Layout, FieldProblem> {
+    pub fn checked_layout(&self, id: &str, credentials: &Path) -> Result<Layout, FieldProblem> {
         if !is_plain_name(id) {
             return Err(FieldProblem::at("name", format!("{id:?} is not a valid storage name")));
         }

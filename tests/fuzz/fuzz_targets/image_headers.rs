@@ -9,8 +9,8 @@ use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::write_seed_corpus;
 use peerage_guest::vm::ImageFormat;
 use peerage_vm::backup::Qcow2Builder;
-use peerage_vm::image_content::{Content, declared_length, identify};
-use peerage_vm::image_header::{check_qcow2, inspect, l1_table};
+use peerage_vm::image::content::{Content, declared_length, identify};
+use peerage_vm::image::header::{check_qcow2, inspect, l1_table};
 
 const BASE: &str = "../base.qcow2";
 const FILE_BYTES: u64 = 1 << 20;

@@ -9,9 +9,9 @@ use std::time::Duration;
 use peerage::daemon::{AssembledAgent, HostEnv, assemble};
 use peerage_access::{Rights, SignIn};
 use peerage_access_proto::{Caller, Process};
-use peerage_api::invites::{CreateInvite, RevokeInvite, Uses};
-use peerage_api::members::{RemoveMember, RenameMember};
-use peerage_api::node::{CreateDataCenter, GetStatus, Join, Leave};
+use peerage_api::cluster::invites::{CreateInvite, RevokeInvite, Uses};
+use peerage_api::cluster::members::{RemoveMember, RenameMember};
+use peerage_api::cluster::node::{CreateDataCenter, GetStatus, Join, Leave};
 use peerage_api::settings::{
     Conflict, Document, GetHistory, HistoryEntry, ListConflicts, ListDocuments, SetFields,
 };

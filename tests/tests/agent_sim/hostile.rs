@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_cluster::wire::StreamKind;
-use peerage_crdt::gc_watermark::{ClosedWriter, GcVersion};
+use peerage_crdt::gc::watermark::{ClosedWriter, GcVersion};
 use peerage_crdt::sync::{
     FRAME_BYTES_MAX, GcRequest, ProvenVector, PushFrame, SyncFrame, SyncSummary,
     watermark_fragments,

@@ -5,7 +5,7 @@ use peerage_tests::servers::{Protocol, RecordingServer};
 use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::json;
 
-use crate::targets::webhook_target;
+use crate::api::targets::webhook_target;
 
 fn proxy_url(proxy: &RecordingServer) -> String {
     format!("http://127.0.0.1:{}", proxy.port)

@@ -9,7 +9,7 @@ use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::tasks::{Follower, wait_for_task};
+use crate::monitor::tasks::{Follower, wait_for_task};
 
 /// A cluster whose nodes allow the command `work`. It logs the node's name, waits while the file
 /// `hold-NODE` exists, and fails if `fail-NODE` exists.

@@ -13,8 +13,7 @@ use peerage_tests::binary;
 /// The file that interprets `nodes` and `disable` for every section.
 const COMMON: &str = "proto/settings/src/stored.rs";
 
-const CERTS: &[&str] =
-    &["proto/certs/src", "agent/certs/src", "agent/certs/src/challenges"];
+const CERTS: &[&str] = &["proto/certs/src", "agent/certs/src", "agent/certs/src/challenges"];
 const HOST_FILES: &[&str] = &["proto/helper/src/section.rs"];
 const APPLY: &str = "agent/apply/src";
 
@@ -39,9 +38,9 @@ const CONSUMERS: &[(&str, &[&str])] = &[
             "agent/vms/src/migration_options.rs",
             "agent/vms/src/settings.rs",
             "agent/egress/src/proxy.rs",
-            "agent/web/src/sign_in.rs",
+            "agent/web/src/access/sign_in.rs",
             "agent/web/src/summary/mod.rs",
-            "agent/web/src/tag_style.rs",
+            "agent/web/src/widgets/tag_style.rs",
             "agent/web/src/view.rs",
             "proto/inventory/src/labels.rs",
             "proto/monitor/src/resources/alerts/rules.rs",

@@ -20,7 +20,7 @@ fn files_are_replaced_only_by_atomic_file() {
     let allowed = [
         "agent/base/src/atomic_file.rs",
         // Switches a symbolic link.
-        "agent/helper/src/deploy.rs",
+        "agent/helper/src/certs/deploy.rs",
         // Moves a damaged file aside.
         "agent/monitor/src/resources/history_file.rs",
         // Moves several files into a backup, and syncs once.
@@ -47,7 +47,7 @@ fn processes_are_run_only_by_the_runner() {
         // Its input is a stream that lasts as long as an import.
         "agent/worker/src/storage/rbd/writer.rs",
         // It reads the events of a VM for as long as that has a restored disk.
-        "agent/worker/src/reboot_watcher.rs",
+        "agent/worker/src/reboot/watcher.rs",
         // These run for as long as the demo does.
         "agent/src/demo/node.rs",
         "agent/src/demo/temp_dir.rs",
@@ -88,7 +88,7 @@ fn decisions_read_neither_messages_nor_versions() {
     let allowed = [
         // These read the messages of other programs.
         "agent/engines/src/libvirt.rs",
-        "agent/helper/src/mount_errors.rs",
+        "agent/helper/src/storage/mount_errors.rs",
         "agent/apply/src/storage.rs",
         "agent/certs/src/dns_providers/porkbun.rs",
         "agent/worker/src/container/engine.rs",
@@ -96,10 +96,10 @@ fn decisions_read_neither_messages_nor_versions() {
         "agent/worker/src/storage/rbd/location.rs",
         "agent/worker/src/storage/zfs.rs",
         // These compare two messages, so as not to repeat one.
-        "agent/cli/src/rollout.rs",
+        "agent/cli/src/rollout/mod.rs",
         "agent/server/src/api/access/realms/checks.rs",
         // It leaves out a hint that quotes a command.
-        "agent/web/src/input.rs",
+        "agent/web/src/widgets/input.rs",
         // The assertions of a test suite.
         "agent/store/src/suite.rs",
     ];

@@ -1,6 +1,6 @@
 //! The error of a request to a realm's provider.
 
-use peerage_api::doctor::Finding;
+use peerage_api::monitor::doctor::Finding;
 
 /// A failed request to a provider, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

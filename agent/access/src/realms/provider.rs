@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use peerage_access_proto::{Attempts, BoundSecret, Realm, RealmTrust};
-use peerage_api::doctor::Finding;
+use peerage_api::monitor::doctor::Finding;
 use peerage_crdt::Replica;
 use peerage_egress::{ConnectionError, Egress};
 use peerage_node::membership::Membership;

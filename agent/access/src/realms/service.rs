@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use peerage_access_proto::{AuditStamp, Identity, Realm, RealmUsers};
-use peerage_api::doctor::{Finding, Level};
+use peerage_api::monitor::doctor::{Finding, Level};
 use peerage_crdt::{Actor, Replica};
 use peerage_node::node::Node;
 use peerage_node::replica::{Edits, TransactionError, Views};

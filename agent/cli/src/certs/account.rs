@@ -11,11 +11,11 @@ use peerage_api::certs::{
 
 use super::show::{format_time, state_name};
 use super::{print_json_or_message, require_confirmation};
+use crate::client::source::read_text_file;
 use crate::completion::{account_completer, acme_directory_completer};
-use crate::confirm::Confirmation;
-use crate::source::read_text_file;
-use crate::table::Table;
-use crate::text::or_unknown;
+use crate::output::confirm::Confirmation;
+use crate::output::table::Table;
+use crate::output::text::or_unknown;
 use crate::{CliError, CliResult, Client, Console};
 
 /// Maximum size of a root certificate or key file, in bytes.

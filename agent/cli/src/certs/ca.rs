@@ -4,8 +4,8 @@ use clap::Subcommand;
 use peerage_api::certs::{Ca, GetCa, InitCa, RotateCa};
 
 use super::show::format_time;
-use crate::table::Table;
-use crate::text::escape_controls;
+use crate::output::table::Table;
+use crate::output::text::escape_controls;
 use crate::{CliResult, Client, Console};
 
 /// Manage the cluster's internal CA.

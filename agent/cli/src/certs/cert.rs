@@ -9,7 +9,7 @@ use super::progress::{CertWaitArgs, wait_for_order};
 use super::spec_args::CertSpecArgs;
 use super::{import, print_json_or_message, require_confirmation, show};
 use crate::completion::{cert_completer, node_completer};
-use crate::confirm::Confirmation;
+use crate::output::confirm::Confirmation;
 use crate::{CliResult, Client, Console};
 
 /// Manage certificates.

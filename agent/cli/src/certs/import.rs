@@ -12,10 +12,10 @@ use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
 use super::{print_json_or_message, show};
+use crate::client::source::read_text_file;
 use crate::completion::section_assignment_completer;
+use crate::output::table::Table;
 use crate::settings::{Assignment, read_assignments};
-use crate::source::read_text_file;
-use crate::table::Table;
 use crate::{CliResult, Client, Console};
 
 /// Maximum size of a chain or key file, in bytes.

@@ -15,8 +15,8 @@ use clap::Subcommand;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
-use super::table::Table;
 use super::{CliResult, Client, Console};
+use crate::output::table::Table;
 
 /// Manage ACME accounts and plugins.
 #[derive(Debug, Subcommand)]

@@ -12,11 +12,11 @@ use serde_json::Value;
 
 use super::{print_json_or_message, show};
 use crate::completion::{plugin_completer, section_assignment_completer, section_type_completer};
-use crate::confirm::Confirmation;
-use crate::details::{find_named, print_details};
+use crate::output::confirm::Confirmation;
+use crate::output::details::{find_named, print_details};
+use crate::output::table::Table;
+use crate::output::text::or_unknown;
 use crate::settings::{Assignment, read_assignments};
-use crate::table::Table;
-use crate::text::or_unknown;
 use crate::{CliResult, Client, Console};
 
 const SECTION: &str = "acme/plugins";

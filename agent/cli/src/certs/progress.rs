@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use peerage_api::certs::{Cert, CertInstance, CertState, GetCert};
-use peerage_api::members::ListMembers;
+use peerage_api::cluster::members::ListMembers;
 use peerage_api::{ApiError, ErrorCode, Span};
 use tokio::time::{Instant, sleep};
 

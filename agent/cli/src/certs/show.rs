@@ -8,8 +8,8 @@ use peerage_api::{HumanDuration, Since};
 use serde::Serialize;
 
 use super::print_json_or_message;
-use crate::table::Table;
-use crate::text::{format_count, format_unquoted, format_value, or_unknown};
+use crate::output::table::Table;
+use crate::output::text::{format_count, format_unquoted, format_value, or_unknown};
 use crate::{CliResult, Console};
 
 /// Maximum number of per-node certificates that `cert show` prints in detail, those in the worst

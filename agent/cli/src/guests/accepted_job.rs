@@ -1,12 +1,12 @@
 //! Follows the job of a snapshot or a backup.
 
 use clap::Args;
-use peerage_api::snapshots::AcceptedJob;
+use peerage_api::guests::snapshots::AcceptedJob;
 use peerage_api::{JsonResponse, Operation};
 use serde_json::Value;
 
 use crate::jobs::{follow_job, print_follow_hint};
-use crate::text::to_single_line;
+use crate::output::text::to_single_line;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Clone, Copy, Args)]

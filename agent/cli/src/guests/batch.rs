@@ -3,8 +3,8 @@
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use peerage_api::guests::Guest;
+use peerage_api::guests::vms::TEMPLATE_STATUS;
 use peerage_api::settings::GetDocument;
-use peerage_api::vms::TEMPLATE_STATUS;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 use serde_json::Value;
@@ -12,9 +12,9 @@ use serde_json::Value;
 use super::rows::guests_table;
 use super::selector::{GuestSelection, select_guests, usage_error};
 use super::unique_name::{Risk, join_some};
-use crate::confirm::Confirmation;
 use crate::jobs::wait_for_end;
-use crate::text::{format_count, to_single_line};
+use crate::output::confirm::Confirmation;
+use crate::output::text::{format_count, to_single_line};
 use crate::{CliError, CliResult, Client, Console};
 
 /// Maximum number of requests or jobs in flight at once. `max_workers` in the `options` setting can

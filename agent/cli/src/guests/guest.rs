@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::attach::{ConsoleArgs, ExecArgs, attach_to_guest, exec_in_guest};
 use super::batch::fetch_concurrency;
 use super::health::{acknowledge, print_health};
 use super::migrate::{MigrateArgs, MigrationCommand, migrate_guest, run_migration_command};
@@ -24,11 +25,10 @@ use super::snapshot::{SnapshotCommand, run_snapshot_command};
 use super::unique_name::Risk;
 use super::vms::ready::{AwaitedVm, ReadyArgs, WaitReport};
 use super::vms::{VmCommand, run_vm_command};
-use crate::attach::{ConsoleArgs, ExecArgs, attach_to_guest, exec_in_guest};
 use crate::completion::guest_completer;
-use crate::logs::{LogArgs, print_guest_log};
-use crate::table::Table;
-use crate::text::{format_count, or_unknown, to_single_line};
+use crate::monitor::logs::{LogArgs, print_guest_log};
+use crate::output::table::Table;
+use crate::output::text::{format_count, or_unknown, to_single_line};
 use crate::vm_warnings::print_vm_warnings;
 use crate::{CliError, CliResult, Client, Console};
 

@@ -1,10 +1,10 @@
 //! `peerage guest health` and `peerage guest ack`.
 
-use peerage_api::vm_health::{AcknowledgeVm, GetVmHealth, NodeVmProblem};
+use peerage_api::guests::health::{AcknowledgeVm, GetVmHealth, NodeVmProblem};
 
 use super::selector::select_vm;
-use crate::table::Table;
-use crate::text::to_single_line;
+use crate::output::table::Table;
+use crate::output::text::to_single_line;
 use crate::{CliResult, Client, Console};
 
 pub(super) async fn print_health(client: &Client, console: &mut Console) -> CliResult {

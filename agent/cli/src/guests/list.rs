@@ -11,8 +11,8 @@ use super::pool_names::PoolNames;
 use super::rows::{guests_table, print_inventory_problems};
 use crate::completion::{node_completer, pool_completer};
 use crate::follow::{is_transient, retry_while_unavailable};
-use crate::table::Table;
-use crate::text::or_unknown;
+use crate::output::table::Table;
+use crate::output::text::or_unknown;
 use crate::{CliResult, Client, Console};
 
 /// Debounce delay of `--follow`, so that a burst of changes prints one list.

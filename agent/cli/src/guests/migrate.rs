@@ -2,23 +2,23 @@
 //! list and resolve migrations.
 
 use clap::{ArgGroup, Args, Subcommand};
-use peerage_api::guests::{Engine, Guest, Kind};
-use peerage_api::members::ListMembers;
-use peerage_api::migration::{
+use peerage_api::cluster::members::ListMembers;
+use peerage_api::guests::migration::{
     CheckResult, ListMigrations, MigrateGuest, Migration, MigrationResult, MigrationTask,
     Resolution, ResolveMigration, explain_no_target,
 };
-use peerage_api::vms::ByteSize;
+use peerage_api::guests::vms::ByteSize;
+use peerage_api::guests::{Engine, Guest, Kind};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::batch::{Batch, BatchArgs, JobCost, Submission};
 use super::selector::{only_name, select_guest, select_vm};
 use super::unique_name::Risk;
 use crate::completion::{guest_completer, guest_or_node_completer};
-use crate::confirm::Confirmation;
 use crate::jobs::{follow_job, print_follow_hint};
-use crate::table::Table;
-use crate::text::to_single_line;
+use crate::output::confirm::Confirmation;
+use crate::output::table::Table;
+use crate::output::text::to_single_line;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]

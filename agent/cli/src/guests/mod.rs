@@ -2,7 +2,10 @@
 //! `guest`, `pool`, `who-has` and `node`.
 
 mod accepted_job;
+mod attach;
 mod batch;
+pub(crate) mod devices;
+pub(crate) mod failover;
 pub(super) mod guest;
 mod health;
 pub(super) mod list;
@@ -17,4 +20,4 @@ mod selector;
 mod snapshot;
 pub(super) mod tree;
 mod unique_name;
-pub(super) mod vms;
+pub(crate) mod vms;

@@ -3,24 +3,25 @@
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
+use peerage_api::cluster::members::ListMembers;
 use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome, TagNode};
-use peerage_api::members::ListMembers;
+use peerage_api::monitor::tasks::ListTasks;
+use peerage_api::rollout::updates::{REBOOT, SHUTDOWN};
 use peerage_api::target::Target;
-use peerage_api::tasks::ListTasks;
-use peerage_api::updates::{REBOOT, SHUTDOWN};
 use peerage_api::{ApiError, ErrorCode, Span};
 
+use super::attach::{ShellArgs, open_node_shell};
 use super::guest::TagArgs;
 use super::selector::usage_error;
-use crate::alerts::{AckArgs, AlertsArgs, acknowledge_alert, list_alerts};
-use crate::attach::{ShellArgs, open_node_shell};
+use crate::cluster::{inventory, invite, members, reachability};
 use crate::completion::node_completer;
 use crate::jobs::{format_bar, print_follow_hint};
+use crate::monitor::alerts::{AckArgs, AlertsArgs, acknowledge_alert, list_alerts};
+use crate::output::table::Table;
+use crate::output::text::{format_count, or_unknown};
 use crate::rollout::{NodePowerArgs, power_node};
-use crate::table::Table;
-use crate::text::{format_count, or_unknown};
 use crate::vm_warnings::{VmWarnings, print_vm_warnings};
-use crate::{CliResult, Client, Console, inventory, invite, members, reachability};
+use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {

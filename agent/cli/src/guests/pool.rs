@@ -1,21 +1,21 @@
 //! `peerage pool`, which manages pools and the guests in them.
 
 use clap::Subcommand;
-use peerage_api::guests::GuestName;
-use peerage_api::pools::{
+use peerage_api::access::pools::{
     AddPool, AddPoolGuest, GetPool, ListPools, Pool, PoolGuest, PoolMove, RemovePool,
     RemovePoolGuest, SetPool, pool_path,
 };
+use peerage_api::guests::GuestName;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
 use super::selector::{select_guests, usage_error};
 use super::unique_name::{Risk, is_bare_name};
+use crate::access::group::{nothing_to_change_error, print_removal_result};
 use crate::completion::{guest_completer, pool_completer};
-use crate::confirm::Confirmation;
-use crate::details::print_details;
-use crate::group::{nothing_to_change_error, print_removal_result};
-use crate::table::Table;
+use crate::output::confirm::Confirmation;
+use crate::output::details::print_details;
+use crate::output::table::Table;
 use crate::vm_warnings::VmWarnings;
 use crate::{CliResult, Client, Console};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use peerage_api::ApiError;
+use peerage_api::access::pools::ListPools;
 use peerage_api::guests::{Engine, Guest};
-use peerage_api::pools::ListPools;
 use serde::Serialize;
 
 use crate::Client;

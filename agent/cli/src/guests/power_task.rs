@@ -5,7 +5,7 @@ use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
 use crate::jobs::wait_for_outcome;
-use crate::text::to_single_line;
+use crate::output::text::to_single_line;
 use crate::{CliResult, Client, Console};
 
 /// How far an action is when the command stops waiting for it.

@@ -3,13 +3,12 @@
 
 use std::time::SystemTime;
 
-use peerage_api::ByteSize;
-use peerage_api::HumanDuration;
 use peerage_api::guests::{Branch, Guest};
+use peerage_api::{ByteSize, HumanDuration};
 
 use crate::Console;
-use crate::table::Table;
-use crate::text::{UNKNOWN, or_unknown};
+use crate::output::table::Table;
+use crate::output::text::{UNKNOWN, or_unknown};
 
 pub(super) fn guests_table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
     let headings = [

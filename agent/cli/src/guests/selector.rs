@@ -1,8 +1,8 @@
 //! Selects the guests that a command acts on, by name or by a filter such as `tag:prod`.
 
+use peerage_api::guests::vms::VmId;
 use peerage_api::guests::{Engine, GetTree, Guest, GuestName, ListGuests};
 use peerage_api::target::Target;
-use peerage_api::vms::VmId;
 use peerage_api::{ApiError, ErrorCode};
 
 use super::rows::print_inventory_problems;

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use peerage_api::guests::Guest;
-use peerage_api::snapshots::{
+use peerage_api::guests::snapshots::{
     AcceptedJob, AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SNAPSHOT_ENGINES,
     SnapshotName, format_time_ms,
 };
@@ -13,7 +13,7 @@ use super::batch::{Batch, BatchArgs, JobCost, Submission, is_template};
 use super::selector::{only_name, select_guest, select_guest_at_risk, usage_error};
 use super::unique_name::Risk;
 use crate::completion::guest_completer;
-use crate::table::Table;
+use crate::output::table::Table;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]

@@ -1,12 +1,12 @@
 //! The `peerage tree` command, which prints the nodes and their guests as a tree.
 
 use clap::Args;
+use peerage_api::cluster::node::GetStatus;
 use peerage_api::guests::{Branch, GetTree, Guest};
-use peerage_api::node::GetStatus;
 
 use super::rows::{format_state, print_inventory_problems};
-use crate::table::Table;
-use crate::text::{format_count, to_single_line};
+use crate::output::table::Table;
+use crate::output::text::{format_count, to_single_line};
 use crate::{CliResult, Client, Console};
 
 /// Show the Data Center with its nodes and their guests.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use peerage_api::cluster::members::MemberState;
+use peerage_api::guests::vms::VmId;
 use peerage_api::guests::{Branch, EngineStatus, GetTree, Guest, GuestName, Health};
-use peerage_api::members::MemberState;
 use peerage_api::target::Target;
-use peerage_api::vms::VmId;
 use peerage_api::{ApiError, ErrorCode};
 use tokio::time::{Instant, sleep};
 

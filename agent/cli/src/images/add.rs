@@ -5,13 +5,15 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use peerage_api::images::{CHECKSUM_FILE_BYTES_MAX, Checksum, DownloadImage, UploadImage, catalog};
+use peerage_api::guests::images::{
+    CHECKSUM_FILE_BYTES_MAX, Checksum, DownloadImage, UploadImage, catalog,
+};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::upload::{SourceFile, read_error, upload_file};
 use super::{follow_or_detach, print_result};
+use crate::client::source::decode;
 use crate::completion::object_completer;
-use crate::source::decode;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]

@@ -4,20 +4,20 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use futures_util::{StreamExt as _, stream};
-use peerage_api::archives::{
+use peerage_api::guests::archives::{
     Archive, ArchiveList, ArchiveName, ListArchiveStorages, ListArchives, RemoveArchive,
     UploadArchive,
 };
-use peerage_api::images::{ImageLocation, ListImages, StorageId};
+use peerage_api::guests::images::{ImageLocation, ListImages, StorageId};
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
 use super::list::{REQUESTS_MAX, plan_requests};
 use super::upload::{SourceFile, upload_file};
 use crate::completion::object_completer;
-use crate::confirm::Confirmation;
 use crate::jobs::follow_job;
-use crate::table::Table;
+use crate::output::confirm::Confirmation;
+use crate::output::table::Table;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]

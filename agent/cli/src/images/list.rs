@@ -1,14 +1,14 @@
 //! The command `peerage image list`, which merges the images of many storages into one table.
 
 use futures_util::{StreamExt as _, stream};
-use peerage_api::images::{
+use peerage_api::cluster::node::GetStatus;
+use peerage_api::guests::images::{
     ImageFormat, ImageList, ImageStorage, ListImageStorages, ListImages, StoredImage,
 };
-use peerage_api::node::GetStatus;
 use peerage_api::{ApiError, ErrorCode, Listed, Operation};
 
-use crate::table::Table;
-use crate::text::or_unknown;
+use crate::output::table::Table;
+use crate::output::text::or_unknown;
 use crate::{CliResult, Client, Console};
 
 /// Maximum number of storages that are read at once.

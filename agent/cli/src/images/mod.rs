@@ -6,7 +6,7 @@ mod list;
 pub(crate) mod upload;
 
 use clap::Subcommand;
-use peerage_api::images::{
+use peerage_api::guests::images::{
     CopyImage, ImageLocation, ImageRef, ImageTask, ListCatalog, ListImages, RemoveImage,
     StoredImage,
 };
@@ -14,10 +14,10 @@ use peerage_api::{ApiError, ErrorCode};
 
 use self::add::{AddArgs, add_image};
 use super::completion::{image_completer, object_completer};
-use super::confirm::Confirmation;
 use super::jobs::{follow_job, print_follow_hint};
-use super::table::Table;
 use super::{CliResult, Client, Console};
+use crate::output::confirm::Confirmation;
+use crate::output::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {

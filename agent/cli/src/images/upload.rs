@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use bytes::Bytes;
-use peerage_api::consoles::Channel;
 use peerage_api::duplex::{Control, Duplex, Message};
-use peerage_api::images::{UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES};
-use peerage_api::jobs::Progress;
+use peerage_api::guests::consoles::Channel;
+use peerage_api::guests::images::{UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES};
+use peerage_api::monitor::jobs::Progress;
 use peerage_api::{ApiError, ByteSize, ErrorCode, Operation};
 use peerage_console::MessageSocket;
 use tokio::sync::{Semaphore, mpsc};

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::apply::{Applied, ApplyDocuments};
 use peerage_api::redact::split_proxy_password;
-use peerage_api::schema::{FieldInfo, SectionInfo};
+use peerage_api::settings::apply::{Applied, ApplyDocuments};
+use peerage_api::settings::schema::{FieldInfo, SectionInfo};
 use peerage_api::settings::{Document, Fields, ListDocuments};
 use peerage_api::{ApiError, ErrorCode};
 use serde_json::Value;

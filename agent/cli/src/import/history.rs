@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use peerage_api::ApiError;
-use peerage_api::apply::ApplyDocuments;
+use peerage_api::settings::apply::ApplyDocuments;
 use peerage_api::settings::{Document, Fields, ListDocuments};
 use serde_json::json;
 

@@ -4,8 +4,8 @@ use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::table::Table;
-use crate::text::format_count;
+use crate::output::table::Table;
+use crate::output::text::format_count;
 use crate::{CliResult, Console};
 
 /// What an import did with an item, or would do in a dry run.

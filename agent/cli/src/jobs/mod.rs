@@ -4,17 +4,17 @@ mod output;
 
 use std::time::Duration;
 
-use peerage_api::jobs::{CancelTask, FollowTask, Progress};
-use peerage_api::tasks::{Task, TaskStatus};
+use peerage_api::monitor::jobs::{CancelTask, FollowTask, Progress};
+use peerage_api::monitor::tasks::{Task, TaskStatus};
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::output::OutputCursor;
-use super::console::EXIT_INTERRUPTED;
 use super::follow::is_transient;
-use super::text::{format_count, to_single_line};
 use super::{CliError, CliResult, Client, Console};
+use crate::output::console::EXIT_INTERRUPTED;
+use crate::output::text::{format_count, to_single_line};
 
 /// How long `task follow` waits for an agent that does not answer. It covers a reboot.
 const FOLLOW_OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);

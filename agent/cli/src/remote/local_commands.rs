@@ -3,7 +3,7 @@
 
 use peerage_api::ApiError;
 
-use crate::devices::DeviceCommand;
+use crate::guests::devices::DeviceCommand;
 use crate::guests::guest::GuestCommand;
 use crate::guests::vms::VmCommand;
 use crate::{Client, Command};

@@ -4,15 +4,15 @@ use std::path::PathBuf;
 
 use clap::Args;
 use peerage_api::access::GetSelf;
-use peerage_api::node::GetStatus;
+use peerage_api::cluster::node::GetStatus;
 use peerage_api::{ApiError, ErrorCode, Exit};
 use serde::Serialize;
 use serde_json::json;
 
 use super::store::Login;
 use super::target::ClientEnvironment;
-use crate::https::{ApiToken, ConnectError, Origin, Server, ServerUrl, Trust, usage_error};
-use crate::table::Table;
+use crate::client::https::{ApiToken, ConnectError, Origin, Server, ServerUrl, Trust, usage_error};
+use crate::output::table::Table;
 use crate::{CliError, CliResult, Client, Console};
 
 /// The arguments of `peerage login`. The URL and the fingerprint are parsed later, because clap

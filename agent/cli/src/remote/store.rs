@@ -10,7 +10,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_base::atomic_file::Replacement;
 use serde::{Deserialize, Serialize};
 
-use crate::https::{ApiToken, ServerUrl, Trust};
+use crate::client::https::{ApiToken, ServerUrl, Trust};
 
 /// Maximum size of the file, in bytes.
 const BYTES_MAX: u64 = 16 << 20;

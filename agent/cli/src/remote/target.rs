@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::store::{Login, SavedLogins};
-use crate::https::{ApiToken, Origin, Server, ServerUrl, Trust, usage_error};
+use crate::client::https::{ApiToken, Origin, Server, ServerUrl, Trust, usage_error};
 use crate::{Client, Console};
 
 /// What a command knows about the machine and the user when it chooses where to connect.

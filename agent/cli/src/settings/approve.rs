@@ -3,14 +3,14 @@
 //! documents and approves the new destination.
 
 use clap::Args;
-use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
 use peerage_api::settings::GetDocument;
+use peerage_api::settings::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
 use peerage_api::{ApiError, ErrorCode, to_nfc};
 
 use super::super::completion::path_completer;
-use super::super::table::Table;
-use super::super::text::{format_value, to_single_line};
 use super::{CliResult, Client, Console, WaitArgs, check_replication_reached};
+use crate::output::table::Table;
+use crate::output::text::{format_value, to_single_line};
 
 #[derive(Debug, Args)]
 pub struct ApproveArgs {

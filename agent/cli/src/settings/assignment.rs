@@ -5,15 +5,15 @@ use std::mem;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use peerage_api::apply::APPLY_BYTES_MAX;
 use peerage_api::certs::{API_URL, DnsProvider, PLUGINS, is_provider_variable};
-use peerage_api::schema::{ListSections, is_text_field};
 use peerage_api::settings::GetDocument;
+use peerage_api::settings::apply::APPLY_BYTES_MAX;
+use peerage_api::settings::schema::{ListSections, is_text_field};
 use peerage_api::{ApiError, ErrorCode, is_sealed, values};
 use serde_json::Value;
 
 use super::{CliError, Client, Console};
-use crate::source::{input_name, is_standard_stream, read_bytes};
+use crate::client::source::{input_name, is_standard_stream, read_bytes};
 
 /// A `FIELD=VALUE` argument from the command line.
 #[derive(Debug, Clone, PartialEq)]

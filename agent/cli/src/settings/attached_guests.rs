@@ -4,8 +4,8 @@ use peerage_api::network::{AttachedGuests, ListAttachedGuests};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::{CliError, Client, Console};
-use crate::table::Table;
-use crate::text::to_single_line;
+use crate::output::table::Table;
+use crate::output::text::to_single_line;
 
 /// Asks on a terminal. A script, which cannot answer, gets a warning and goes on. Returns
 /// whether the user was asked.

@@ -1,15 +1,15 @@
 //! The `settings history --by` and `settings revert --by` commands, which list and revert the
 //! changes made by one node.
 
-use peerage_api::audit::{
+use peerage_api::settings::audit::{
     AuditEntry, AuditEntryKind, ListAuditEntries, LostField, NodeRevertOutcome, RevertNodeChanges,
     RevertedDocument,
 };
 use peerage_api::{ApiError, ErrorCode};
 
-use super::super::table::Table;
-use super::super::text::{describe_change, format_count, or_unknown, to_single_line};
 use super::{CliResult, Client, Console, check_replication_reached, lag};
+use crate::output::table::Table;
+use crate::output::text::{describe_change, format_count, or_unknown, to_single_line};
 
 pub(super) async fn list_audit_entries(
     request: ListAuditEntries,

@@ -3,9 +3,9 @@
 use peerage_api::ByteSize;
 use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};
 
-use super::super::table::Table;
-use super::super::text::format_count;
 use super::{CliResult, Client, Console};
+use crate::output::table::Table;
+use crate::output::text::format_count;
 
 pub(super) async fn compact_settings(client: &Client, console: &mut Console) -> CliResult {
     let work = client.call(&CompactSettings {});

@@ -6,8 +6,8 @@ use std::io::Write as _;
 use std::path::Path;
 
 use clap::Args;
-use peerage_api::formats::parse_toml_fields;
-use peerage_api::schema::{FieldInfo, ListSections, SectionInfo};
+use peerage_api::settings::formats::parse_toml_fields;
+use peerage_api::settings::schema::{FieldInfo, ListSections, SectionInfo};
 use peerage_api::settings::{Fields, GetDocument, SetFields, StampedDocument, WriteOutcome};
 use peerage_api::{ApiError, ErrorCode, text};
 use serde_json::Value;

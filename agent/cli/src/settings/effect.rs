@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, Use};
-use peerage_api::schema::{ListSections, SectionInfo};
+use peerage_api::settings::apply_status::{ListApplyStatus, NodeApplyStatus, Use};
+use peerage_api::settings::schema::{ListSections, SectionInfo};
 use peerage_api::settings::{Document, Fields, GetDocument, ListDocuments};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::super::text::to_single_line;
 use super::{Client, Console};
+use crate::output::text::to_single_line;
 
 /// The sections whose apply status is awaited after a write.
 const AWAITED_SECTIONS: [&str; 2] = ["storage/", "network/"];

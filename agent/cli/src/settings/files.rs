@@ -5,15 +5,15 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use peerage_api::apply::{ApplyDocuments, PlannedChange};
-use peerage_api::formats::DocumentFileFormat;
+use peerage_api::settings::apply::{ApplyDocuments, PlannedChange};
+use peerage_api::settings::formats::DocumentFileFormat;
 use peerage_api::settings::{Document, ListDocuments};
 use peerage_api::{ApiError, ErrorCode, to_nfc};
 
-use super::super::text::{format_value, to_single_line};
 use super::input::read_documents;
 use super::parts::{self, summarize_apply_result};
 use super::{CliResult, Client, Console, WaitArgs, check_replication_reached, effect, impact};
+use crate::output::text::{format_value, to_single_line};
 
 /// Print all documents in a form that `apply` reads back.
 #[derive(Debug, Args)]

@@ -1,11 +1,11 @@
 //! Names the VMs and backup jobs that a command's changes to storages and networks affect.
 
 use peerage_api::ApiError;
-use peerage_api::apply::PlannedChange;
-use peerage_api::impact::{DocumentStates, ListImpact, SECTIONS, concerns_vms};
 use peerage_api::settings::ListDocuments;
+use peerage_api::settings::apply::PlannedChange;
+use peerage_api::settings::impact::{DocumentStates, ListImpact, SECTIONS, concerns_vms};
 
-use crate::text::to_single_line;
+use crate::output::text::to_single_line;
 use crate::{Client, Console};
 
 /// The storages and networks before a command. It is empty if the command cannot change them.

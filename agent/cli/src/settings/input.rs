@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use peerage_api::formats::{DocumentFileFormat, parse_detecting_format};
 use peerage_api::settings::Document;
+use peerage_api::settings::formats::{DocumentFileFormat, parse_detecting_format};
 use peerage_api::{ApiError, ByteSize, ErrorCode};
 
 use super::Console;
-use crate::source::{decode, input_name, is_standard_stream, read_within};
+use crate::client::source::{decode, input_name, is_standard_stream, read_within};
 
 /// Maximum size of the input, in bytes. Far above the size of an export of all settings.
 const INPUT_BYTES_MAX: u64 = 1_000_000_000;

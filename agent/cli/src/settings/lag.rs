@@ -2,11 +2,11 @@
 //! node's.
 
 use peerage_api::HumanDuration;
-use peerage_api::members::{Lag, ListLag};
+use peerage_api::cluster::members::{Lag, ListLag};
 
-use super::super::table::Table;
-use super::super::text::{UNKNOWN, abbreviate_id, format_count, or_unknown};
 use super::{CliResult, Client, Console};
+use crate::output::table::Table;
+use crate::output::text::{UNKNOWN, abbreviate_id, format_count, or_unknown};
 
 /// Maximum number of lagging members named in the progress line.
 const NAMED_MAX: usize = 3;

@@ -22,14 +22,14 @@ mod watch;
 mod write;
 
 use clap::{Args, Subcommand};
-use peerage_api::schema::sections_help;
+use peerage_api::settings::schema::sections_help;
 use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 
 pub(super) use self::assignment::{Assignment, read_assignments};
 pub(super) use self::effect::{StoredOnly, document_type, is_meant_for_node};
 use self::impact::Baseline;
-use super::confirm::Confirmation;
 use super::{CliError, CliResult, Client, Console};
+use crate::output::confirm::Confirmation;
 
 /// Read and write the cluster's settings.
 #[derive(Debug, Subcommand)]

@@ -1,8 +1,8 @@
 //! `peerage storage`, `network` and `notification`: the documents of one section, by their names.
 
 use clap::{Args, Command, Subcommand};
-use peerage_api::apply_status::TestTarget;
-use peerage_api::impact::ListImpact;
+use peerage_api::settings::apply_status::TestTarget;
+use peerage_api::settings::impact::ListImpact;
 use peerage_api::settings::{Fields, GetDocument, ListDocuments, RemoveDocument, SetFields};
 use peerage_api::{ApiError, ErrorCode};
 
@@ -13,9 +13,9 @@ use super::{
     write,
 };
 use crate::completion::{object_completer, section_assignment_completer};
-use crate::confirm::Confirmation;
-use crate::table::Table;
-use crate::text::{format_value, or_unknown};
+use crate::output::confirm::Confirmation;
+use crate::output::table::Table;
+use crate::output::text::{format_value, or_unknown};
 
 /// A kind of object that has a command of its own.
 #[derive(Debug, Clone, Copy)]

@@ -3,9 +3,9 @@
 
 use std::num::NonZeroUsize;
 
-use peerage_api::apply::{APPLY_BYTES_MAX, Applied, ApplyDocuments};
-use peerage_api::settings::Document;
-use peerage_api::{ApiError, ByteSize, ErrorCode, apply_parts, to_nfc};
+use peerage_api::settings::apply::{APPLY_BYTES_MAX, Applied, ApplyDocuments};
+use peerage_api::settings::{Document, apply_parts};
+use peerage_api::{ApiError, ByteSize, ErrorCode, to_nfc};
 
 use super::{Client, Console, lag};
 

@@ -1,15 +1,15 @@
 //! The `settings revert --all` and `settings verify` commands, which roll back all settings to an
 //! earlier time and check the signatures of the history.
 
-use peerage_api::audit::LostField;
-use peerage_api::rollback::{
+use peerage_api::settings::audit::LostField;
+use peerage_api::settings::rollback::{
     RevertSettings, RollbackOutcome, Verified, VerifyHistory, WrongChange,
 };
 use peerage_api::{ApiError, ErrorCode};
 
-use super::super::text::{format_count, to_single_line};
 use super::audit::describe_revert;
 use super::{CliResult, Client, Console, check_replication_reached, lag};
+use crate::output::text::{format_count, to_single_line};
 
 pub(super) async fn roll_back_settings(
     request: &RevertSettings,

@@ -1,12 +1,12 @@
 //! The `settings schema` command, which shows the fields that each settings section defines.
 
 use clap::Args;
-use peerage_api::schema::{FieldInfo, ListSections, SectionInfo};
+use peerage_api::settings::schema::{FieldInfo, ListSections, SectionInfo};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::super::completion::section_completer;
-use super::super::table::Table;
 use super::{CliResult, Client, Console};
+use crate::output::table::Table;
 
 /// Show the fields that a document may have.
 #[derive(Debug, Args)]

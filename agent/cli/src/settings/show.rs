@@ -4,26 +4,27 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use peerage_api::audit::ListAuditEntries;
-use peerage_api::is_sealed;
-use peerage_api::realms::REALM_RECORDS;
-use peerage_api::secrets::{BACKUP_SCHEDULE_PATH, ExposedSecret, ListExposed, USER_PATH_PREFIX};
+use peerage_api::access::realms::REALM_RECORDS;
+use peerage_api::settings::audit::ListAuditEntries;
+use peerage_api::settings::secrets::{
+    BACKUP_SCHEDULE_PATH, ExposedSecret, ListExposed, USER_PATH_PREFIX,
+};
 use peerage_api::settings::{
     Conflict, Edit, FieldMeta, Fields, GetDocument, GetHistory, ListConflicts, ListDocuments,
     LosingEdit,
 };
-use peerage_api::{ApiError, ErrorCode, to_nfc};
+use peerage_api::{ApiError, ErrorCode, is_sealed, to_nfc};
 
 use super::super::completion::{field_completer as fields_to_name, node_completer, path_completer};
-use super::super::table::Table;
-use super::super::text::{
-    describe_change, escape_controls, format_count, format_unquoted, format_value, to_single_line,
-};
 use super::approve::warn_if_approval_pending;
 use super::{CliResult, Client, Console, audit};
 use crate::CliError;
-use crate::local_time::TimeArg;
-use crate::source::BackupInput;
+use crate::client::source::BackupInput;
+use crate::output::local_time::TimeArg;
+use crate::output::table::Table;
+use crate::output::text::{
+    describe_change, escape_controls, format_count, format_unquoted, format_value, to_single_line,
+};
 
 /// List documents with their fields.
 #[derive(Debug, Args)]

@@ -2,12 +2,12 @@
 //! `settings test`, which sends a test message to a notification or metrics target.
 
 use clap::Args;
-use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Use};
 use peerage_api::settings::GetDocument;
+use peerage_api::settings::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Use};
 
-use super::super::table::Table;
-use super::super::text::{UNKNOWN, or_unknown};
 use super::{CliResult, Client, Console, effect};
+use crate::output::table::Table;
+use crate::output::text::{UNKNOWN, or_unknown};
 
 #[derive(Debug, Args)]
 pub struct StatusArgs {

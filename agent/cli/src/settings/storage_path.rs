@@ -1,13 +1,13 @@
 //! `peerage storage set NAME path=PATH`, which makes the storage's VMs follow.
 
-use peerage_api::apply::ApplyDocuments;
+use peerage_api::settings::apply::ApplyDocuments;
 use peerage_api::settings::{Document, GetDocument, SetFields, WriteOutcome};
-use peerage_api::storage_move::MoveStorage;
+use peerage_api::storage::relocation::MoveStorage;
 use serde_json::Value;
 
 use super::{check_replication_reached, effect, write};
 use crate::jobs::follow_job;
-use crate::text::to_single_line;
+use crate::output::text::to_single_line;
 use crate::{CliResult, Client, Console};
 
 /// Sets the fields of an existing storage. Its path is set first, by a job.

@@ -1,11 +1,11 @@
 //! The `peerage settings watch` command, which prints settings changes as they happen.
 
 use clap::Args;
-use peerage_api::events::{WatchSettings, WatchedChange};
+use peerage_api::monitor::events::{WatchSettings, WatchedChange};
 
 use super::super::follow::{GapArgs, follow_stream};
-use super::super::text::{describe_change, to_single_line};
 use super::{CliResult, Client, Console};
+use crate::output::text::{describe_change, to_single_line};
 
 /// Print changes as they happen.
 #[derive(Debug, Args)]

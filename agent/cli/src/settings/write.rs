@@ -1,9 +1,9 @@
 //! The `settings` commands that write: `set`, `try`, `confirm`, `unset`, `revert` and `resolve`.
 
 use clap::Args;
-use peerage_api::audit::RevertNodeChanges;
-use peerage_api::commit_confirm::ConfirmTrial;
-use peerage_api::rollback::RevertSettings;
+use peerage_api::settings::audit::RevertNodeChanges;
+use peerage_api::settings::commit_confirm::ConfirmTrial;
+use peerage_api::settings::rollback::RevertSettings;
 use peerage_api::settings::{RemoveDocument, Revert, SetFields, SettleConflict, WriteOutcome};
 use peerage_api::{JsonResponse, Method, Operation, Span};
 
@@ -17,7 +17,7 @@ use super::{
     CliError, CliResult, Client, Console, WaitArgs, attached_guests, audit,
     check_replication_reached, effect, lag, rollback,
 };
-use crate::local_time::TimeArg;
+use crate::output::local_time::TimeArg;
 
 /// Set fields of a document.
 #[derive(Debug, Args)]

@@ -184,7 +184,7 @@ impl Power {
     }
 
     /// Finishes the restarts that the previous agent has left, each as a task of its own.
-    pub(crate) async fn resume_restarts(self: Arc<Self>) {
+    pub async fn resume_restarts(self: Arc<Self>) {
         for intent in self.restarts.list().await {
             spawn(self.clone().resume_restart(intent));
         }

@@ -14,9 +14,9 @@ use tokio::sync::{SemaphorePermit, mpsc};
 use tracing::{info, warn};
 
 use super::{HelperServer, respond};
+use crate::allowlist::guests::EngineAccess;
 use crate::console::ConsoleSpec;
 use crate::guest_protocol::{ConsoleTarget, GuestRequest, OutputLine};
-use crate::guests::EngineAccess;
 use crate::vms::{is_busy_container, is_frozen, is_managed, is_migrating};
 
 /// Maximum number of open consoles. Their windows together fit that of one mesh connection.

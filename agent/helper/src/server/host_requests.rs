@@ -12,19 +12,19 @@ use peerage_storage::{Layout, Storage, Volume};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use super::pool_records::reconcile_pool;
 use super::{HelperServer, has_hung_up, respond};
 use crate::allowlist::Allowlist;
-use crate::guests::EngineAccess;
-use crate::libvirt_pool::Pool;
-use crate::mount::set_up_storage;
+use crate::allowlist::guests::EngineAccess;
 use crate::paused_vms::has_unsavable_vm;
-use crate::pool_records::reconcile_pool;
+use crate::storage::libvirt_pool::Pool;
+use crate::storage::mount::set_up_storage;
+use crate::storage::{backups, ceph, seen_mounts};
 use crate::unconfined::HostTask;
+use crate::units::boot_volumes;
 use crate::updates::{DefaultCommand, PackageJob, refresh_record_path};
 use crate::vms::has_frozen_vm;
-use crate::{
-    AllowlistEditor, Capability, backups, boot_volumes, ceph, job, network, seen_mounts, updates,
-};
+use crate::{AllowlistEditor, Capability, job, network, updates};
 
 const LOG_TIMEOUT: Duration = Duration::from_secs(8);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use super::{TestHelper, assert_refused};
 use crate::allowlist::Allowlist;
-use crate::allowlist_edit::AllowlistEditor;
-use crate::capability::Capability;
+use crate::editor::AllowlistEditor;
+use crate::editor::capability::Capability;
 
 const LEGACY: &str = "[[folder]]\npath = '/etc/a'\n[command.a]\nrun = ['true']\n";
 

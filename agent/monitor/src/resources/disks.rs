@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use peerage_base::blocking::run_isolated;
 use peerage_helper::HelperClient;
-use peerage_helper::disks::{physical_disks, pool_states};
+use peerage_helper::storage::disks::{physical_disks, pool_states};
 use peerage_helper_proto::{HostRequest, HostResponse};
 use peerage_monitor_proto::resources::alerts::{AlertKind, CheckOutcome, Device};
 use peerage_monitor_proto::resources::disks::{

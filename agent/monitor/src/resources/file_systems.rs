@@ -2,7 +2,9 @@
 
 use std::io;
 
-use peerage_helper::file_systems::{file_system_usage, read_mountinfo, read_usage, with_mount};
+use peerage_helper::storage::file_systems::{
+    file_system_usage, read_mountinfo, read_usage, with_mount,
+};
 use peerage_monitor_proto::resources::FileSystem;
 use peerage_monitor_proto::resources::disks::DiskReport;
 use peerage_monitor_proto::resources::mounts::{Mount, dataset_mounts, local_mounts};

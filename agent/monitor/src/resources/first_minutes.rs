@@ -1,6 +1,6 @@
 //! Every measurement of a cluster's first minutes, for graphs that would otherwise be almost empty.
 
-use peerage_api::resources::UsageHistory;
+use peerage_api::monitor::resources::UsageHistory;
 use peerage_monitor_proto::resources::{Figure, Figures};
 use peerage_types::id::DataCenterId;
 

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 pub use alerts::ALERTS_FILE;
 pub use gossip::{Gossip, SendMessage};
 pub use history_file::HISTORY_FILE;
-use peerage_api::resources::{System, UsageHistory};
-use peerage_api::vm_statistics::VmStatistics;
+use peerage_api::guests::statistics::VmStatistics;
+use peerage_api::monitor::resources::{System, UsageHistory};
 use peerage_apply::Programs;
 use peerage_base::task::{spawn, spawn_blocking};
 use peerage_guests::Guests;
@@ -272,11 +272,11 @@ impl Resources {
         self.state().history.import(&Subject::Guest(guest).name(), bytes, GUEST_COLUMNS.len());
     }
 
-    pub(crate) fn export_vm_history(&self, vm: &GuestKey) -> Option<Vec<u8>> {
+    pub fn export_vm_history(&self, vm: &GuestKey) -> Option<Vec<u8>> {
         self.state().vm_history.export(&Subject::Guest(vm).name())
     }
 
-    pub(crate) fn import_vm_history(&self, vm: &GuestKey, bytes: &[u8]) {
+    pub fn import_vm_history(&self, vm: &GuestKey, bytes: &[u8]) {
         self.state().vm_history.import(&Subject::Guest(vm).name(), bytes, VM_COLUMNS.len());
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_api::resources::{Range, UsageHistory};
+use peerage_api::monitor::resources::{Range, UsageHistory};
 use peerage_base::task::spawn_blocking;
 use peerage_inventory::{Engine, GuestKey};
 use peerage_monitor_proto::resources::Figures;

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use peerage_api::resources::System;
-use peerage_helper::disks::physical_disks;
+use peerage_api::monitor::resources::System;
+use peerage_helper::storage::disks::physical_disks;
 use peerage_monitor_proto::resources::procfs::{ProcFiles, Reading};
 use peerage_monitor_proto::resources::{Figures, FileSystem};
 

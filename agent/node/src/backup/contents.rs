@@ -1,6 +1,6 @@
 //! Summarizes a backup for the API.
 
-use peerage_api::backup::BackupContents;
+use peerage_api::cluster_backups::BackupContents;
 
 use super::Backup;
 

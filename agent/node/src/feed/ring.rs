@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::ops::Deref;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-use peerage_api::events::Gap;
+use peerage_api::monitor::events::Gap;
 use peerage_base::task::spawn;
 use tokio::sync::{mpsc, watch};
 

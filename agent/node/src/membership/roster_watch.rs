@@ -14,7 +14,7 @@ use super::end::MembershipEnd;
 use super::events::EventSink;
 use super::hello::HelloState;
 use super::members::Members;
-use super::refute_removal::RemovalRefuter;
+use super::removal::refute::RemovalRefuter;
 use super::tasks::Tasks;
 use crate::feed::FeedEvent;
 

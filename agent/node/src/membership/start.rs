@@ -20,31 +20,31 @@ use tokio::sync::{Notify, mpsc, watch};
 use super::Membership;
 use super::active_view::maintain_connections;
 use super::addresses::publish_addresses;
-use super::bulk_sync::sync_large_commits;
 use super::clock_skew::{ClockSkewMonitor, ClockSkewStatus, ClockStatusSinks};
-use super::commits::CommitPublisher;
 use super::deps::MembershipDeps;
-use super::digest_exchange::{compare_digests, publish_digest};
 use super::end::MembershipEnd;
 use super::events::EventSink;
-use super::gc::{GcCoordinator, serve_gc_requests};
 use super::hello::HelloState;
 use super::inbound::{
     Inbound, forward_datagrams, forward_messages, receive_pushes, serve_invite_queries,
     serve_sync_sessions,
 };
 use super::isolation::{IsolationDetector, update_isolation_notice};
-use super::key_distribution::distribute_secret_keys;
-use super::lag::LagTracker;
 use super::liveness::{self, LivenessHandle, ReceivedDatagram};
 use super::members::Members;
 use super::node_meta::{self, NodeMetaHandle, ReceivedMessage};
 use super::notices::{update_member_notices, update_settings_notices};
-use super::notify_removed::RemovalNotifier;
 use super::outbound::{MeshDatagrams, MeshMessages, MeshOutbox};
 use super::peer_events::PeerEventHandler;
-use super::refute_removal::RemovalRefuter;
-use super::rejections::MembershipRejections;
+use super::removal::notify::RemovalNotifier;
+use super::removal::refute::RemovalRefuter;
+use super::removal::rejections::MembershipRejections;
+use super::replication::bulk_sync::sync_large_commits;
+use super::replication::commits::CommitPublisher;
+use super::replication::digest_exchange::{compare_digests, publish_digest};
+use super::replication::gc::{GcCoordinator, serve_gc_requests};
+use super::replication::key_distribution::distribute_secret_keys;
+use super::replication::lag::LagTracker;
 use super::roster_watch::RosterWatcher;
 use super::sessions::Sessions;
 use super::state_changes::{

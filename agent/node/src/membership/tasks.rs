@@ -13,7 +13,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cancellation scope for a membership's tasks.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Tasks {
+pub(crate) struct Tasks {
     stop: CancellationToken,
     tracker: TaskTracker,
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use peerage_access_proto::AuditStamp;
-use peerage_api::backup::BackupContents;
+use peerage_api::cluster_backups::BackupContents;
 use peerage_base::age;
 use peerage_base::task::spawn_blocking;
 use peerage_cluster::roster::{Roster, datacenter_name, datacenter_path, member_path};

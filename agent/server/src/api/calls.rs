@@ -12,8 +12,8 @@ use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
 use peerage_access_proto::{CallHead, Caller, Forwarded};
+use peerage_api::cluster::members::MemberState;
 use peerage_api::encoding::{EncodedRequest, encode_error};
-use peerage_api::members::MemberState;
 use peerage_api::{
     ApiError, ApiResult, ErrorCause, ErrorCode, FiniteResponse, HumanDuration, Operation, Output,
 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use peerage_access_proto::Caller;
-use peerage_api::members::{Member, MemberState};
+use peerage_api::cluster::members::{Member, MemberState};
 use peerage_api::{ApiError, Listed, Operation, Output, Restricted};
 use tokio::time::{Instant, timeout, timeout_at};
 

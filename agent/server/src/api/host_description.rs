@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use peerage_api::vms::VmHost;
+use peerage_api::guests::vms::VmHost;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn;
 use peerage_guest::vm::VmContext;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
-use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberState, relayed_path};
-use peerage_api::node::MemberCounts;
+use peerage_api::cluster::members::{Lag, ListLag, ListMembers, Member, MemberState, relayed_path};
+use peerage_api::cluster::node::MemberCounts;
 use peerage_cluster::roster::{self, MembershipState, Roster};
 use peerage_host::clock::rfc3339;
 use peerage_inventory::Labels;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use peerage_access_proto::{Caller, Privilege, PrivilegeArea, Resource, decide};
-use peerage_api::members::MemberState;
+use peerage_api::cluster::members::MemberState;
 use peerage_api::target::Target;
 use peerage_cluster::roster::member_path;
 use peerage_crdt::{Field, Replica};

@@ -4,7 +4,7 @@
 //! which the caller did not supply: errors, dry runs, notices and their events.
 
 use peerage_access_proto::{Privilege, Resource, decide, is_allowed_everywhere};
-use peerage_api::audit::{LostField, RevertedDocument};
+use peerage_api::settings::audit::{LostField, RevertedDocument};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Field, Path, WriteError};
 use peerage_node::replica::WriteFailure;

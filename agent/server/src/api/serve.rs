@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use peerage_access_proto::Caller;
-use peerage_api::events::StreamEntry;
+use peerage_api::monitor::events::StreamEntry;
 use peerage_api::{
     ApiResult, JsonResponse, Large, Listed, Operation, Part, Raw, Restricted, Shape, Streamed,
 };

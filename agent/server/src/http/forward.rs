@@ -22,7 +22,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use peerage_access::{RequestContext, SignIn};
 use peerage_access_proto::Caller;
-use peerage_api::events::HEARTBEAT;
+use peerage_api::monitor::events::HEARTBEAT;
 use peerage_api::{ApiError, ErrorCode, ROOT};
 use peerage_base::task::spawn;
 use peerage_types::id::NodeId;

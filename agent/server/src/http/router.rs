@@ -10,11 +10,11 @@ use axum::response::Response;
 use axum::routing::{MethodFilter, get, on};
 use futures_util::future::BoxFuture;
 use peerage_access_proto::Privilege;
-use peerage_api::archives::UploadArchive;
-use peerage_api::consoles::{OpenGuestConsole, OpenNodeShell};
-use peerage_api::images::{SendImage, UploadImage};
+use peerage_api::guests::archives::UploadArchive;
+use peerage_api::guests::consoles::{OpenGuestConsole, OpenNodeShell};
+use peerage_api::guests::images::{SendImage, UploadImage};
+use peerage_api::guests::import::UploadVm;
 use peerage_api::openapi::OPENAPI;
-use peerage_api::vm_import::UploadVm;
 use peerage_api::{
     ApiError, ApiResult, ErrorCause, ErrorCode, Method, Operation, Outline, ROOT, operations,
 };

@@ -7,7 +7,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use peerage_access_proto::{AuthMethod, Caller, Forwarded, OriginalCaller};
-use peerage_api::events::{HEARTBEAT, StreamEntry};
+use peerage_api::monitor::events::{HEARTBEAT, StreamEntry};
 use peerage_api::{ApiError, ErrorCode, Restricted};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use peerage_api::vm_statistics::VmStatistics;
+use peerage_api::guests::statistics::VmStatistics;
 use peerage_monitor::resources::{Measurement, Resources};
 use peerage_monitor_proto::resources::disks::{DiskReport, Health};
 use peerage_monitor_proto::resources::{Figure, FileSystem, StorageUsage};

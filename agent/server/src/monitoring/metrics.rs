@@ -6,7 +6,7 @@
 
 use std::fmt::Write;
 
-use peerage_api::members::{Member, MemberState};
+use peerage_api::cluster::members::{Member, MemberState};
 use peerage_inventory::{Health, State};
 use peerage_monitor_proto::metrics;
 use peerage_monitor_proto::resources::Figure;

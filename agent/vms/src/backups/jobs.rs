@@ -2,9 +2,9 @@
 //!
 //! A *run* is one scheduled or requested backup of one VM by one job.
 
-use peerage_api::pools::pool_labels;
+use peerage_api::access::pools::pool_labels;
+use peerage_api::guests::backups::JobFilter;
 use peerage_api::target::{Key, PoolReading, Subject};
-use peerage_api::vm_backups::JobFilter;
 use peerage_backups::jobs::{BackupJob, BackupRecord};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::time::Duration;
 
-use peerage_api::vm_backups::{BACKUP_NOTICE, assess};
+use peerage_api::guests::backups::{BACKUP_NOTICE, assess};
 use peerage_backups::jobs::{BackupRecord, JobRun};
 use peerage_crdt::Replica;
 use peerage_guest::vm::VmId;

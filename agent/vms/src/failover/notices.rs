@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_api::failover::FAILOVER_HINT;
+use peerage_api::guests::failover::FAILOVER_HINT;
 use peerage_guest::vm::failover::{LeaseReport, LeaseState, StorageReport, WantedState};
 use peerage_node::notices::Notices;
 use peerage_types::notice::NoticeTopic;

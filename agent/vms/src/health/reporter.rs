@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use peerage_api::vm_health::VM_HEALTH_HINT;
+use peerage_api::guests::health::VM_HEALTH_HINT;
 use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{VmProblem, VmProblemKind};
 use peerage_types::notice::{NoticeText, NoticeTopic};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use peerage_access_proto::Privilege;
 use peerage_api::ApiError;
-use peerage_api::archives::{Archive, ArchiveList, ArchiveName, UploadArchive};
-use peerage_api::images::StorageId;
+use peerage_api::guests::archives::{Archive, ArchiveList, ArchiveName, UploadArchive};
+use peerage_api::guests::images::StorageId;
 use peerage_guest::vm::import::{ArchiveScope, ImportRequest};
 use peerage_guest::vm::{VmContext, VmOutcome, VmRequest, VmResult};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};

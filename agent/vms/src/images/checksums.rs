@@ -1,6 +1,6 @@
 //! Finds the checksum that a file must have: in the request, or in a checksum file on a server.
 
-use peerage_api::images::{CHECKSUM_FILE_BYTES_MAX, Checksum};
+use peerage_api::guests::images::{CHECKSUM_FILE_BYTES_MAX, Checksum};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_egress::{DownloadRules, DownloadUrl, Egress};
 use peerage_types::text::decode_text;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use peerage_api::images::{
+use peerage_api::guests::images::{
     Checksum, Image, ImageName, ImageRef, ImageTask, StorageId, UPLOAD_CHUNK_BYTES,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode};

@@ -1,8 +1,8 @@
 //! Downloads an image, from an address or by its name in the catalog.
 
-use peerage_api::images::catalog::{self, CatalogEntry, ContainerBuild, container_index_url};
-use peerage_api::images::{
-    Checksum, DownloadImage, FileName, Image, ImageRef, ImageTask, StorageId, StoredImage,
+use peerage_api::guests::images::catalog::{CatalogEntry, ContainerBuild, container_index_url};
+use peerage_api::guests::images::{
+    Checksum, DownloadImage, FileName, Image, ImageRef, ImageTask, StorageId, StoredImage, catalog,
 };
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Path, Replica};

@@ -13,7 +13,7 @@ mod writer;
 use std::sync::Arc;
 
 use peerage_access_proto::Privilege;
-use peerage_api::images::{
+use peerage_api::guests::images::{
     FileName, Image, ImageList, ImageLocation, ImageName, ImageRef, ImageTask, StorageId,
     StoredImage, UploadImage,
 };

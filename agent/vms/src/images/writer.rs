@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_api::images::Image;
+use peerage_api::guests::images::Image;
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use peerage_guest::vm::{ByteSize, ImageImport, VmContext, VmEvent, VmOutcome, VmRequest};
 use peerage_helper::{VmEvents, VmInput};

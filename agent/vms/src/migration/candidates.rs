@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use peerage_api::migration::{CheckKind, MigrationCandidate, MigrationChecks};
+use peerage_api::guests::migration::{CheckKind, MigrationCandidate, MigrationChecks};
 use peerage_guest::vm::MigrationCheck;
 use peerage_inventory::Labels;
 use peerage_types::id::NodeId;

@@ -3,7 +3,7 @@
 //! Each of the two nodes stores its own phase in a *record* on disk. After an interruption, they
 //! *settle* the migration: they exchange their phases, and finish or undo it.
 
-use peerage_api::migration::Migration;
+use peerage_api::guests::migration::Migration;
 use peerage_cluster::roster::Roster;
 use peerage_guest::vm::{MigrationPhase, MigrationState};
 use peerage_types::id::NodeId;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use peerage_api::migration::explain_no_target;
+use peerage_api::guests::migration::explain_no_target;
 use peerage_guests::{Departure, Migrator, StopCheck};
 use peerage_inventory::{Guest, GuestKey};
 use peerage_mesh::BulkRoute;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use peerage_api::ErrorCode;
-use peerage_api::migration::{CheckKind, MigrationChecks};
+use peerage_api::guests::migration::{CheckKind, MigrationChecks};
 use peerage_guest::vm::{MigrationCheck, MigrationPhase, VmId, VmRequest};
 use peerage_inventory::Guest;
 use peerage_jobs::JobContext;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_access_proto::Privilege;
-use peerage_api::migration::{CheckKind, MigrationChecks, MigrationResult};
+use peerage_api::guests::migration::{CheckKind, MigrationChecks, MigrationResult};
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use peerage_guest::vm::{ByteSize, CheckResult, MigrationCheck, VmId};
 use peerage_guest::{EngineMigration, GuestError};

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use peerage_api::ApiError;
-use peerage_api::migration::CheckKind;
+use peerage_api::guests::migration::CheckKind;
 use peerage_guest::vm::{BackupRef, MigrationCheck, MigrationId, MigrationPhase, VmError, VmId};
 use peerage_inventory::{GuestKey, Moment};
 use peerage_mesh::{BulkConnection, BulkRoute, read_frame, write_frame};

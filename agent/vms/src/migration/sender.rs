@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use data_encoding::BASE64;
 use peerage_api::ApiError;
-use peerage_api::migration::{CheckKind, MigrationChecks};
+use peerage_api::guests::migration::{CheckKind, MigrationChecks};
 use peerage_guest::vm::{
     ByteSize, Departure, MigrationCheck, VmError, VmErrorKind, VmEvent, VmId, VmOutcome, VmRequest,
 };

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use peerage_api::migration::Migration;
+use peerage_api::guests::migration::Migration;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
     HandoverInput, MigrationId, MigrationPhase, MigrationState, VmEvent, VmId, VmOutcome, VmRequest,

@@ -19,10 +19,10 @@ use super::{
     render_form_page, split_values,
 };
 use crate::icons::Icon;
-use crate::input::{FieldError, Input};
 use crate::page::{render_field, with_error_status};
-use crate::table::{Column, SortKey};
 use crate::view::View;
+use crate::widgets::input::{FieldError, Input};
+use crate::widgets::table::{Column, SortKey};
 
 pub(super) const FORM: &str = "/acme/add-account";
 

@@ -12,9 +12,9 @@ use peerage_certs_proto::CERTS as ROOT;
 use super::status::render_error_paragraph;
 use super::submission::{CertEditQuery, section_of};
 use super::{ACCOUNTS, CA, CERTS, PLUGINS, item_path, modify_privilege};
-use crate::form::{Button, Draft, FormErrors, FormPage, render_changes};
 use crate::menu::Page;
 use crate::view::View;
+use crate::widgets::form::{Button, Draft, FormErrors, FormPage, render_changes};
 
 pub(super) const PATH: &str = "/edit-cert";
 

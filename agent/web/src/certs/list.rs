@@ -16,12 +16,12 @@ use super::status::{
 };
 use super::submission::section_of;
 use super::{CA, CERTS, ca, edit, item_path, modify_privilege, render_certs_tab};
-use crate::filter::Filter;
-use crate::lists::{render_add_menu, render_type_links};
 use crate::page::with_inline_code;
-use crate::table::{Column, SortKey};
-use crate::value::truncate;
+use crate::settings::lists::{render_add_menu, render_type_links};
 use crate::view::View;
+use crate::widgets::filter::Filter;
+use crate::widgets::table::{Column, SortKey};
+use crate::widgets::value::truncate;
 
 /// The keys that the filter supports.
 const KEYS: [&str; 4] = ["state", "type", "account", "plugin"];

@@ -12,14 +12,16 @@ use super::provider::{self, find_plugin};
 use super::status::render_preflight_results;
 use super::submission::{CertEditQuery, section_of};
 use super::{CERTS, CertConfirmation, PLUGINS, item_path, modify_privilege, render_certs_tab};
-use crate::form::{Button, Draft, FormErrors, FormPage, render_review, render_summary, type_label};
-use crate::input::Input;
-use crate::layout::Confirmation;
-use crate::lists::{render_add_menu, render_type_links};
 use crate::menu::Page;
 use crate::page::render_validation_error;
-use crate::table::{Column, SortKey};
+use crate::settings::lists::{render_add_menu, render_type_links};
 use crate::view::View;
+use crate::widgets::form::{
+    Button, Draft, FormErrors, FormPage, render_review, render_summary, type_label,
+};
+use crate::widgets::input::Input;
+use crate::widgets::layout::Confirmation;
+use crate::widgets::table::{Column, SortKey};
 
 pub(super) const FORM: &str = "/acme/edit-plugin";
 

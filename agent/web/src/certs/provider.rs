@@ -13,9 +13,9 @@ use serde_json::json;
 
 use super::submission::CertEditQuery;
 use super::{PLUGINS, render_form_page};
-use crate::input::{FieldError, Input};
 use crate::page::with_error_status;
 use crate::view::View;
+use crate::widgets::input::{FieldError, Input};
 
 /// The path prefix of the form. The provider's name follows.
 pub(super) const FORM: &str = "/acme/providers";

@@ -4,11 +4,11 @@ use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
+use peerage_api::cluster::members::MemberState;
+use peerage_api::guests::backups::BackUpVm;
+use peerage_api::guests::migration::MigrateGuest;
+use peerage_api::guests::snapshots::{AddSnapshot, SNAPSHOT_ENGINES};
 use peerage_api::guests::{Engine, Guest, Kind};
-use peerage_api::members::MemberState;
-use peerage_api::migration::MigrateGuest;
-use peerage_api::snapshots::{AddSnapshot, SNAPSHOT_ENGINES};
-use peerage_api::vm_backups::BackUpVm;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 
 use super::batch::{self, ActionLabel, JobRequest};

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use peerage_api::ByteSize;
+use peerage_api::guests::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
+use peerage_api::guests::statistics::{ListVmStatistics, VmStatistics};
 use peerage_api::guests::{Action, Branch, Engine, EngineStatus, Guest, Kind, State};
-use peerage_api::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use peerage_api::text::url_encoded;
-use peerage_api::vm_statistics::{ListVmStatistics, VmStatistics};
 
-use crate::gauge::format_memory_size;
 use crate::page::MIGRATIONS_PATH;
 use crate::state::{guest_state_class, guest_url, is_template, render_node_link};
-use crate::table::{Column, SortKey};
-use crate::tag_style::render_tags;
 use crate::view::View;
+use crate::widgets::gauge::format_memory_size;
+use crate::widgets::table::{Column, SortKey};
+use crate::widgets::tag_style::render_tags;
 
 /// The topic of the guide that explains these pages.
 pub(super) const TOPIC: &str = "guests";

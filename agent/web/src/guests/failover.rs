@@ -4,17 +4,17 @@ use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access_proto::Resource;
-use peerage_api::failover::{
+use peerage_api::guests::failover::{
     ArmFailover, DisarmFailover, FailoverNode, FailoverStatus, FailoverVm, GetFailover, LeaseState,
     WantedState, WatchdogState,
 };
 use peerage_api::{ApiError, Operation as _};
 
-use crate::layout::Confirmation;
 use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::state::render_node_link;
 use crate::view::View;
+use crate::widgets::layout::Confirmation;
 
 pub(super) const DISARM_PATH: &str = "/failover/disarm";
 pub(super) const ARM_PATH: &str = "/failover/arm";

@@ -14,13 +14,13 @@ use super::power_menu::{PowerForm, run_item};
 use super::ssh::render_ssh_command;
 use super::tags;
 use super::vms::VmSummary;
-use crate::logs::render_recent_lines;
+use crate::access::sign_in::SignInRedirect;
+use crate::monitor::logs::render_recent_lines;
+use crate::monitor::resources::render_guest_graphs;
 use crate::page::with_error_status;
-use crate::resources::render_guest_graphs;
-use crate::sign_in::SignInRedirect;
 use crate::state::{guest_url, is_template};
-use crate::tag_style::render_named_tags;
 use crate::view::View;
+use crate::widgets::tag_style::render_named_tags;
 
 type GuestPath = Path<(String, Engine, String)>;
 

@@ -5,8 +5,8 @@ use axum::extract::Path;
 use axum::response::{Html, IntoResponse as _, Response};
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
+use peerage_api::guests::migration::MIGRATING_STATUS;
 use peerage_api::guests::{Engine, GetGuest, Guest, State};
-use peerage_api::migration::MIGRATING_STATUS;
 use peerage_api::text::url_encoded;
 
 use super::components::render_state_badge;

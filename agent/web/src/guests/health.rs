@@ -4,9 +4,9 @@ use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
+use peerage_api::guests::health::{AcknowledgeVm, GetVmHealth, NodeVmProblem, VmProblemKind};
+use peerage_api::guests::vms::vm_resource;
 use peerage_api::guests::{Engine, Guest};
-use peerage_api::vm_health::{AcknowledgeVm, GetVmHealth, NodeVmProblem, VmProblemKind};
-use peerage_api::vms::vm_resource;
 
 use crate::page::VM_HEALTH_PATH;
 use crate::view::View;

@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::ErrorCode;
-use peerage_api::devices::{
+use peerage_api::guests::devices::{
     DeviceName, HostDevices, ListHostDevices, NamedDevice, PciFunction, UsbDevice,
 };
 

@@ -4,8 +4,8 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
+use peerage_api::access::pools::PooledGuest;
 use peerage_api::guests::{Action, Branch, GetTree, Guest, Health, Kind, State};
-use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_server::api::NodeOutline;
@@ -19,9 +19,9 @@ use super::power;
 use super::vms::render_create_button;
 use crate::menu::Page;
 use crate::page::with_error_status;
-use crate::setup::{Need, Survey};
 use crate::state::migration_duplicates;
 use crate::view::View;
+use crate::widgets::setup::{Need, Survey};
 
 /// Number of guests per page.
 const PAGE_SIZE: usize = 100;

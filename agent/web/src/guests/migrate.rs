@@ -6,11 +6,11 @@ use axum::extract::{Form, Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
-use peerage_api::guests::{Engine, GetGuest, Guest, Kind};
-use peerage_api::images::ListImageStorages;
-use peerage_api::migration::{
+use peerage_api::guests::images::ListImageStorages;
+use peerage_api::guests::migration::{
     CheckKind, CheckResult, MigrateGuest, MigrationCandidate, MigrationCheck, MigrationTask,
 };
+use peerage_api::guests::{Engine, GetGuest, Guest, Kind};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_server::api::NodeOutline;
 use serde::Deserialize;
@@ -18,9 +18,9 @@ use serde::Deserialize;
 use super::vms::follow_job;
 use crate::menu::JOIN_INFORMATION;
 use crate::page::{render_field, with_error_status};
-use crate::setup::{Need, Survey};
 use crate::state::guest_url;
 use crate::view::View;
+use crate::widgets::setup::{Need, Survey};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]

@@ -5,13 +5,13 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
 use peerage_api::ApiError;
-use peerage_api::migration::{ListMigrations, Migration, Resolution, ResolveMigration};
-use peerage_api::vms::vm_resource;
+use peerage_api::guests::migration::{ListMigrations, Migration, Resolution, ResolveMigration};
+use peerage_api::guests::vms::vm_resource;
 
-use crate::layout::Confirmation;
 use crate::page::{MIGRATIONS_PATH, with_error_status};
 use crate::state::render_node_link;
 use crate::view::View;
+use crate::widgets::layout::Confirmation;
 
 pub(super) async fn show_migrations(view: View) -> Response {
     render_page(&view, None).await

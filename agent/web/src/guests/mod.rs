@@ -3,6 +3,7 @@
 mod batch;
 mod bulk_job;
 mod components;
+pub(crate) mod console;
 mod failover;
 mod guest;
 mod header;
@@ -24,12 +25,12 @@ mod vms;
 
 use axum::Router;
 use axum::routing::{get, post};
+use peerage_server::api::Agent;
 
 pub(super) use self::components::render_guest_search_results;
 pub(super) use self::node::{render_guest_and_tag_panels, render_maintenance_buttons};
 pub(super) use self::vms::{render_backup_panels, render_container_button, render_create_button};
 use crate::menu::Page;
-use peerage_server::api::Agent;
 
 pub(super) fn routes() -> Router<Agent> {
     Router::new()

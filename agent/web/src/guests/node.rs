@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
+use peerage_api::cluster::members::Member;
 use peerage_api::guests::{Branch, EngineStatus, GetTree, Health, Phase};
-use peerage_api::members::Member;
 
 use super::components::{
     Rows, Statistics, render_guest_table, render_problems_notice, sorted_guests,

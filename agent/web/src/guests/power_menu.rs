@@ -5,16 +5,16 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
+use peerage_api::guests::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use peerage_api::guests::{Action, Guest, PowerRequirement, ResetGuest};
-use peerage_api::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use serde::Deserialize;
 
 use super::power_runner::{new_operation_id, run_on_one_guest};
 use crate::i18n::MessageCatalog;
-use crate::layout::Confirmation;
 use crate::state::{guest_url, is_template};
 use crate::view::View;
+use crate::widgets::layout::Confirmation;
 
 /// How long the page waits for an action. After that, it shows the action's task.
 const ACTION_WAIT: Duration = Duration::from_secs(3);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use peerage_api::access::pools::PooledGuest;
 use peerage_api::guests::{Guest, ListGuests};
-use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
 use serde::Deserialize;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use peerage_api::guests::Guest;
-use peerage_api::vm_ssh::{GetVmSsh, SshRoute};
+use peerage_api::guests::ssh::{GetVmSsh, SshRoute};
 use tokio::time::timeout;
 
 use crate::view::View;

@@ -9,8 +9,8 @@ use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
 use crate::page::{render_field, render_panel};
-use crate::tag_style::render_named_tags;
 use crate::view::View;
+use crate::widgets::tag_style::render_named_tags;
 
 /// The tags form. Only the difference is submitted to the API, so a concurrently added tag is
 /// preserved.
@@ -70,7 +70,7 @@ pub(super) fn render_tags_dialog(
     tags: &[String],
 ) -> Markup {
     let labels = &view.messages().guests;
-    let dialog = crate::layout::Confirmation {
+    let dialog = crate::widgets::layout::Confirmation {
         id: "tagging",
         title: labels.tags,
         action: &format!("{path}/tags"),

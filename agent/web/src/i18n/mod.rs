@@ -13,8 +13,8 @@ macro_rules! texts {
             $($(#[$note])* pub(crate) $name: text!($($($parameter),*)?),)*
         }
 
-        pub(super) const ENGLISH: $table = $table { $($name: $english),* };
-        pub(super) const CHINESE: $table = $table { $($name: $chinese),* };
+        pub(crate) const ENGLISH: $table = $table { $($name: $english),* };
+        pub(crate) const CHINESE: $table = $table { $($name: $chinese),* };
     };
 }
 
@@ -23,48 +23,25 @@ macro_rules! text {
     ($($parameter:ty),+) => { fn($($parameter),+) -> String };
 }
 
-mod account;
+mod access;
 mod all_settings;
 mod audit;
-mod backup_schedule;
 mod certs;
 mod cluster;
-mod console;
-mod containers;
 mod events;
-mod failover;
 mod forms;
-mod guest_pages;
 mod guests;
-mod images;
-mod invitations;
-mod join;
 mod lists;
-mod migration;
-mod nodes;
-mod passthrough;
-mod permissions;
-mod pools;
-mod reachability;
-mod realms;
 mod resources;
 mod settings;
 mod setup;
 mod shell;
-mod sign_in;
-mod start;
 mod state;
 mod summary;
 mod tasks;
 mod template;
 mod translator;
 mod updates;
-mod vm_backups;
-mod vm_changes;
-mod vm_health;
-mod vm_import;
-mod vm_recovery;
-mod vms;
 
 use peerage_settings::Help;
 
@@ -163,132 +140,132 @@ impl Language {
 
 /// The message catalog of one language.
 pub(super) struct MessageCatalog {
-    pub(super) account: account::Account,
+    pub(super) account: access::account::Account,
     pub(super) all_settings: all_settings::AllSettings,
     pub(super) certs: certs::Certs,
     pub(super) audit: audit::Audit,
     pub(super) cluster: cluster::Cluster,
     pub(super) forms: forms::Forms,
     pub(super) lists: lists::Lists,
-    pub(super) console: console::Console,
-    pub(super) images: images::Images,
+    pub(super) console: guests::console::Console,
+    pub(super) images: guests::images::Images,
     pub(super) tasks: tasks::Tasks,
     pub(super) updates: updates::Updates,
-    pub(super) backup_schedule: backup_schedule::BackupSchedule,
+    pub(super) backup_schedule: cluster::backup_schedule::BackupSchedule,
     pub(super) resources: resources::Resources,
     pub(super) events: events::Events,
     pub(super) guests: guests::Guests,
-    pub(super) guest_pages: guest_pages::GuestPages,
-    pub(super) invitations: invitations::Invitations,
-    pub(super) join: join::Join,
-    pub(super) nodes: nodes::Nodes,
-    pub(super) permissions: permissions::Permissions,
-    pub(super) reachability: reachability::Reachability,
+    pub(super) guest_pages: guests::pages::GuestPages,
+    pub(super) invitations: cluster::invitations::Invitations,
+    pub(super) join: cluster::join::Join,
+    pub(super) nodes: cluster::nodes::Nodes,
+    pub(super) permissions: access::permissions::Permissions,
+    pub(super) reachability: cluster::reachability::Reachability,
     pub(super) settings: settings::Settings,
     pub(super) setup: setup::Setup,
     pub(super) shell: shell::Shell,
-    pub(super) realms: realms::Realms,
-    pub(super) sign_in: sign_in::SignIn,
-    pub(super) start: start::Start,
+    pub(super) realms: access::realms::Realms,
+    pub(super) sign_in: access::sign_in::SignIn,
+    pub(super) start: cluster::start::Start,
     pub(super) state: state::State,
     pub(super) summary: summary::Summary,
-    pub(super) vms: vms::Vms,
-    pub(super) migration: migration::Migration,
-    pub(super) vm_backups: vm_backups::VmBackups,
-    pub(super) vm_import: vm_import::VmImport,
-    pub(super) pools: pools::Pools,
-    pub(super) containers: containers::Containers,
-    pub(super) vm_recovery: vm_recovery::VmRecovery,
-    pub(super) passthrough: passthrough::Passthrough,
-    pub(super) vm_changes: vm_changes::VmChanges,
-    pub(super) failover: failover::Failover,
-    pub(super) vm_health: vm_health::VmHealth,
+    pub(super) vms: guests::vms::Vms,
+    pub(super) migration: guests::migration::Migration,
+    pub(super) vm_backups: guests::vm_backups::VmBackups,
+    pub(super) vm_import: guests::vm_import::VmImport,
+    pub(super) pools: access::pools::Pools,
+    pub(super) containers: guests::containers::Containers,
+    pub(super) vm_recovery: guests::vm_recovery::VmRecovery,
+    pub(super) passthrough: guests::passthrough::Passthrough,
+    pub(super) vm_changes: guests::vm_changes::VmChanges,
+    pub(super) failover: guests::failover::Failover,
+    pub(super) vm_health: guests::vm_health::VmHealth,
 }
 
 static ENGLISH: MessageCatalog = MessageCatalog {
-    account: account::ENGLISH,
+    account: access::account::ENGLISH,
     all_settings: all_settings::ENGLISH,
     certs: certs::ENGLISH,
     audit: audit::ENGLISH,
     cluster: cluster::ENGLISH,
     forms: forms::ENGLISH,
     lists: lists::ENGLISH,
-    console: console::ENGLISH,
-    images: images::ENGLISH,
+    console: guests::console::ENGLISH,
+    images: guests::images::ENGLISH,
     tasks: tasks::ENGLISH,
     updates: updates::ENGLISH,
-    backup_schedule: backup_schedule::ENGLISH,
+    backup_schedule: cluster::backup_schedule::ENGLISH,
     resources: resources::ENGLISH,
     events: events::ENGLISH,
     guests: guests::ENGLISH,
-    guest_pages: guest_pages::ENGLISH,
-    invitations: invitations::ENGLISH,
-    join: join::ENGLISH,
-    nodes: nodes::ENGLISH,
-    permissions: permissions::ENGLISH,
-    reachability: reachability::ENGLISH,
+    guest_pages: guests::pages::ENGLISH,
+    invitations: cluster::invitations::ENGLISH,
+    join: cluster::join::ENGLISH,
+    nodes: cluster::nodes::ENGLISH,
+    permissions: access::permissions::ENGLISH,
+    reachability: cluster::reachability::ENGLISH,
     settings: settings::ENGLISH,
     setup: setup::ENGLISH,
     shell: shell::ENGLISH,
-    realms: realms::ENGLISH,
-    sign_in: sign_in::ENGLISH,
-    start: start::ENGLISH,
+    realms: access::realms::ENGLISH,
+    sign_in: access::sign_in::ENGLISH,
+    start: cluster::start::ENGLISH,
     state: state::ENGLISH,
     summary: summary::ENGLISH,
-    vms: vms::ENGLISH,
-    migration: migration::ENGLISH,
-    vm_backups: vm_backups::ENGLISH,
-    vm_import: vm_import::ENGLISH,
-    pools: pools::ENGLISH,
-    containers: containers::ENGLISH,
-    vm_recovery: vm_recovery::ENGLISH,
-    passthrough: passthrough::ENGLISH,
-    vm_changes: vm_changes::ENGLISH,
-    failover: failover::ENGLISH,
-    vm_health: vm_health::ENGLISH,
+    vms: guests::vms::ENGLISH,
+    migration: guests::migration::ENGLISH,
+    vm_backups: guests::vm_backups::ENGLISH,
+    vm_import: guests::vm_import::ENGLISH,
+    pools: access::pools::ENGLISH,
+    containers: guests::containers::ENGLISH,
+    vm_recovery: guests::vm_recovery::ENGLISH,
+    passthrough: guests::passthrough::ENGLISH,
+    vm_changes: guests::vm_changes::ENGLISH,
+    failover: guests::failover::ENGLISH,
+    vm_health: guests::vm_health::ENGLISH,
 };
 
 static CHINESE: MessageCatalog = MessageCatalog {
-    account: account::CHINESE,
+    account: access::account::CHINESE,
     all_settings: all_settings::CHINESE,
     certs: certs::CHINESE,
     audit: audit::CHINESE,
     cluster: cluster::CHINESE,
     forms: forms::CHINESE,
     lists: lists::CHINESE,
-    console: console::CHINESE,
-    images: images::CHINESE,
+    console: guests::console::CHINESE,
+    images: guests::images::CHINESE,
     tasks: tasks::CHINESE,
     updates: updates::CHINESE,
-    backup_schedule: backup_schedule::CHINESE,
+    backup_schedule: cluster::backup_schedule::CHINESE,
     resources: resources::CHINESE,
     events: events::CHINESE,
     guests: guests::CHINESE,
-    guest_pages: guest_pages::CHINESE,
-    invitations: invitations::CHINESE,
-    join: join::CHINESE,
-    nodes: nodes::CHINESE,
-    permissions: permissions::CHINESE,
-    reachability: reachability::CHINESE,
+    guest_pages: guests::pages::CHINESE,
+    invitations: cluster::invitations::CHINESE,
+    join: cluster::join::CHINESE,
+    nodes: cluster::nodes::CHINESE,
+    permissions: access::permissions::CHINESE,
+    reachability: cluster::reachability::CHINESE,
     settings: settings::CHINESE,
     setup: setup::CHINESE,
     shell: shell::CHINESE,
-    realms: realms::CHINESE,
-    sign_in: sign_in::CHINESE,
-    start: start::CHINESE,
+    realms: access::realms::CHINESE,
+    sign_in: access::sign_in::CHINESE,
+    start: cluster::start::CHINESE,
     state: state::CHINESE,
     summary: summary::CHINESE,
-    vms: vms::CHINESE,
-    migration: migration::CHINESE,
-    vm_backups: vm_backups::CHINESE,
-    vm_import: vm_import::CHINESE,
-    pools: pools::CHINESE,
-    containers: containers::CHINESE,
-    vm_recovery: vm_recovery::CHINESE,
-    passthrough: passthrough::CHINESE,
-    vm_changes: vm_changes::CHINESE,
-    failover: failover::CHINESE,
-    vm_health: vm_health::CHINESE,
+    vms: guests::vms::CHINESE,
+    migration: guests::migration::CHINESE,
+    vm_backups: guests::vm_backups::CHINESE,
+    vm_import: guests::vm_import::CHINESE,
+    pools: access::pools::CHINESE,
+    containers: guests::containers::CHINESE,
+    vm_recovery: guests::vm_recovery::CHINESE,
+    passthrough: guests::passthrough::CHINESE,
+    vm_changes: guests::vm_changes::CHINESE,
+    failover: guests::failover::CHINESE,
+    vm_health: guests::vm_health::CHINESE,
 };
 
 #[cfg(test)]

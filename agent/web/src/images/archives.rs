@@ -7,11 +7,11 @@ use axum::routing::get;
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
-use peerage_api::archives::{
+use peerage_api::guests::archives::{
     ArchiveList, ArchiveName, ListArchiveStorages, ListArchives, RemoveArchive,
 };
-use peerage_api::images::{ImageLocation, ListImageStorages, StorageId};
-use peerage_api::jobs::FollowTask;
+use peerage_api::guests::images::{ImageLocation, ListImageStorages, StorageId};
+use peerage_api::monitor::jobs::FollowTask;
 use peerage_api::text::url_encoded;
 use peerage_server::api::Agent;
 
@@ -19,8 +19,8 @@ use super::forms::{UploadForm, render_upload};
 use super::{notice_for_storage, render_node_tabs, render_task};
 use crate::assets::UPLOAD_SCRIPT;
 use crate::page::{render_field, with_error_status};
-use crate::table::Column;
 use crate::view::View;
+use crate::widgets::table::Column;
 
 pub(crate) const IMPORT_PATH: &str = "/guests/import";
 pub(crate) const GUIDE_TOPIC: &str = "import";

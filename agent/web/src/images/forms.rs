@@ -1,8 +1,10 @@
 //! The forms that add an image. `assets/upload.js` runs the upload.
 
 use maud::{Markup, html};
-use peerage_api::images::catalog::CATALOG;
-use peerage_api::images::{DownloadImage, ImageLocation, UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES};
+use peerage_api::guests::images::catalog::CATALOG;
+use peerage_api::guests::images::{
+    DownloadImage, ImageLocation, UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES,
+};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ROOT};
 use serde::Deserialize;

@@ -14,12 +14,12 @@ use axum::routing::get;
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
 use peerage_api::ApiError;
-use peerage_api::archives::{ArchiveList, ListArchives};
-use peerage_api::images::{
+use peerage_api::guests::archives::{ArchiveList, ListArchives};
+use peerage_api::guests::images::{
     ImageLocation, ImageStorage, ImageTask, ListImageStorages, ListImages, StorageId,
 };
-use peerage_api::jobs::FollowTask;
-use peerage_api::tasks::TaskStatus;
+use peerage_api::monitor::jobs::FollowTask;
+use peerage_api::monitor::tasks::TaskStatus;
 use peerage_api::text::url_encoded;
 use peerage_server::api::{Agent, NodeOutline};
 
@@ -27,9 +27,9 @@ use self::forms::DownloadForm;
 use super::assets::UPLOAD_SCRIPT;
 use super::menu::IMAGE_STORAGES;
 use super::page::with_error_status;
-use super::setup::{Need, Survey, notice_for_node};
 use super::tasks::render_status;
 use super::view::View;
+use crate::widgets::setup::{Need, Survey, notice_for_node};
 
 const GUIDE_TOPIC: &str = "images";
 

@@ -3,8 +3,8 @@
 use axum::extract::Path;
 use axum::response::Response;
 use maud::html;
-use peerage_api::images::{ImageLocation, ImageName, ListImages, RemoveImage};
-use peerage_api::jobs::FollowTask;
+use peerage_api::guests::images::{ImageLocation, ImageName, ListImages, RemoveImage};
+use peerage_api::monitor::jobs::FollowTask;
 
 use super::{GUIDE_TOPIC, redirect_to_task, url_on_node};
 use crate::view::View;

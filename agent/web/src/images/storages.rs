@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use maud::html;
-use peerage_api::images::ListImageStorages;
+use peerage_api::guests::images::ListImageStorages;
 
 use super::{GUIDE_TOPIC, content_url};
 use crate::view::View;

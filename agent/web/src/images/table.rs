@@ -2,13 +2,13 @@
 
 use maud::{Markup, html};
 use peerage_api::guests::Kind;
-use peerage_api::images::{Image, ImageList, ImageLocation};
+use peerage_api::guests::images::{Image, ImageList, ImageLocation};
 use peerage_api::text::url_encoded;
 
 use super::removal::removal_url;
-use crate::table::{Column, SortKey};
 use crate::view::View;
-use crate::wizard::Wizard;
+use crate::widgets::table::{Column, SortKey};
+use crate::widgets::wizard::Wizard;
 
 pub(super) fn render_images(view: &View, list: &ImageList, can_remove: bool) -> Markup {
     let labels = &view.messages().images;

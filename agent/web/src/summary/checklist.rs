@@ -6,15 +6,16 @@ use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
+use peerage_api::guests::backups::{BackupCoverage, GetBackupCoverage};
 use peerage_api::settings::SetFields;
-use peerage_api::vm_backups::{BackupCoverage, GetBackupCoverage};
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::guests::render_create_button;
 use crate::menu::{JOIN_INFORMATION, Page};
-use crate::setup::{self, Need, Survey};
 use crate::view::View;
+use crate::widgets::setup;
+use crate::widgets::setup::{Need, Survey};
 
 /// The path to which the form posts that dismisses or restores the checklist.
 pub(crate) const PATH: &str = "/checklist";

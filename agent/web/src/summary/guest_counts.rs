@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_api::cluster::members::{Member, MemberState};
 use peerage_api::guests::GetTree;
-use peerage_api::members::{Member, MemberState};
 use tokio::time::timeout;
 
 use crate::view::View;

@@ -4,14 +4,14 @@ use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::ListUsers;
 use peerage_api::certs::ListCerts;
-use peerage_api::former_nodes::ListFormerNodes;
-use peerage_api::members::{Member, MemberState};
-use peerage_api::node::Notice;
+use peerage_api::cluster::former_nodes::ListFormerNodes;
+use peerage_api::cluster::members::{Member, MemberState};
+use peerage_api::cluster::node::Notice;
 use peerage_api::text::url_encoded;
 use peerage_types::notice::NoticeTopic;
 
 use super::guest_counts::ClusterGuests;
-use crate::administrator;
+use crate::access::administrator;
 use crate::certs::CertAlerts;
 use crate::menu::{JOIN_INFORMATION, Page, paths_in};
 use crate::state::render_state_icon;

@@ -7,20 +7,20 @@ mod health;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
-use peerage_api::members::{ListMembers, Member, MemberState};
+use peerage_api::cluster::members::{ListMembers, Member, MemberState};
 
 use self::guest_counts::{ClusterGuests, GuestCounts};
 use super::cluster::render_state_counts;
-use super::events::render_event_row;
-use super::markdown::render_untrusted_markdown;
 use super::menu::Page;
-use super::nodes::sort_members;
 use super::page::render_panel;
-use super::resources::{ClusterUsage, render_cluster_graphs};
-use super::start::{StartPageInput, render_start_page};
 use super::state::render_node_link;
-use super::table::Column;
 use super::view::View;
+use crate::cluster::nodes::sort_members;
+use crate::cluster::start::{StartPageInput, render_start_page};
+use crate::monitor::events::render_event_row;
+use crate::monitor::resources::{ClusterUsage, render_cluster_graphs};
+use crate::widgets::markdown::render_untrusted_markdown;
+use crate::widgets::table::Column;
 
 /// Maximum number of recent events shown.
 const EVENTS_MAX: usize = 8;

@@ -11,7 +11,7 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, GetGuest};
-use peerage_api::tasks::{GetTask, ListTasks, Task, TaskPage, TaskStatus};
+use peerage_api::monitor::tasks::{GetTask, ListTasks, Task, TaskPage, TaskStatus};
 use peerage_server::api::Agent;
 
 use self::actions::OBJECTS;
@@ -19,8 +19,8 @@ pub(super) use self::actions::action_label;
 use self::status::{CANCEL_PATH, cancel_task, render_badge, render_progress, status_badge};
 pub(super) use self::status::{render_status, task_url};
 use super::menu::Page;
-use super::updates::render_unfinished_rollout;
 use super::view::View;
+use crate::rollout::render_unfinished_rollout;
 
 /// The number of tasks in the bar.
 const BAR_TASKS: u32 = 8;

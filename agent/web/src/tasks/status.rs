@@ -3,8 +3,8 @@
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::jobs::CancelTask;
-use peerage_api::tasks::{Task, TaskStatus};
+use peerage_api::monitor::jobs::CancelTask;
+use peerage_api::monitor::tasks::{Task, TaskStatus};
 use peerage_api::text::url_encoded;
 use peerage_monitor_proto::tasks::warnings_in;
 use serde::de::IgnoredAny;

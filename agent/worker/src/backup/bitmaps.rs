@@ -8,7 +8,7 @@ use peerage_vm::backup::{CHAIN_LENGTH_MAX, Catalog, Manifest};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
-use crate::disk_metadata::{BITMAP_PREFIX, BitmapSupport, DiskEditor, DiskMetadata};
+use crate::storage::disk_metadata::{BITMAP_PREFIX, BitmapSupport, DiskEditor, DiskMetadata};
 
 /// The dirty bitmaps that a VM's disks had when a backup began.
 pub(super) struct DiskBitmaps<'a> {

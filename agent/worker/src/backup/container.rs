@@ -16,8 +16,8 @@ use super::repository::Repository;
 use super::storage_thread::StorageThread;
 use crate::container::record::{Record, Work};
 use crate::container::{Containers, Root};
-use crate::durable;
 use crate::error::AtPath as _;
+use crate::state::durable;
 use crate::storage::{files, space};
 
 /// The level of Zstandard that vzdump uses.

@@ -23,10 +23,10 @@ use crate::channel::ProgressReader;
 use crate::container::record::{Record, Work};
 use crate::container::tree::Layout;
 use crate::container::{Containers, Root, check_files};
-use crate::decoders::decompress;
 use crate::error::{AtPath as _, damaged};
 use crate::new_guest::FinalState;
 use crate::state::LockMode;
+use crate::storage::decoders::decompress;
 use crate::storage::files;
 use crate::worker::{RunMode, Worker};
 

@@ -9,7 +9,7 @@ use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
 use super::repository::Repository;
-use crate::state_files::StateFiles;
+use crate::records::state_files::StateFiles;
 use crate::storage::chain::fingerprint;
 use crate::storage::files;
 use crate::worker::RunMode;

@@ -21,10 +21,10 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use crate::channel::Channel;
-use crate::durable;
 use crate::error::AtPath as _;
 use crate::image_tool::ImageTool;
-use crate::state_files::{FILE_BYTES_MAX, FIRMWARE_FILES};
+use crate::records::state_files::{FILE_BYTES_MAX, FIRMWARE_FILES};
+use crate::state::durable;
 use crate::storage::files::IfMissing;
 use crate::storage::{files, locations};
 use crate::worker::Worker;

@@ -10,13 +10,14 @@ use peerage_vm::{Result, fail};
 use super::contents::{Contents, DiskLocation};
 use super::remote::skip_disk;
 use crate::host::Host;
+use crate::running::hotplug;
 use crate::state::LockMode;
 use crate::storage::space;
+use crate::system::selinux;
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
-use crate::{hotplug, selinux};
 
 pub(super) fn restore_disk(
     worker: &Worker,

@@ -19,8 +19,8 @@ use super::copy::{copy_disk, read_error};
 use super::nbd::NbdClient;
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
-use crate::backup_export::{Export, ExportNames, Freeze};
-use crate::state_files::StateFiles;
+use crate::export::{Export, ExportNames, Freeze};
+use crate::records::state_files::StateFiles;
 use crate::vm::Vm;
 use crate::worker::Worker;
 

@@ -7,7 +7,7 @@ use std::io::Read as _;
 
 use peerage_guest::vm::{BackupName, ImageFormat, VmErrorKind};
 use peerage_vm::backup::{Catalog, Manifest, disk_file};
-use peerage_vm::image_header::check_qcow2;
+use peerage_vm::image::header::check_qcow2;
 use peerage_vm::spec::FileRef;
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};

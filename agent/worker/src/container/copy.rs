@@ -13,7 +13,7 @@ use super::record::{Record, Work};
 use super::tree::Layout;
 use super::{Containers, Power, Root};
 use crate::error::AtPath as _;
-use crate::migration_journal::boot_id;
+use crate::state::migration_journal::boot_id;
 
 const NAME: &str = "the copy";
 

@@ -15,8 +15,8 @@ use super::pool_directory::check_files;
 use super::pools::enforces_size;
 use super::record::Record;
 use super::{Containers, pool_image};
-use crate::guest_ports::GuestPorts;
-use crate::migration_journal;
+use crate::state::migration_journal;
+use crate::system::guest_ports::GuestPorts;
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 

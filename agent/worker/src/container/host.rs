@@ -4,8 +4,8 @@ use std::path::Path;
 
 use peerage_guest::vm::container::ContainerOffer;
 use peerage_guest::vm::{StorageBackend, StorageUse, VmHost, VmId};
-use peerage_vm::capabilities::Limits;
 use peerage_vm::container::{ContainerHost, ContainerSpec, Location};
+use peerage_vm::host::capabilities::Limits;
 use peerage_vm::plan::Bridge;
 use peerage_vm::{Result, fail};
 
@@ -13,8 +13,8 @@ use super::pools::enforces_size;
 use super::record::Record;
 use super::{Containers, pool_image};
 use crate::host::{allowed_bridges, find_bridge, limits};
-use crate::memory::free_memory;
 use crate::storage::locations;
+use crate::system::memory::free_memory;
 
 impl Containers<'_> {
     pub(super) fn describe_host(&self) -> Result<VmHost> {

@@ -15,14 +15,14 @@ use landlock::{
 use peerage_base::process::Runner;
 use peerage_guest::vm::{VmErrorKind, printable};
 use peerage_vm::container::tar::TarReader;
-use peerage_vm::image_content::{Packing, SQUASHFS_MAGIC};
+use peerage_vm::image::content::{Packing, SQUASHFS_MAGIC};
 use peerage_vm::{Result, fail};
 
 use super::Root;
 use super::tree::Layout;
 use crate::channel::ProgressReader;
-use crate::decoders::decompress;
 use crate::error::{AtPath as _, damaged};
+use crate::storage::decoders::decompress;
 use crate::storage::qemu_img::SYSTEM_PATHS;
 use crate::worker::Worker;
 

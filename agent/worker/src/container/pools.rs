@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use peerage_guest::vm::container::PROJECT;
 use peerage_vm::container::{ContainerSpec, Location, RootDisk, project_config};
-use peerage_vm::mounts::Mount;
+use peerage_vm::host::mounts::Mount;
 use peerage_vm::spec::StorageDir;
 use peerage_vm::{Result, fail};
 use rustix::fs::{fstat, fstatfs};

@@ -11,8 +11,8 @@ use tracing::{debug, info, warn};
 
 use super::record::{Record, Work, instance_name, staging_name, temporary_name};
 use super::{Containers, Power};
-use crate::migration_journal::{self, boot_id};
-use crate::state::LockMode;
+use crate::state::migration_journal::boot_id;
+use crate::state::{LockMode, migration_journal};
 use crate::worker::Worker;
 
 /// Settles a container unless a worker or a migration has it.

@@ -18,7 +18,7 @@ use peerage_vm::failover::sanlock::DaemonStatus;
 use peerage_vm::failover::{
     FenceStep, FenceView, LockspaceState, Timeouts, may_unpin, must_fence, next_fence_step,
 };
-use peerage_vm::mounts::Mount;
+use peerage_vm::host::mounts::Mount;
 use peerage_vm::{Result, fail};
 use rustix::process::{Signal, kill_process};
 use tracing::{info, warn};
@@ -56,7 +56,7 @@ struct Guard {
 pub fn guard_main() -> Result<()> {
     log::begin(io::stderr);
     // After an upgrade, the next boot must not use the options of the former release.
-    if let Err(error) = peerage_helper::failover_units::write_drop_ins() {
+    if let Err(error) = peerage_helper::units::failover::write_drop_ins() {
         warn!(%error, "cannot update the units of sanlock and wdmd");
     }
     let state = StateDir(state_dir(Path::new(FILE)));

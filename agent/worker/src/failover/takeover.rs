@@ -21,16 +21,16 @@ use crate::lease::checks::check_storage;
 use crate::lease::lockspace::Lockspace;
 use crate::lease::marks::{Flag, Marks};
 use crate::lease::{self, Lease};
-use crate::memory::free_memory;
+use crate::migration;
 use crate::ownership::local::LocalIdentity;
 use crate::ownership::reading::Records;
 use crate::ownership::{self, has_all_volumes};
-use crate::state::{LOCK_TIMEOUT, TOMBSTONE};
+use crate::state::{LOCK_TIMEOUT, TOMBSTONE, migration_journal};
 use crate::storage::locations;
+use crate::system::memory::free_memory;
 use crate::takeover::{self, Plan};
 use crate::vm::{Vm, spec_details};
 use crate::worker::Worker;
-use crate::{migration, migration_journal};
 
 /// How long a takeover waits for a lease that its supervisor has found to be free.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(20);

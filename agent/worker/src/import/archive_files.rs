@@ -15,8 +15,8 @@ use peerage_vm::{Result, fail};
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::archive_reader::ArchiveReader;
+use crate::channel::frame_reader::FrameReader;
 use crate::error::{AtPath as _, interrupted, optional};
-use crate::frame_reader::FrameReader;
 use crate::operations::upload::check_limit;
 use crate::operations::upload::staging::{Partial, Staging};
 use crate::storage::{dependents, files, locations, space};

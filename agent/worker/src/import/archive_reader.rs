@@ -5,13 +5,13 @@ use std::io::{self, BufReader, Read};
 use std::sync::Arc;
 
 use peerage_vm::archive::{peek, vma};
-use peerage_vm::image_content::Packing;
+use peerage_vm::image::content::Packing;
 use peerage_vm::spec::DISKS_MAX;
 use peerage_vm::{Result, fail};
 
 use crate::channel::{Channel, ProgressReader};
-use crate::decoders::decompress;
 use crate::error::{AtPath as _, damaged};
+use crate::storage::decoders::decompress;
 use crate::worker::Worker;
 
 /// A buffer that is no larger than a cluster is bypassed when a whole cluster is read.

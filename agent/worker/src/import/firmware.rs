@@ -13,7 +13,7 @@ use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 
 use crate::error::AtPath as _;
-use crate::state_files::{Kind, StateFiles};
+use crate::records::state_files::{Kind, StateFiles};
 use crate::worker::Worker;
 
 /// The first bytes of each volume with firmware state. All later bytes are zeros, or unused.
@@ -51,7 +51,7 @@ pub(super) fn convert(
     if platform.tpm
         && let Some(mut volume) = volumes.remove(&Kind::Tpm)
     {
-        volume.resize(crate::state_files::FILE_BYTES_MAX as usize, 0);
+        volume.resize(crate::records::state_files::FILE_BYTES_MAX as usize, 0);
         match permanent_tpm_state(&volume) {
             Some([]) => {}
             Some(state) => files.insert(Kind::Tpm, state),

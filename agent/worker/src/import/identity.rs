@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::backup::repository::ROOT_NAME;
 use crate::operations::create::check_uuid_is_free;
-use crate::state_files;
+use crate::records::state_files;
 use crate::storage::{files, locations};
 use crate::worker::Worker;
 

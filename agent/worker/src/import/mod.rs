@@ -28,8 +28,8 @@ use self::source::{Guest, Source};
 use crate::host::Host;
 use crate::new_guest::FinalState;
 use crate::operations::create::build_and_fill;
+use crate::records::state_files::StateFiles;
 use crate::state::TOMBSTONE;
-use crate::state_files::StateFiles;
 use crate::worker::Worker;
 
 pub(crate) fn serve(

@@ -18,7 +18,7 @@ use super::firmware::StateVolumes;
 use super::volume_writer::VolumeWriter;
 use crate::operations::upload::check_limit;
 use crate::operations::upload::unpack::{deny_all_files, is_all_zero};
-use crate::state_files::{FILE_BYTES_MAX, Kind};
+use crate::records::state_files::{FILE_BYTES_MAX, Kind};
 use crate::storage::volumes;
 use crate::worker::Worker;
 

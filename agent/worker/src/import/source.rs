@@ -23,8 +23,8 @@ use super::container::ContainerSource;
 use super::firmware::{StateVolumes, state_kind};
 use super::local_disks::LocalDisks;
 use super::pipeline::{self, Destination};
+use crate::channel::frame_reader::FrameReader;
 use crate::error::{AtPath as _, damaged};
-use crate::frame_reader::FrameReader;
 use crate::operations::adopt::PERMIT_LIFETIME;
 use crate::worker::Worker;
 

@@ -11,8 +11,8 @@ use peerage_vm::storage::{Allocation, DiskSource};
 use peerage_vm::{Result, fail};
 use rustix::fs::{Advice, fadvise};
 
-use crate::durable;
 use crate::error::AtPath as _;
+use crate::state::durable;
 use crate::storage::rbd::{ImageWriter, Rbd};
 use crate::storage::{space, volumes};
 use crate::worker::Worker;

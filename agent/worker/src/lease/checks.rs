@@ -6,22 +6,22 @@ use std::path::Path;
 
 use peerage_guest::vm::VmErrorKind;
 use peerage_guest::vm::failover::{FailoverHost, WatchdogState};
+use peerage_helper::units::{failover, watchdog};
 use peerage_helper::vms::{AllowedFailover, RECORD_EXTENSION, read_failover};
-use peerage_helper::{failover_units, watchdog};
 use peerage_vm::failover::sanlock::DaemonStatus;
 use peerage_vm::failover::{
     LockspaceState, Protection, Timeouts, check_file_system, lease_move_error, lease_storage,
 };
-use peerage_vm::mounts::Mount;
+use peerage_vm::host::mounts::Mount;
 use peerage_vm::spec::{StorageDir, VmSpec};
 use peerage_vm::{Result, fail};
 
 use super::lockspace::{Lockspace, NAME_PREFIX, is_same_storage, storage_of};
 use super::sanlock;
-use crate::memory::free_memory;
 use crate::ownership::local::LocalOwnership;
 use crate::state::StateDir;
 use crate::storage::{files, locations};
+use crate::system::memory::free_memory;
 use crate::worker::Worker;
 
 const REMEDY: &str = "run `peerage helper allow failover` there as root";
@@ -46,7 +46,7 @@ pub(crate) fn check_host(state: &StateDir) -> Result<Timeouts> {
     if !status.is_root {
         fail!(Refused, "sanlock does not run as root, so it cannot open the leases: {REMEDY}");
     }
-    if let Some(problem) = failover_units::find_problem(&state.0) {
+    if let Some(problem) = failover::find_problem(&state.0) {
         fail!(Refused, "{problem}: {REMEDY}");
     }
 

@@ -10,7 +10,7 @@ use peerage_vm::Result;
 use rustix::process::Pid;
 
 use crate::error::AtPath as _;
-use crate::host_system::{is_qemu_of_another, read_qemu_uuid};
+use crate::system::{is_qemu_of_another, read_qemu_uuid};
 
 /// The kernel's `PF_EXITING`, in the flags of a thread.
 const EXITING: u64 = 4;

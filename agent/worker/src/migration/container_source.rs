@@ -22,9 +22,9 @@ use super::source_transfer::expect_report;
 use crate::container::record::Record;
 use crate::container::{Containers, Root};
 use crate::error::AtPath as _;
-use crate::migration_journal::{self as journal, Journal, boot_id};
-use crate::state::LockMode;
-use crate::state_files::StateFiles;
+use crate::records::state_files::StateFiles;
+use crate::state::migration_journal::{Journal, boot_id};
+use crate::state::{LockMode, migration_journal as journal};
 use crate::worker::Worker;
 
 const BUFFER_BYTES: usize = 256 << 10;

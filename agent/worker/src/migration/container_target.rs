@@ -22,8 +22,9 @@ use crate::channel::cancelled;
 use crate::container::Containers;
 use crate::container::record::{Record, staging_name};
 use crate::container::tree::Layout;
-use crate::memory::free_memory;
-use crate::migration_journal::{self as journal, Journal};
+use crate::state::migration_journal as journal;
+use crate::state::migration_journal::Journal;
+use crate::system::memory::free_memory;
 use crate::worker::Worker;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -14,8 +14,8 @@ use tracing::{info, warn};
 
 use super::side::Side;
 use crate::ownership::{self, rbd_clients};
+use crate::records::state_files;
 use crate::state::{LOCK_TIMEOUT, LockMode};
-use crate::state_files;
 use crate::storage::dependents;
 
 impl Side<'_> {

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::container_offer::ContainerOffer;
 use crate::channel::{Channel, cancelled};
-use crate::state_files::StateFiles;
+use crate::records::state_files::StateFiles;
 
 /// Maximum size of a message, in bytes. The largest has a VM's firmware variables.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;

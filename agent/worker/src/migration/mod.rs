@@ -91,4 +91,4 @@ pub(crate) use self::settlement::settle;
 pub(crate) use self::source::send;
 pub(crate) use self::target::receive;
 pub(crate) use self::target_host::TargetHost;
-pub(crate) use crate::migration_journal::list;
+pub(crate) use crate::state::migration_journal::list;

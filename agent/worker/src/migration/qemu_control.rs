@@ -15,9 +15,9 @@ use tracing::warn;
 
 use super::link::Message;
 use super::side::Side;
-use crate::hotplug::watch_restored_copies;
-use crate::migration_journal::boot_id;
-use crate::staged_snapshots::record_staged;
+use crate::records::staged_snapshots::record_staged;
+use crate::running::hotplug::watch_restored_copies;
+use crate::state::migration_journal::boot_id;
 use crate::storage::volumes;
 use crate::transaction::define;
 

@@ -22,9 +22,10 @@ use tracing::{info, warn};
 
 use super::side::Side;
 use crate::error::optional;
-use crate::migration_journal::{self as journal, Journal};
+use crate::export::sockets::Sockets;
 use crate::ownership::rbd_clients;
-use crate::sockets::Sockets;
+use crate::state::migration_journal as journal;
+use crate::state::migration_journal::Journal;
 use crate::transaction::define;
 use crate::worker::Worker;
 

@@ -15,10 +15,10 @@ use tracing::{info, warn};
 
 use super::link::{Link, Message};
 use crate::error::interrupted;
-use crate::migration_journal::Journal;
 use crate::ownership::{self, Authority};
-use crate::staged_snapshots::record_staged;
+use crate::records::staged_snapshots::record_staged;
 use crate::state::Record;
+use crate::state::migration_journal::Journal;
 use crate::storage::cleanup_marks::CleanupMark;
 use crate::storage::{dependents, volumes};
 use crate::worker::Worker;

@@ -14,10 +14,10 @@ use peerage_vm::{Result, fail};
 
 use super::link::{Link, Message};
 use super::target_host::TargetHost;
-use crate::arrived_snapshots::{save_arrived, stage_arrived};
-use crate::disk_metadata::DiskEditor;
-use crate::snapshot_records::{SavedVm, libvirt_snapshots};
-use crate::staged_snapshots::record_staged;
+use crate::records::snapshot_records::{SavedVm, libvirt_snapshots};
+use crate::records::staged_snapshots::record_staged;
+use crate::snapshots::arrived::{save_arrived, stage_arrived};
+use crate::storage::disk_metadata::DiskEditor;
 use crate::storage::whole_file;
 use crate::worker::Worker;
 

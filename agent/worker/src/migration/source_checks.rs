@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::libvirt::qemu_pid;
 use crate::ownership;
-use crate::snapshot_records::{is_in_a_snapshot, libvirt_snapshots};
+use crate::records::snapshot_records::{is_in_a_snapshot, libvirt_snapshots};
 use crate::state::SEED;
 use crate::storage::{dependents, snapshots};
 use crate::vm::{ExternalEdits, Vm};

@@ -14,9 +14,9 @@ use std::time::Duration;
 use peerage_guest::vm::{
     CheckKind, HandoverInput, MigrationChecks, MigrationPhase, MigrationState, VmEvent,
 };
-use peerage_vm::capabilities::QemuUser;
 use peerage_vm::failover::LeaseOwner;
 use peerage_vm::format::NEWEST_FORMAT;
+use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::migration::{Arrival, ArrivalHost as _, Offer, advance, plan_arrival};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
@@ -27,13 +27,13 @@ use super::link::{Link, Message};
 use super::side::Side;
 use super::target_host::TargetHost;
 use super::target_transfer::{Transfer, abort, write_record};
-use crate::migration_journal::{self as journal, Journal, boot_id};
+use crate::export::sockets::Sockets;
 use crate::new_guest::lock_names;
 use crate::operations::create::check_room;
 use crate::ownership::local::LocalOwnership;
-use crate::sockets::Sockets;
-use crate::state::{LOCK_TIMEOUT, LockMode};
-use crate::state_files;
+use crate::records::state_files;
+use crate::state::migration_journal::{Journal, boot_id};
+use crate::state::{LOCK_TIMEOUT, LockMode, migration_journal as journal};
 use crate::worker::Worker;
 
 /// Takes the target's part in a migration from the node `peer`. `frames` is the agent's input.

@@ -4,16 +4,16 @@
 
 use peerage_guest::vm::{ByteSize, MigrationPhase, StorageUse, VmId};
 use peerage_vm::Result;
-use peerage_vm::capabilities::QemuUser;
+use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::migration::{ArrivalHost, Capacity, Offer};
 use peerage_vm::plan::PlanHost;
 use peerage_vm::spec::{Chain, Volume};
 
-use crate::bridges::has_uplink;
 use crate::host::Host;
-use crate::memory::free_memory;
-use crate::migration_journal as journal;
+use crate::state::migration_journal as journal;
 use crate::storage::{locations, probes};
+use crate::system::bridges::has_uplink;
+use crate::system::memory::free_memory;
 use crate::worker::Worker;
 
 pub(crate) struct TargetHost<'a> {

@@ -10,7 +10,7 @@ use peerage_guest::vm::{HandoverInput, MigrationPhase, VmErrorKind};
 use super::link::Link;
 use super::side::Side;
 use super::{list, settle};
-use crate::migration_journal::{Journal, lock};
+use crate::state::migration_journal::{Journal, lock};
 use crate::tests::{Fault, TestHost};
 
 const FAILING_SYNC: Fault = Fault::Always("sync_dir");

@@ -27,9 +27,9 @@ use peerage_vm::addresses::{AddressTracker, TapPort, parse_tap_ports};
 use tracing::warn;
 
 use self::tap::Tap;
-use crate::host_system::{HostSystem as _, LocalSystem};
 use crate::log;
 use crate::state::StateDir;
+use crate::system::{HostSystem as _, LocalSystem};
 
 /// The interval at which frames are read and probes are sent.
 const TICK: Duration = Duration::from_secs(1);

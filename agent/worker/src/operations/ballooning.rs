@@ -5,12 +5,12 @@
 use peerage_guest::vm::{ByteSize, VmId};
 use peerage_helper::vms::RECORD_EXTENSION;
 use peerage_vm::Result;
-use peerage_vm::ballooning::{Balloon, next_sizes};
+use peerage_vm::host::ballooning::{Balloon, next_sizes};
 use tracing::warn;
 
 use crate::hypervisor::parse_live_domain;
-use crate::memory::{free_memory, total_memory};
-use crate::migration_journal::find_lock;
+use crate::state::migration_journal::find_lock;
+use crate::system::memory::{free_memory, total_memory};
 use crate::worker::Worker;
 
 /// Resizes the balloons. Returns whether every VM has its full memory, and keeps it.

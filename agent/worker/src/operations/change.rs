@@ -7,7 +7,7 @@
 use std::fs::File;
 
 use peerage_guest::vm::{VmChanges, VmDetails, VmId};
-use peerage_helper::shutdown_unit;
+use peerage_helper::units::shutdown;
 use peerage_vm::domain::{Domain, Drive, cd_item};
 use peerage_vm::hotplug::HotplugIntent;
 use peerage_vm::plan::{Plan, plan_change};
@@ -19,22 +19,20 @@ use tracing::warn;
 use super::names::check_name_is_free;
 use super::remove::check_deletable;
 use super::{failover_change, move_disk};
-use crate::disk_metadata::DiskEditor;
 use crate::host::Host;
-use crate::hotplug;
-use crate::lease;
 use crate::new_guest::lock_names;
-use crate::open_files::check_open_files;
-use crate::ownership;
 use crate::ownership::local::{LocalOwnership, set_stores_secrets};
-use crate::secure_boot;
-use crate::seed;
-use crate::selinux;
-use crate::snapshot_records::is_in_a_snapshot;
+use crate::records::seed;
+use crate::records::snapshot_records::is_in_a_snapshot;
+use crate::running::hotplug;
+use crate::storage::disk_metadata::DiskEditor;
 use crate::storage::{dependents, direct_io, rbd_settings, snapshots, space, volumes};
+use crate::system::open_files::check_open_files;
+use crate::system::{secure_boot, selinux};
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::worker::Worker;
+use crate::{lease, ownership};
 
 /// Plans, checks and applies a change. Returns the VM as it is afterwards, or as it would be after
 /// a dry run.
@@ -56,7 +54,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         check_name_is_free(worker, &plan.spec.name, Some(id), &worker.hypervisor.list()?)?;
     }
     if changes.startup.is_some_and(|startup| !startup.is_empty())
-        && let Some(problem) = shutdown_unit::find_order_problem(&worker.state.0)
+        && let Some(problem) = shutdown::find_order_problem(&worker.state.0)
     {
         plan.warnings.push(format!(
             "the order has no effect, because {problem}: as root, run `peerage helper allow vms`"

@@ -1,11 +1,10 @@
 //! Clones a VM or a template.
 //!
-//! The disks of a running VM are read from an [export](crate::backup_export), as for a backup. So the
+//! The disks of a running VM are read from an [export](crate::export), as for a backup. So the
 //! clone has all of them as they were at one instant, while the source goes on running.
 
-use std::fs;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use peerage_guest::vm::{CloneOptions, Consistency, VmDetails, VmId, VmName};
 use peerage_vm::Result;
@@ -13,14 +12,13 @@ use peerage_vm::plan::{Fill, plan_clone};
 use peerage_vm::spec::{Disk, VmSpec};
 
 use super::create::build_and_fill;
-use crate::backup_export::{Export, Freeze, check_io_threads};
-use crate::disk_metadata::DiskEditor;
-use crate::durable;
 use crate::error::{AtPath as _, optional};
+use crate::export::{Export, Freeze, check_io_threads};
 use crate::host::Host;
 use crate::image_tool::CacheMode;
 use crate::new_guest::FinalState;
-use crate::state::LockMode;
+use crate::state::{LockMode, durable};
+use crate::storage::disk_metadata::DiskEditor;
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::volumes;
 use crate::transaction::VolumeFiller;

@@ -8,14 +8,14 @@ use peerage_vm::{Result, fail, fail_at};
 
 use super::names::check_name_is_free;
 use crate::host::Host;
-use crate::memory::free_memory;
 use crate::new_guest::{FinalState, check_vm_limit, lock_names};
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::storage::space;
+use crate::system::memory::free_memory;
+use crate::system::{secure_boot, selinux};
 use crate::transaction::{Transaction, VolumeFiller};
 use crate::vm::plan_details;
 use crate::worker::Worker;
-use crate::{secure_boot, selinux};
 
 pub(crate) fn create(worker: &Worker, name: &VmName, options: &VmOptions) -> Result<VmDetails> {
     let host = Host::new(worker)?;

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use peerage_guest::vm::{Image, ImageName, ImageRef, StorageUse};
 use peerage_vm::Result;
-use peerage_vm::capabilities::QemuUser;
+use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::spec::FileRef;
 use rustix::fs::OFlags;
 use rustix::process::geteuid;

@@ -3,8 +3,8 @@
 //! Each move is one transaction. How the data gets there depends on the disk: see [`Method`].
 
 use peerage_guest::vm::{ByteSize, DiskMove, VmErrorKind};
-use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::Domain;
+use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::plan::{Fill, Plan, disk_position, plan_disk_move};
 use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::storage::Allocation;
@@ -12,17 +12,19 @@ use peerage_vm::{Result, fail};
 use tracing::warn;
 
 use super::remove::check_deletable;
-use crate::disk_metadata::DiskEditor;
 use crate::host::Host;
 use crate::image_tool::CacheMode;
 use crate::lease::checks::check_spec;
-use crate::snapshot_records::is_in_a_snapshot;
+use crate::ownership;
+use crate::records::snapshot_records::is_in_a_snapshot;
+use crate::running::mirror;
 use crate::state::Record;
+use crate::storage::disk_metadata::DiskEditor;
 use crate::storage::{dependents, snapshots, space, volumes, whole_file};
+use crate::system::selinux;
 use crate::transaction::{Transaction, settle};
 use crate::vm::Vm;
 use crate::worker::Worker;
-use crate::{mirror, ownership, selinux};
 
 /// How a disk is copied.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -7,18 +7,20 @@ use std::path::Path;
 
 use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{DiskFault, HostObservation, ManagedVm};
-use peerage_helper::shutdown_unit;
+use peerage_helper::units::shutdown;
 use peerage_helper::vms::{CONTAINER_EXTENSION, RECORD_EXTENSION};
 use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
-use crate::bridges::HostBridge;
-use crate::guest_ports::GuestPorts;
-use crate::storage::direct_io;
+use crate::container;
+use crate::reboot::startup;
+use crate::state::migration_journal;
 use crate::storage::rbd::Rbd;
-use crate::storage::zfs;
+use crate::storage::{direct_io, zfs};
+use crate::system::bridges::HostBridge;
+use crate::system::guest_ports::GuestPorts;
+use crate::system::start_marks;
 use crate::worker::Worker;
-use crate::{container, host_startup, migration_journal, start_marks};
 
 /// Lists the VMs and containers, without touching a storage.
 pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
@@ -44,11 +46,11 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
         }
         host.vms.insert(id, vm);
     }
-    host.is_starting_in_order = host_startup::is_in_progress(worker.system.root());
+    host.is_starting_in_order = startup::is_in_progress(worker.system.root());
     if host.vms.values().any(|vm| vm.startup.affects_boot()) {
-        host.shutdown_problem = shutdown_unit::find_order_problem(&worker.state.0);
+        host.shutdown_problem = shutdown::find_order_problem(&worker.state.0);
     } else if !host.vms.is_empty() {
-        host.shutdown_problem = shutdown_unit::find_problem(&worker.state.0);
+        host.shutdown_problem = shutdown::find_problem(&worker.state.0);
     }
 
     for id in worker.state.list(CONTAINER_EXTENSION)? {

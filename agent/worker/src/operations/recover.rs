@@ -13,15 +13,13 @@ use peerage_vm::Result;
 use tracing::warn;
 
 use super::{change, upload};
-use crate::backup_export;
-use crate::container;
-use crate::freeze;
-use crate::migration_journal;
-use crate::paused_vms;
-use crate::state::{LOCK, LockMode, Record, TOMBSTONE, UPLOAD};
+use crate::reboot::paused_vms;
+use crate::running::freeze;
+use crate::state::{LOCK, LockMode, Record, TOMBSTONE, UPLOAD, migration_journal};
 use crate::storage::direct_io;
 use crate::vm_lock::{finish_interrupted, has_intent};
 use crate::worker::Worker;
+use crate::{container, export};
 
 /// How long a recovery goes on reporting that a VM was removed.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -46,7 +44,7 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
         // All steps run even if one fails.
         let results = [
             freeze::recover(worker, &id),
-            backup_export::recover(worker, &id, Duration::ZERO),
+            export::recover(worker, &id, Duration::ZERO),
             recover_vm_or_upload(worker, &id),
             paused_vms::restore(worker, &id),
         ];

@@ -20,11 +20,11 @@ use tracing::info;
 
 use super::adopt::check_permit;
 use super::adopted_spec::derive_spec;
-use crate::disk_metadata::DiskEditor;
 use crate::error::{AtPath as _, optional};
 use crate::ownership;
 use crate::state::{LockMode, ORIGINAL_XML};
 use crate::storage::dependents;
+use crate::storage::disk_metadata::DiskEditor;
 use crate::transaction::definition;
 use crate::vm::{Vm, spec_details};
 use crate::vm_lock::lock_vm;

@@ -20,7 +20,7 @@ use peerage_vm::{Result, fail};
 use crate::host::Host;
 use crate::lease::checks::check_spec;
 use crate::ownership::check_may_delete;
-use crate::snapshot_records::{SavedVm, libvirt_snapshots};
+use crate::records::snapshot_records::{SavedVm, libvirt_snapshots};
 use crate::state::LockMode;
 use crate::storage::{copies, dependents, direct_io, locations, volumes};
 use crate::transaction::{Transaction, define};

@@ -10,9 +10,9 @@ use peerage_vm::container::{ContainerSpec, Location};
 use peerage_vm::domain::Domain;
 use peerage_vm::spec::{FileRef, VmSpec, Volume};
 
-use crate::bridges::HostBridge;
 use crate::lease::lockspace::storage_of;
 use crate::storage::locations;
+use crate::system::bridges::HostBridge;
 use crate::worker::Worker;
 use crate::{container, libvirt};
 

@@ -16,9 +16,10 @@ use super::stamps::Stamps;
 use super::writing::{Authority, acquire, has_all_volumes, refresh};
 use super::{loss_marks, rbd_clients};
 use crate::error::AtPath as _;
-use crate::migration_journal::find_lock;
+use crate::records::state_files;
+use crate::records::state_files::StateFiles;
+use crate::state::migration_journal::find_lock;
 use crate::state::{LockMode, Record, SNAPSHOT_INTENT};
-use crate::state_files::{self, StateFiles};
 use crate::worker::Worker;
 
 /// The start of the extensions of the files that a lost VM leaves.

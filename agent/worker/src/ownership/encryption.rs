@@ -13,8 +13,8 @@ use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
-use crate::durable;
 use crate::error::{AtPath as _, optional};
+use crate::state::durable;
 use crate::worker::Worker;
 
 /// The start of an encrypted part, with the number of its format.

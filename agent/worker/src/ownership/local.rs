@@ -11,9 +11,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use crate::durable;
 use crate::error::{AtPath as _, optional};
-use crate::state::{LOCK_TIMEOUT, LockMode, OWNER, StateDir};
+use crate::state::{LOCK_TIMEOUT, LockMode, OWNER, StateDir, durable};
 use crate::worker::Worker;
 
 /// The extension of the file with which root declares this host the owner.

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::encryption::{PartKey, is_key_id};
 use crate::error::AtPath as _;
-use crate::snapshot_records::SavedVm;
+use crate::records::snapshot_records::SavedVm;
+use crate::records::state_files::StateFiles;
 use crate::state::WithFormat;
-use crate::state_files::StateFiles;
 use crate::storage_driver::OWNER_PART;
 use crate::worker::Worker;
 

@@ -14,7 +14,9 @@ use super::encryption::PartKey;
 use super::local::{self, LocalIdentity, LocalOwnership};
 use super::parts;
 use super::reading::{Location, Records, volumes_by_location};
-use crate::snapshot_records::{SavedVm, is_rolling_back, libvirt_snapshots, unfinished_snapshot};
+use crate::records::snapshot_records::{
+    SavedVm, is_rolling_back, libvirt_snapshots, unfinished_snapshot,
+};
 use crate::state::SAVED_PREFIX;
 use crate::storage::space;
 use crate::storage_driver::{IfExists, PartName};

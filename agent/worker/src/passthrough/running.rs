@@ -11,7 +11,7 @@ use peerage_vm::passthrough::DomainDevices;
 
 use super::attributes::entries;
 use crate::error::{AtPath as _, optional};
-use crate::host_system::HostSystem;
+use crate::system::HostSystem;
 
 /// A running domain that has host devices. peerage need not manage it.
 pub(super) struct RunningDomain {

@@ -7,7 +7,7 @@ use peerage_vm::{Result, fail};
 
 use super::running::list_running;
 use super::sysfs::{read_addresses, read_named};
-use crate::host_system::HostSystem;
+use crate::system::HostSystem;
 use crate::worker::Worker;
 
 /// Checks that the domain may take its devices now. This comes before libvirt unbinds any.

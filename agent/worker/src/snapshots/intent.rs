@@ -17,12 +17,13 @@ use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::later::check_none_added;
-use crate::disk_metadata::DiskEditor;
 use crate::error::interrupted;
-use crate::ownership::check_may_use;
-use crate::ownership::rbd_clients;
-use crate::snapshot_records::{Action, Intent, LibvirtSnapshot, SavedVm, libvirt_snapshots};
+use crate::ownership::{check_may_use, rbd_clients};
+use crate::records::snapshot_records::{
+    Action, Intent, LibvirtSnapshot, SavedVm, libvirt_snapshots,
+};
 use crate::state::{Record, SAVED_PREFIX, SNAPSHOT_INTENT};
+use crate::storage::disk_metadata::DiskEditor;
 use crate::transaction::settle;
 use crate::vm::Vm;
 use crate::worker::Worker;

@@ -9,7 +9,7 @@ use peerage_vm::storage::SnapshotMethod;
 use peerage_vm::{Result, fail};
 
 use super::later;
-use crate::snapshot_records::{FOREIGN, LibvirtSnapshot, SavedVm, libvirt_snapshots};
+use crate::records::snapshot_records::{FOREIGN, LibvirtSnapshot, SavedVm, libvirt_snapshots};
 use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
 

@@ -53,6 +53,7 @@
 //! 4. The intent is removed, and the VM is started if it was running or the snapshot has memory.
 //!    A recovery never starts the VM, so after a crash it stays stopped.
 
+pub(crate) mod arrived;
 pub(crate) mod intent;
 pub(crate) mod later;
 pub(crate) mod list;

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 
 use peerage_guest::vm::{ByteSize, ImageFormat};
-use peerage_vm::image_header::{HEADER_BYTES, backing_name, check_qcow2, l1_table};
+use peerage_vm::image::header::{HEADER_BYTES, backing_name, check_qcow2, l1_table};
 use peerage_vm::spec::{Base, FileRef};
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};

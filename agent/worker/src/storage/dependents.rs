@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use peerage_guest::vm::{ImageFormat, VmId};
 use peerage_helper::vms::RECORD_EXTENSION;
 use peerage_vm::domain::Domain;
-use peerage_vm::image_header::backing_name;
+use peerage_vm::image::header::backing_name;
 use peerage_vm::spec::Volume;
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;

@@ -11,11 +11,11 @@
 use std::path::Path;
 
 use peerage_guest::vm::health::VmWarning;
-use peerage_vm::mounts::Mount;
+use peerage_vm::host::mounts::Mount;
 use peerage_vm::spec::{Chain, VmSpec, Volume};
 
-use crate::host_system::HostSystem;
-use crate::open_files::directly_opened_files;
+use crate::system::HostSystem;
+use crate::system::open_files::directly_opened_files;
 use crate::worker::Worker;
 
 /// Returns whether direct I/O is safe for a disk whose volume exists.

@@ -13,11 +13,11 @@ use std::io::{ErrorKind, Read as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use peerage_base::atomic_file::{Replacement, rename_durably_at};
-use peerage_helper::nofollow::{
+use peerage_helper::files::nofollow::{
     list_names, open_descendant_dir, open_dir_path, reopen_readable, unlink_if_exists,
 };
-use peerage_helper::seen_mounts;
-use peerage_vm::mounts::Mount;
+use peerage_helper::storage::seen_mounts;
+use peerage_vm::host::mounts::Mount;
 use peerage_vm::spec::{FileRef, StorageDir};
 use peerage_vm::{Result, fail};
 use rustix::fs::{AtFlags, OFlags, fcntl_setfl, openat, unlinkat};
@@ -27,8 +27,8 @@ use serde::de::DeserializeOwned;
 
 pub(crate) use self::locks::{check_locks, is_locked, refuses_lock};
 pub(crate) use self::permissions::{give_to_qemu, let_qemu_read, make_image_private};
-use crate::durable;
 use crate::error::{AtPath as _, optional};
+use crate::state::durable;
 
 /// Maximum size of peerage's own records on a storage, in bytes.
 const RECORD_BYTES_MAX: u64 = 1 << 20;

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use data_encoding::HEXLOWER;
 use peerage_guest::vm::{ByteSize, ExpectedImage, Image, ImageName, ImageRef, StorageUse};
-use peerage_vm::image_header::inspect;
+use peerage_vm::image::header::inspect;
 use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use ring::digest::{Context, SHA256};

@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use peerage_guest::vm::{ImageRef, RbdBackend, StorageBackend, StorageUse, VmId, VmStorage};
-use peerage_helper::nofollow::resolve_configured_path;
+use peerage_helper::files::nofollow::resolve_configured_path;
 use peerage_vm::spec::{FileRef, LogicalVolume, StorageDir, Volume, ZfsVolume};
 use peerage_vm::{Result, fail};
 

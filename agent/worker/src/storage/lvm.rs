@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use peerage_guest::vm::ByteSize;
-use peerage_helper::pool_status::METADATA_FULL_PERCENT;
+use peerage_helper::storage::pool_status::METADATA_FULL_PERCENT;
 use peerage_vm::spec::LogicalVolume;
 use peerage_vm::{Result, fail};
 

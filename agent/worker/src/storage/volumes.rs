@@ -4,7 +4,7 @@
 
 use peerage_guest::vm::ByteSize;
 use peerage_vm::Result;
-use peerage_vm::capabilities::QemuUser;
+use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, Disk, VmSpec};
 

@@ -1,13 +1,12 @@
 //! Manages the volumes of disks through the commands of ZFS (zfs(8), zfsprops(7)).
 
-use std::fs;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::{ByteSize, VmError, VmErrorKind};
-use peerage_helper::pool_status::check_zfs_pool;
+use peerage_helper::storage::pool_status::check_zfs_pool;
 use peerage_vm::spec::ZfsVolume;
 use peerage_vm::{Result, fail};
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use peerage_vm::mounts::LockRecovery;
+use peerage_vm::host::mounts::LockRecovery;
 use peerage_vm::spec::{Disk, Volume};
 use peerage_vm::{Result, fail};
 

@@ -4,17 +4,17 @@
 use peerage_guest::vm::SnapshotName;
 use peerage_guest::vm::snapshot::{SNAPSHOTS_MAX, Snapshot};
 use peerage_vm::Result;
-use peerage_vm::capabilities::Processor;
+use peerage_vm::host::capabilities::Processor;
 use peerage_vm::migration::{ArrivalHost, SnapshotOffer, localize_snapshot};
 use peerage_vm::ownership::OwnerRecord;
 use peerage_vm::spec::VmSpec;
 
 use super::read_part;
-use crate::arrived_snapshots::{save_arrived, stage_arrived};
 use crate::ownership::parts::snapshot_name;
 use crate::ownership::reading::Records;
-use crate::snapshot_records::SavedVm;
-use crate::state_files::StateFiles;
+use crate::records::snapshot_records::SavedVm;
+use crate::records::state_files::StateFiles;
+use crate::snapshots::arrived::{save_arrived, stage_arrived};
 use crate::worker::Worker;
 
 pub(super) struct PlannedSnapshots {

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::fakes::host::{MIB, TestHost};
 use super::fault_sweep::{sweep, text_in_seed};
 use super::{pair, take_over};
-use crate::seed;
+use crate::records::seed;
 use crate::state::SEED;
 
 const OLD_KEY: &str =

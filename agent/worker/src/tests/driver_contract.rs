@@ -3,7 +3,7 @@
 use std::fs;
 
 use peerage_guest::vm::{ByteSize, VmErrorKind, VmId};
-use peerage_vm::capabilities::QemuUser;
+use peerage_vm::host::capabilities::QemuUser;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::Chain;
 use serde_json::json;

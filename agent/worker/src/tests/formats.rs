@@ -24,13 +24,13 @@ const LEAVES: &str = "Box BTreeMap BTreeSet Option Vec \
 
 /// The files that declare all other stored types.
 const SOURCES: &[&str] = &[
-    include_str!("../backup_export.rs"),
+    include_str!("../export/mod.rs"),
     include_str!("../container/record.rs"),
-    include_str!("../freeze.rs"),
-    include_str!("../migration_journal.rs"),
-    include_str!("../snapshot_records.rs"),
-    include_str!("../state.rs"),
-    include_str!("../state_files.rs"),
+    include_str!("../running/freeze.rs"),
+    include_str!("../state/migration_journal.rs"),
+    include_str!("../records/snapshot_records.rs"),
+    include_str!("../state/mod.rs"),
+    include_str!("../records/state_files.rs"),
     include_str!("../storage/claims.rs"),
     include_str!("../../../../proto/guest/src/vm/backup.rs"),
     include_str!("../../../../proto/guest/src/vm/container.rs"),
@@ -42,7 +42,7 @@ const SOURCES: &[&str] = &[
     include_str!("../../../../proto/guest/src/vm/passthrough/listing.rs"),
     include_str!("../../../../proto/guest/src/vm/startup.rs"),
     include_str!("../../../../proto/vm/src/backup/manifest.rs"),
-    include_str!("../../../../proto/vm/src/capabilities.rs"),
+    include_str!("../../../../proto/vm/src/host/capabilities.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/history.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/settings.rs"),
     include_str!("../../../../proto/vm/src/container/spec.rs"),

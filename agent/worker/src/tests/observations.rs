@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::fakes::host::TestHost;
 use crate::operations::observe::{check_disks, observe_host};
-use crate::start_marks;
+use crate::system::start_marks;
 
 #[test]
 fn missing_volume_is_found_only_in_its_own_location() {

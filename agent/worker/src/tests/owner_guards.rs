@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::takeover::{may_start, pair};
 use super::{Fault, TestHost};
-use crate::host_shutdown::vms_to_stop;
 use crate::ownership::check::check;
 use crate::ownership::local::OVERRIDE;
+use crate::reboot::shutdown::vms_to_stop;
 use crate::state::Record;
 
 #[test]

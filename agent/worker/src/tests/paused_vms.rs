@@ -1,8 +1,8 @@
 //! The memory that a shutdown has saved is loaded once, in a later boot.
 
 use super::fakes::host::TestHost;
-use crate::migration_journal::boot_id;
 use crate::state::SAVED_BOOT;
+use crate::state::migration_journal::boot_id;
 
 #[test]
 fn recovery_loads_only_the_memory_that_an_earlier_boot_has_saved() {

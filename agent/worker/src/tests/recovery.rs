@@ -12,11 +12,11 @@ use serde_json::{from_value, json};
 use super::fakes::host::TestHost;
 use super::fakes::log;
 use super::fakes::machine::Fault;
-use crate::backup_export::Export;
-use crate::disk_metadata::DiskEditor;
-use crate::migration_journal::Journal;
+use crate::export::Export;
 use crate::operations::remove::{Disks, remove};
+use crate::state::migration_journal::Journal;
 use crate::state::{FREEZE, LockMode, ORIGINAL_XML, SNAPSHOT_INTENT};
+use crate::storage::disk_metadata::DiskEditor;
 
 #[test]
 fn volume_that_is_reported_as_kept_survives_a_retried_discard() {

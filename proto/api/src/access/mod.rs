@@ -3,6 +3,8 @@
 
 mod grants;
 mod groups;
+pub mod pools;
+pub mod realms;
 mod sessions;
 mod tokens;
 mod totp;
@@ -13,6 +15,8 @@ pub use groups::{
     AddGroup, AddRole, Group, ListGroups, ListRoles, RemoveGroup, RemoveRole, Role, SetGroup,
     SetRole,
 };
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 pub use sessions::{
     CallerInfo, EndSession, GetSelf, HeldPrivilege, LinkMade, ListSessions, MakeLink, Session,
     SignOut, SignedOut,
@@ -23,9 +27,6 @@ pub use users::{
     AddUser, CanUser, ListUsers, PasswordChanged, RemoveUser, SetPassword, SetUser, User,
     UserDetails, UserRealm, Verdict,
 };
-
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 /// A removed user, group or role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -7,7 +7,7 @@ use peerage_inventory::{Action, DEADLINE, DEADLINE_MAX, Engine, Kind, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::snapshots::AcceptedJob;
+use super::snapshots::AcceptedJob;
 use crate::{JsonResponse, Method, Operation, Recording, Span, WRITE_TIMEOUT, WithVmWarnings};
 
 /// Starts, stops, restarts, kills, pauses or resumes a guest, and waits for completion. A guest

@@ -4,8 +4,24 @@
 //! of a VM.
 
 mod actions;
+pub mod archives;
+pub mod backups;
+pub mod consoles;
+pub mod devices;
+pub mod failover;
+pub mod health;
+pub mod images;
+pub mod import;
 mod maintenance;
+pub mod migration;
+pub mod node_vms;
 mod query;
+pub mod recovery;
+pub mod setup;
+pub mod snapshots;
+pub mod ssh;
+pub mod statistics;
+pub mod vms;
 
 pub use actions::{
     PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask, TagGuest, TagNode, Tagged,

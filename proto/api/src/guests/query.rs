@@ -9,7 +9,7 @@ use peerage_inventory::{Engine, Health, Kind, Maintenance, Manager, Moment, Stat
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::members::MemberState;
+use crate::cluster::members::MemberState;
 use crate::target::{Key, Subject};
 use crate::{
     JsonResponse, Listed, Method, Operation, Restricted, Span, Streamed, deserialize_flag,

@@ -52,7 +52,7 @@ pub enum MemberFrame {
     /// A batch of the cluster's replicated changes.
     #[serde(rename = "changes")]
     Changes(Vec<ByteBuf>),
-    /// A chunk of the encoded garbage-collection watermark ([`peerage_crdt::gc_watermark`]).
+    /// A chunk of the encoded garbage-collection watermark ([`peerage_crdt::gc::watermark`]).
     #[serde(rename = "floor")]
     Floor(ByteBuf),
     /// The end of the state, with the member's version vector.

@@ -5,7 +5,9 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::laws::{DC, new_replica, node_key, set_field_edit, test_actor, test_field, time_at_ms};
+use crate::tests::laws::{
+    DC, new_replica, node_key, set_field_edit, test_actor, test_field, time_at_ms,
+};
 use crate::{GcWatermark, HOLD_MAX, Limits, VersionVector};
 
 const PATHS: [&str; 3] = ["a", "b", "c"];

@@ -5,8 +5,10 @@ use peerage_types::id::NodeId;
 use serde_bytes::{ByteArray, ByteBuf};
 
 use super::{GcRequest, GcResponse, ProvenVector, PushFrame, SyncFrame, SyncSummary};
-use crate::gc_round::GcRejection;
-use crate::gc_watermark::{ClosedWriter, GcAck, GcCertificate, GcProposal, GcVersion, GcWatermark};
+use crate::gc::round::GcRejection;
+use crate::gc::watermark::{
+    ClosedWriter, GcAck, GcCertificate, GcProposal, GcVersion, GcWatermark,
+};
 use crate::{Dot, VersionVector, Writer};
 
 #[test]

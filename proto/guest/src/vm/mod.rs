@@ -11,13 +11,11 @@ mod ceph;
 mod checksum;
 pub mod container;
 mod details;
-mod devices;
 mod difference;
 mod error;
 pub mod failover;
 pub mod fields;
 pub mod hardware;
-mod hardware_item;
 pub mod health;
 mod image_import;
 pub mod import;
@@ -46,12 +44,8 @@ pub use details::{
     CdDetails, CloudInitDetails, DiskDetails, Image, ImageFormat, NicDetails, PendingChange,
     TEMPLATE_STATUS, VmDetails, VmHost, VmResult,
 };
-pub use devices::{
-    CdChange, CdOptions, DiskChange, DiskGrowth, DiskMove, DiskOptions, NicChange, NicOptions,
-};
 pub use difference::{Difference, printable};
 pub use error::{VmError, VmErrorKind};
-pub use hardware_item::HardwareItem;
 pub use image_import::{FileName, ImageImport};
 pub use migration::{
     CheckKind, CheckResult, DataChannel, Departure, HandoverInput, MigrationCheck, MigrationChecks,
@@ -72,3 +66,8 @@ pub use size::{ByteSize, ParseSizeError};
 pub use startup::{ParseStartupError, Startup};
 pub use storage::{RbdBackend, StorageBackend, StorageUse, VmStorage};
 pub use usage::{BridgeUsage, RelocationStep, VmUsage, VolumeUsage};
+
+pub use self::hardware::devices::{
+    CdChange, CdOptions, DiskChange, DiskGrowth, DiskMove, DiskOptions, NicChange, NicOptions,
+};
+pub use self::hardware::item::HardwareItem;

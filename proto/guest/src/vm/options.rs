@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::container::{ContainerOptions, HostMount};
-use super::devices::{
+use super::hardware::devices::{
     CdChange, CdOptions, DiskChange, DiskGrowth, DiskMove, DiskOptions, NicChange, NicOptions,
 };
 use super::hardware::{HardwareSettings, Smbios};

@@ -159,10 +159,7 @@ impl Webhook {
 
     /// Checks that each placeholder can be expanded. Those of secrets are checked only if
     /// `are_secrets_known`.
-    pub fn check_placeholders(
-        mut self,
-        are_secrets_known: bool,
-    ) -> Result<(), FieldProblem> {
+    pub fn check_placeholders(mut self, are_secrets_known: bool) -> Result<(), FieldProblem> {
         let templates =
             [("url", &self.url)].into_iter().chain(self.body.iter().map(|body| ("body", body)));
         let templates = templates.chain(self.header.values().map(|value| ("header", value)));

@@ -11,7 +11,7 @@
 //! header | data | L2 | data | L2 | ... | L1 | refcount blocks | refcount table
 //! ```
 
-use crate::image_header::field;
+use crate::image::header::field;
 
 /// The size of a cluster, which is also the granularity of QEMU's dirty bitmaps.
 pub const CLUSTER_BYTES: usize = 1 << 16;

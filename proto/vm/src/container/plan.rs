@@ -14,9 +14,9 @@ use peerage_inventory::mac as normalize_mac;
 
 use super::spec::{Card, ContainerSpec, Location, RootDisk};
 use super::unsupported::refuse_rest;
-use crate::capabilities::Limits;
 use crate::cloud_init::CloudInit;
 use crate::hardware::nic::check_tag;
+use crate::host::capabilities::Limits;
 use crate::plan::Bridge;
 use crate::spec::NICS_MAX;
 use crate::{Result, fail, fail_at};

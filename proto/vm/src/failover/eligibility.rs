@@ -6,7 +6,7 @@ use peerage_guest::vm::hardware::CacheMode;
 use peerage_guest::vm::{VmError, VmErrorKind};
 
 use crate::domain::{Domain, Drive};
-use crate::mounts::{LockRecovery, Mount};
+use crate::host::mounts::{LockRecovery, Mount};
 use crate::spec::{Disk, RbdImage, StorageDir, VmSpec, Volume};
 use crate::{Result, fail};
 

@@ -4,7 +4,7 @@ use peerage_guest::vm::OsType;
 use peerage_guest::vm::hardware::{CpuFlags, FIRST_REVISION, HardwareSettings};
 use roxmltree::Node;
 
-use crate::capabilities::Capabilities;
+use crate::host::capabilities::Capabilities;
 use crate::models::{CpuLevel, CpuModel, LEVEL_BASE_MODEL};
 use crate::spec::Platform;
 use crate::xml::{select, value};

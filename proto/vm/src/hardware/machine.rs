@@ -11,7 +11,7 @@ use peerage_guest::vm::hardware::{
 };
 use peerage_guest::vm::{ByteSize, HardwareItem, OsType, VmId};
 
-use crate::capabilities::Capabilities;
+use crate::host::capabilities::Capabilities;
 use crate::settings::DEFAULT_DISPLAY_MEMORY;
 use crate::spec::{Platform, USB_PORTS_MAX};
 use crate::{Result, fail_at};

@@ -10,7 +10,7 @@ use peerage_guest::vm::{ByteSize, Firmware, HardwareItem, OsType, VmChanges, VmO
 
 use super::cpu::default_cpu;
 use super::machine::{MEMORY_MIN, Unsupported};
-use crate::capabilities::{Capabilities, Limits};
+use crate::host::capabilities::{Capabilities, Limits};
 use crate::models::CpuModel;
 use crate::settings::MachineSettings;
 use crate::spec::Platform;

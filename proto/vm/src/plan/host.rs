@@ -7,8 +7,8 @@ use peerage_guest::vm::hardware::CpuFlags;
 use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, VmId};
 
 use crate::Result;
-use crate::capabilities::{Capabilities, Limits};
 use crate::hardware::platform::HostFacts;
+use crate::host::capabilities::{Capabilities, Limits};
 use crate::passthrough::NamedInventory;
 use crate::spec::{Chain, FileRef, Nic, Volume};
 

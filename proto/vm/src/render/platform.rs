@@ -3,7 +3,7 @@
 use peerage_guest::vm::hardware::{Enlightenment, HyperV, SMBIOS_STRINGS, Smbios};
 use peerage_guest::vm::{ByteSize, Firmware};
 
-use crate::capabilities::enlightenment_name;
+use crate::host::capabilities::enlightenment_name;
 use crate::models::{CpuModel, LEVEL_BASE_MODEL};
 use crate::quirks::Quirk;
 use crate::spec::{FirmwareFile, Platform};

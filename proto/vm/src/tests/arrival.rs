@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::fixtures::TestHost;
 use super::hardware::first_revision;
 use crate::Result;
-use crate::capabilities::Processor;
+use crate::host::capabilities::Processor;
 use crate::migration::{
     Arrival, ArrivalHost, Capacity, Offer, SnapshotOffer, localize_snapshot, plan_arrival,
 };

@@ -5,8 +5,8 @@ use serde_json::json;
 
 use super::fixtures::{TestHost, assert_refused, assert_values, domain};
 use crate::domain::Domain;
+use crate::host::mounts::Mount;
 use crate::models::{CpuModel, DiskBus, NicModel};
-use crate::mounts::Mount;
 use crate::render::{comparable_xml, domain_xml};
 use crate::xml::{parse, select};
 

@@ -6,7 +6,7 @@ use super::fixtures::{TestHost, domain};
 use crate::failover::sanlock::{DaemonStatus, LivingHosts, parse_error_code, parse_holder};
 use crate::failover::{LockspaceState, check_domain, check_file_system, lease_storage};
 use crate::format::{FAILOVER_FORMAT, Stored as _};
-use crate::mounts::Mount;
+use crate::host::mounts::Mount;
 
 /// What sanlock 3.8.5 prints for `status -D`, without most of its values.
 const STATUS: &str = "\

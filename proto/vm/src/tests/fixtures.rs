@@ -7,8 +7,8 @@ use peerage_guest::vm::hardware::CpuFlags;
 use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, VmId};
 use serde_json::{Value, from_value, json};
 
-use crate::capabilities::{Capabilities, Limits, QemuUser};
 use crate::domain::Domain;
+use crate::host::capabilities::{Capabilities, Limits, QemuUser};
 use crate::passthrough::NamedInventory;
 use crate::plan::{Bridge, ImageFile, Plan, PlanHost, plan_change, plan_clone, plan_creation};
 use crate::render::domain_xml;

@@ -2,7 +2,7 @@
 
 use peerage_guest::vm::ImageFormat;
 
-use crate::image_header::{HeaderError, check_qcow2, inspect};
+use crate::image::header::{HeaderError, check_qcow2, inspect};
 
 /// Returns zeros, with each part written at its offset.
 fn header(parts: &[(usize, &[u8])]) -> Vec<u8> {

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use peerage_crdt::gc_watermark::GcVersion;
+use peerage_crdt::gc::watermark::GcVersion;
 use peerage_crdt::sync::{ProvenVector, SyncSummary};
 use peerage_crdt::{GcCertificate, ReplicaSnapshot, SignedChange};
 use peerage_types::id::NodeId;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use peerage_api::Wait;
-use peerage_api::invites::Uses;
+use peerage_api::cluster::invites::Uses;
 use peerage_cluster::roster::MembershipState;
 use peerage_swim::liveness::State;
 use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};

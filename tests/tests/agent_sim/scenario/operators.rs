@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use peerage_api::invites::Uses;
+use peerage_api::cluster::invites::Uses;
 use peerage_api::{ApiResult, ErrorCode, Wait};
 use peerage_cluster::roster::Roster;
 use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure_invariant};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerage_api::ErrorCode;
-use peerage_api::members::{MemberState, RemoveMember};
+use peerage_api::cluster::members::{MemberState, RemoveMember};
 use peerage_swim::liveness::State;
 use serde_json::{Value, json};
 

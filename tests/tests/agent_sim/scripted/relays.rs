@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use peerage_api::members::MemberState;
+use peerage_api::cluster::members::MemberState;
 use serde_json::json;
 
 use super::harness::{Cluster, TIMEOUT, simulate};

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::power::wait_for_action;
 use super::tasks_and_logs::token_with_role;
 use super::{fleet_with_containers, run_cli_line, wait_for_guest};
-use crate::tasks::{Follower, wait_for_task};
+use crate::monitor::tasks::{Follower, wait_for_task};
 
 const WAITING: &str = "waiting for docker to stop the guest";
 

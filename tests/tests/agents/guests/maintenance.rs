@@ -9,8 +9,8 @@ use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 
 use super::{fleet_with_containers, list_guests, run_cli_line, wait_for_guest};
-use crate::doctor::assert_diagnosed;
-use crate::targets::{set_matcher, webhook_target};
+use crate::api::targets::{set_matcher, webhook_target};
+use crate::monitor::doctor::assert_diagnosed;
 
 fn maintenance_phase(agent: &Agent) -> Value {
     agent.members()[1]["maintenance"]["phase"].clone()

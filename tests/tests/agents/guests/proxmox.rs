@@ -227,7 +227,8 @@ fn new_guest_with_the_same_vmid_inherits_only_the_deny_rules() {
     fleet[0].kill();
     admin(&fleet[1], "grant add --to user:ada --role Auditor --path /nodes/pve-2/guests/pve/100");
     to.set_guests(&[(100, "lxc", "running", &new), (101, "lxc", "running", &old)]);
-    let task = crate::tasks::wait_for_task(&fleet[1], "--action grant.remove --on pve-2", "ok");
+    let task =
+        crate::monitor::tasks::wait_for_task(&fleet[1], "--action grant.remove --on pve-2", "ok");
     assert_eq!(task["target"], "user:ada GuestOperator /nodes/pve-1/guests/pve/100");
     assert_eq!(admin(&fleet[1], "grant list").matches("/guests/pve/").count(), 3);
 }

@@ -10,7 +10,7 @@ use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 
 use super::{fleet_with_containers, run_cli_line, wait_for_guest};
-use crate::tasks::{list_tasks, wait_for_task};
+use crate::monitor::tasks::{list_tasks, wait_for_task};
 
 /// Creates a user with a role on a path, and returns their API token.
 pub(super) fn token_with_role(agent: &Agent, user: &str, role: &str, path: &str) -> String {

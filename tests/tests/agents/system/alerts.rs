@@ -8,7 +8,7 @@ use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet, require_programs};
 use serde_json::json;
 
-use crate::doctor::assert_diagnosed;
+use crate::monitor::doctor::assert_diagnosed;
 
 /// One disk, and only the programs in `bin` for root. The new root directory has no marks of a
 /// container, in which a node would list no disks.

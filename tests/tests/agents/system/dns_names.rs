@@ -1,6 +1,5 @@
 //! Nodes that advertise DNS names, and nodes that advertise a wrong address.
 
-use crate::doctor::assert_diagnosed;
 use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -9,6 +8,8 @@ use peerage_tests::netlab::Families;
 use peerage_tests::wait::{LATER, eventually};
 use peerage_tests::{Agent, Lab, Layout};
 use serde_json::{Value, json};
+
+use crate::monitor::doctor::assert_diagnosed;
 
 /// nftables rules that block new outgoing mesh connections but allow incoming ones, as behind a
 /// router or an egress filter.

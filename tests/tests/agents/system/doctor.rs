@@ -3,7 +3,7 @@
 use peerage_tests::netlab::{Lab, Layout};
 use peerage_tests::{Agent, Fleet, faketime};
 
-use crate::doctor::assert_diagnosed;
+use crate::monitor::doctor::assert_diagnosed;
 
 #[test]
 fn firewalls_in_both_directions_and_a_small_mtu_are_named() {

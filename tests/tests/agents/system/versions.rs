@@ -1,6 +1,5 @@
 //! Mixed-version clusters: the binary under test together with an older release.
 
-use crate::overlay::unconnected_members;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,6 +12,8 @@ use peerage_tests::fleet::DATA_CENTER;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Client, Fleet, StateReports, fail_missing_dependency};
 use serde_json::{Value, json};
+
+use crate::cluster::overlay::unconnected_members;
 
 /// Number of nodes in the rolling upgrade.
 const NODES: usize = 5;

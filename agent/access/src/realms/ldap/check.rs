@@ -1,7 +1,7 @@
 //! The checks of a directory, for `realm test` and `doctor`.
 
 use futures_util::future::join_all;
-use peerage_api::doctor::Finding;
+use peerage_api::monitor::doctor::Finding;
 
 use super::directory::{Directory, QUERY_TIMEOUT};
 use super::groups::GroupResolver;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_access_proto::{ProviderGroups, RealmType};
-use peerage_api::doctor::Finding;
+use peerage_api::monitor::doctor::Finding;
 
 use super::dialect::Dialect;
 use super::directory::{Directory, NO_ATTRIBUTES};

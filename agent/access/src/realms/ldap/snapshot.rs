@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_access_proto::{ProviderGroups, RealmLink};
-use peerage_api::realms::SYNC_TIMEOUT;
+use peerage_api::access::realms::SYNC_TIMEOUT;
 
 use super::directory::Directory;
 use super::entry::{Entry, escape};

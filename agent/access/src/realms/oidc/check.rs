@@ -2,7 +2,7 @@
 
 use hyper::header::LOCATION;
 use hyper::{Response, StatusCode};
-use peerage_api::doctor::{Finding, Level};
+use peerage_api::monitor::doctor::{Finding, Level};
 use serde_json::Value;
 
 use super::client::{OidcClient, is_code_refused, refusal, response_time_s};

@@ -8,19 +8,19 @@ use std::any::Any;
 use std::path::PathBuf;
 
 use clap::Args;
+use peerage_api::cluster::node::GetStatus;
+use peerage_api::guests::vms::{AdoptVm, GetVm, VmDetails, VmId, VmResult, VmTask};
 use peerage_api::guests::{Engine, ListGuests};
-use peerage_api::node::GetStatus;
-use peerage_api::vms::{AdoptVm, GetVm, VmDetails, VmId, VmResult, VmTask};
 use peerage_api::{ApiError, ErrorCode};
 use serde_json::json;
 
 use super::hardware::print_warnings;
 use super::job::{JobArgs, VmAction};
 use crate::completion::guest_completer;
-use crate::confirm::Confirmation;
 use crate::guests::selector::select_vm;
 use crate::jobs::follow_job;
-use crate::table::Table;
+use crate::output::confirm::Confirmation;
+use crate::output::table::Table;
 use crate::{CliError, CliResult, Client, Console};
 
 #[derive(Debug, Args)]

@@ -3,9 +3,9 @@
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use peerage_api::ApiError;
-use peerage_api::devices::{DeviceName, DeviceOptions};
-use peerage_api::vms::container::HostMount;
-use peerage_api::vms::{
+use peerage_api::guests::devices::{DeviceName, DeviceOptions};
+use peerage_api::guests::vms::container::HostMount;
+use peerage_api::guests::vms::{
     CdChange, CdOptions, ChangeVm, DiskChange, DiskGrowth, DiskMove, DiskOptions, GetVm, ImageRef,
     NicChange, NicOptions, Startup, VmChanges, VmDetails, VmName,
 };
@@ -19,8 +19,8 @@ use super::hardware_flags::HardwareFlags;
 use super::job::{JobArgs, VmAction};
 use super::remove::{disk_loss_error, require_terminal};
 use crate::completion::{guest_completer, image_completer, network_completer, object_completer};
-use crate::confirm::Confirmation;
 use crate::guests::selector::{select_vm, usage_error};
+use crate::output::confirm::Confirmation;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use peerage_api::ApiError;
-use peerage_api::vms::ssh_keys::{KeyFileError, starts_private_key, to_authorized_keys};
-use peerage_api::vms::{CloudInitOptions, CloudInitSetting, VmName};
+use peerage_api::guests::vms::ssh_keys::{KeyFileError, starts_private_key, to_authorized_keys};
+use peerage_api::guests::vms::{CloudInitOptions, CloudInitSetting, VmName};
 
+use crate::access::user::read_new_password;
+use crate::client::source::{input_name, is_standard_stream, read_text_file};
 use crate::guests::selector::usage_error;
-use crate::source::{input_name, is_standard_stream, read_text_file};
-use crate::user::read_new_password;
 use crate::{CliError, Console};
 
 /// Maximum size of a file with keys or user data, in bytes.
@@ -216,7 +216,7 @@ mod tests {
     use std::io::{Cursor, sink};
 
     use super::*;
-    use crate::console::Terminal;
+    use crate::output::console::Terminal;
 
     const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5 ada@laptop";
     const PRIVATE: &str = "-----BEGIN OPENSSH PRIVATE KEY-----\nsecret\n";

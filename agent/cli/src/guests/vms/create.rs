@@ -3,9 +3,9 @@
 use std::str::FromStr;
 
 use clap::Args;
-use peerage_api::devices::DeviceOptions;
-use peerage_api::vms::container::{ContainerOptions, HostMount};
-use peerage_api::vms::{
+use peerage_api::guests::devices::DeviceOptions;
+use peerage_api::guests::vms::container::{ContainerOptions, HostMount};
+use peerage_api::guests::vms::{
     CdOptions, CloneOptions, CloneVm, CloudInitOptions, CreateVm, DiskOptions, ImageRef,
     NicOptions, VmName, VmOptions,
 };

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use peerage_api::vms::fields::{
+use peerage_api::guests::vms::fields::{
     CD_FIELDS, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, ValueError,
 };
-use peerage_api::vms::{
+use peerage_api::guests::vms::{
     ByteSize, CdChange, CdOptions, DiskChange, DiskGrowth, DiskMove, DiskOptions, ImageRef,
     NicChange, NicOptions,
 };

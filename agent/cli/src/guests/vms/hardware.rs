@@ -3,18 +3,18 @@
 //! `VM_FIELDS`, `DISK_FIELDS` and `NIC_FIELDS` list the hardware fields, such as the memory. Each
 //! has a function `get`, which returns its value as text if it is set.
 
-use peerage_api::vms::container::ContainerDetails;
-use peerage_api::vms::fields::{
+use peerage_api::guests::vms::container::ContainerDetails;
+use peerage_api::guests::vms::fields::{
     CD_FIELDS, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, VM_FIELDS,
 };
-use peerage_api::vms::{
+use peerage_api::guests::vms::{
     CloudInitDetails, DiskDetails, GetVm, HardwareItem, NicDetails, PendingChange, VmDetails,
 };
 
 use crate::guests::selector::{select_vm_at_risk, with_node};
 use crate::guests::unique_name::Risk;
-use crate::table::Table;
-use crate::text::format_count;
+use crate::output::table::Table;
+use crate::output::text::format_count;
 use crate::{CliResult, Client, Console};
 
 pub(super) async fn show_hardware(name: &str, client: &Client, console: &mut Console) -> CliResult {

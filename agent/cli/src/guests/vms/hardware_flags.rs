@@ -8,8 +8,10 @@
 use clap::builder::PossibleValuesParser;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use peerage_api::vms::fields::{Blank, Input, Placement, Setter, VM_FIELDS, ValueError, VmField};
-use peerage_api::vms::{HardwareItem, VmChanges, VmOptions};
+use peerage_api::guests::vms::fields::{
+    Blank, Input, Placement, Setter, VM_FIELDS, ValueError, VmField,
+};
+use peerage_api::guests::vms::{HardwareItem, VmChanges, VmOptions};
 
 /// The heading in the help for the flags that few VMs need.
 const RARE_HEADING: &str = "More hardware";
@@ -108,7 +110,7 @@ fn build_flag<R: HardwareRequest>(field: &VmField) -> Option<Arg> {
 
 #[cfg(test)]
 mod tests {
-    use peerage_api::vms::{ByteSize, OsType};
+    use peerage_api::guests::vms::{ByteSize, OsType};
 
     use super::*;
 

@@ -10,21 +10,21 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::Args;
-use peerage_api::devices::DeviceName;
-use peerage_api::members::ListMembers;
-use peerage_api::node::GetStatus;
-use peerage_api::vm_import::{
+use peerage_api::cluster::members::ListMembers;
+use peerage_api::cluster::node::GetStatus;
+use peerage_api::guests::devices::DeviceName;
+use peerage_api::guests::import::{
     HEAD_BYTES, ImportOptions, ImportVm, LocalVm, NetworkMapping, UploadVm, VmSource,
 };
-use peerage_api::vms::VmTask;
+use peerage_api::guests::vms::VmTask;
 use peerage_api::{ApiError, ErrorCode};
 
 use super::job::{JobArgs, VmAction};
 use crate::completion::object_completer;
-use crate::confirm::Confirmation;
 use crate::images::archives::parse_stored_archive;
 use crate::images::upload::{SourceFile, upload_file};
 use crate::import::read_local_vm;
+use crate::output::confirm::Confirmation;
 use crate::{CliError, CliResult, Client, Console};
 
 #[derive(Debug, Args)]

@@ -4,14 +4,14 @@
 //! request is a dry run, the node also starts a job, and returns the ID of the task that tracks it.
 
 use clap::Args;
-use peerage_api::vms::{VmResult, VmTask};
+use peerage_api::guests::vms::{VmResult, VmTask};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::hardware::{print_hardware, print_warnings};
 use super::ready::{AwaitedVm, ReadyArgs, WaitReport};
 use crate::jobs::{follow_job, print_follow_hint};
-use crate::text::to_single_line;
+use crate::output::text::to_single_line;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Clone, Copy, Args)]

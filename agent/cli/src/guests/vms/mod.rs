@@ -1,10 +1,7 @@
 //! The subcommands of `peerage guest` for the VMs that peerage manages.
 
 mod adopt;
-mod backup;
-mod backup_dates;
-mod backup_job;
-mod backup_selector;
+mod backups;
 mod change;
 mod cloud_init;
 mod create;
@@ -16,7 +13,6 @@ mod job;
 pub(super) mod ready;
 mod recover;
 mod remove;
-mod restore;
 mod ssh_key_check;
 
 use clap::Subcommand;
@@ -71,14 +67,14 @@ pub enum VmCommand {
     ///
     /// Root on its host must have run `peerage helper allow backups`. The files are not encrypted. See
     /// `peerage guide vm-backups`.
-    Backup(Box<backup::VmBackupArgs>),
+    Backup(Box<backups::VmBackupArgs>),
     /// Restore a backup as a new VM or container on any node, or in place
     ///
     /// The backup is verified first. A new VM gets its own UUID and MAC addresses.
-    Restore(Box<restore::RestoreVmArgs>),
+    Restore(Box<backups::restore::RestoreVmArgs>),
     /// Back up VMs and containers on a schedule
     #[command(subcommand)]
-    BackupJob(backup_job::BackupJobCommand),
+    BackupJob(backups::job::BackupJobCommand),
 }
 
 pub(super) async fn run_vm_command(
@@ -92,10 +88,10 @@ pub(super) async fn run_vm_command(
         VmCommand::Set(args) => change::change_vm(*args, client, console).await,
         VmCommand::Clone(args) => create::clone_vm(*args, client, console).await,
         VmCommand::Remove(args) => remove::remove_vm(args, client, console).await,
-        VmCommand::Backup(args) => backup::run_backup_command(*args, client, console).await,
-        VmCommand::Restore(args) => restore::restore_vm(*args, client, console).await,
+        VmCommand::Backup(args) => backups::run_backup_command(*args, client, console).await,
+        VmCommand::Restore(args) => backups::restore::restore_vm(*args, client, console).await,
         VmCommand::BackupJob(command) => {
-            backup_job::run_job_command(command, client, console).await
+            backups::job::run_job_command(command, client, console).await
         }
         VmCommand::Recover(args) => recover::recover_vm(*args, client, console).await,
         VmCommand::Import(args) => import::import_vm(*args, client, console).await,

@@ -8,8 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use clap::Args;
-use peerage_api::vm_ssh::{GetVmSsh, SshRoute, UNKNOWN_USER, VmSsh};
-use peerage_api::vms::VmId;
+use peerage_api::guests::ssh::{GetVmSsh, SshRoute, UNKNOWN_USER, VmSsh};
+use peerage_api::guests::vms::VmId;
 use peerage_api::{ApiError, ErrorCode, HumanDuration, Span};
 use peerage_base::ssh_banner::{SSH_PORT, ssh_answers};
 use serde::Serialize;

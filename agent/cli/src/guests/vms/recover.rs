@@ -4,18 +4,18 @@ use std::any::Any;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use peerage_api::guests::{Engine, ListGuests};
-use peerage_api::node::GetStatus;
-use peerage_api::vm_recovery::{
+use peerage_api::cluster::node::GetStatus;
+use peerage_api::guests::recovery::{
     ListRecoverableVms, OwnerState, RecoverVm, RecoverableVm, RecoverableVms, TakeoverOptions,
 };
-use peerage_api::vms::{VmId, VmName};
+use peerage_api::guests::vms::{VmId, VmName};
+use peerage_api::guests::{Engine, ListGuests};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::job::{JobArgs, VmAction};
 use crate::completion::guest_completer;
 use crate::guests::selector::{select_vm, usage_error};
-use crate::table::Table;
+use crate::output::table::Table;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]

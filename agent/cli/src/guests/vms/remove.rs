@@ -1,14 +1,14 @@
 //! `peerage guest remove`, which deletes a VM once the user has confirmed the loss of its disks.
 
 use clap::Args;
-use peerage_api::vms::{DiskDetails, GetVm, RemoveVm};
+use peerage_api::guests::vms::{DiskDetails, GetVm, RemoveVm};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::hardware::format_disk;
 use super::job::{JobArgs, VmAction};
 use crate::completion::guest_completer;
-use crate::confirm::Confirmation;
 use crate::guests::selector::select_vm;
+use crate::output::confirm::Confirmation;
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]

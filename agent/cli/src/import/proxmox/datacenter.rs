@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use peerage_api::schema::SectionInfo;
+use peerage_api::guests::import::pve_config::decode_percent;
 use peerage_api::settings::Fields;
-use peerage_api::vm_import::pve_config::decode_percent;
+use peerage_api::settings::schema::SectionInfo;
 use serde_json::{Map, Value};
 
 use super::ConfigDir;

@@ -2,8 +2,10 @@
 
 use peerage_api::ApiError;
 use peerage_api::access::ListGroups;
-use peerage_api::realms::{AddRealm, GroupRule, ListRealms, RealmOptions, RealmType, realm_name};
-use peerage_api::vm_import::pve_config::decode_percent;
+use peerage_api::access::realms::{
+    AddRealm, GroupRule, ListRealms, RealmOptions, RealmType, realm_name,
+};
+use peerage_api::guests::import::pve_config::decode_percent;
 
 use super::access::{UserConfig, is_marked};
 use super::config_dir::ConfigDir;

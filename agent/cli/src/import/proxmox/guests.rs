@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::ApiError;
+use peerage_api::guests::import::pve_config::PveConfig;
+use peerage_api::guests::import::{PveVm, RECORDED_VMS_MAX, RecordPveVms, VMID_TAG_PREFIX};
+use peerage_api::guests::vms::VmId;
 use peerage_api::guests::{Guest, ListGuests};
-use peerage_api::vm_import::pve_config::PveConfig;
-use peerage_api::vm_import::{PveVm, RECORDED_VMS_MAX, RecordPveVms, VMID_TAG_PREFIX};
-use peerage_api::vms::VmId;
 
 use super::ConfigDir;
 use super::local_vm::Storages;

@@ -5,11 +5,11 @@
 //! the VMs that it has now.
 
 use peerage_api::ApiError;
-use peerage_api::vm_backups::{
+use peerage_api::guests::backups::{
     AddBackupJob, BackupJobDetails, JobOptions, ListBackupJobs, Retention, Schedule,
 };
-use peerage_api::vm_import::VMID_TAG_PREFIX;
-use peerage_api::vm_import::pve_config::decode_percent;
+use peerage_api::guests::import::VMID_TAG_PREFIX;
+use peerage_api::guests::import::pve_config::decode_percent;
 
 use super::access::{Inventory, UserConfig};
 use super::config_dir::ConfigDir;

@@ -4,15 +4,15 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use peerage_api::vm_import::LocalVm;
-use peerage_api::vm_import::pve_config::{CONFIG_BYTES_MAX, PveConfig, parse_flag};
+use peerage_api::guests::import::LocalVm;
+use peerage_api::guests::import::pve_config::{CONFIG_BYTES_MAX, PveConfig, parse_flag};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::ConfigDir;
 use super::syntax::{Section, split_properties};
+use crate::client::source::decode;
 use crate::images::upload::read_error;
 use crate::import::report::Report;
-use crate::source::decode;
 
 /// A configuration is at `nodes/NODE/qemu-server/VMID.conf`, or nearer to storage.cfg.
 const DIRECTORY_LEVELS: usize = 4;

@@ -18,16 +18,15 @@ mod webhooks;
 
 use std::collections::BTreeSet;
 
+pub(super) use config_dir::ConfigDir;
+pub(crate) use local_vm::read_local_vm;
 use peerage_api::ApiError;
-use peerage_api::members::ListMembers;
+use peerage_api::cluster::members::ListMembers;
 
 use super::documents::DocumentWriter;
 use super::history::History;
 use super::report::Report;
 use crate::Client;
-
-pub(super) use config_dir::ConfigDir;
-pub(crate) use local_vm::read_local_vm;
 
 /// Why storage and networks are imported as disabled.
 const MANAGED_BY_PVE: &str = "Proxmox VE manages it";

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::ApiError;
+use peerage_api::access::pools::{AddPool, AddPoolGuest, ListPools, Pool};
 use peerage_api::guests::{Engine, Guest};
-use peerage_api::pools::{AddPool, AddPoolGuest, ListPools, Pool};
 
 use super::ConfigDir;
 use super::access::{ImportedPool, UserConfig, is_marked, mark_comment};

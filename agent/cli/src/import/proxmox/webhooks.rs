@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use data_encoding::BASE64;
-use peerage_api::vm_import::pve_config::decode_percent;
+use peerage_api::guests::import::pve_config::decode_percent;
 use serde_json::{Map, Value};
 
 use super::syntax::{Section, decode_base64, split_properties};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use peerage_crdt::gc_watermark::RECENT_ROUNDS_MAX;
+use peerage_crdt::gc::watermark::RECENT_ROUNDS_MAX;
 use peerage_crdt::sync::{
     FRAGMENTS_MAX, FRAME_BYTES_MAX, ProvenVector, SyncFrame, SyncSummary, chunks,
     watermark_fragments,

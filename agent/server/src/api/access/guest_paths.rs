@@ -3,8 +3,8 @@
 
 use peerage_access_proto::Caller;
 use peerage_api::guests::Guest;
+use peerage_api::guests::vms::VmId;
 use peerage_api::target::Target;
-use peerage_api::vms::VmId;
 use peerage_inventory::Engine;
 
 use crate::api::Agent;

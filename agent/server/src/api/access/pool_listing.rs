@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::ApiResult;
+use peerage_api::access::pools as api;
+use peerage_api::access::pools::{GetPool, ListPools, PoolGuest};
 use peerage_api::guests::{Branch, Guest};
-use peerage_api::pools::{self as api, GetPool, ListPools, PoolGuest};
 use peerage_api::target::Target;
 use peerage_inventory::State;
 use peerage_types::id::{NodeId, PoolId};

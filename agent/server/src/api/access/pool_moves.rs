@@ -4,7 +4,7 @@
 //! change would need it if it were made with grants, so it is no way around that privilege.
 
 use peerage_access_proto::{Caller, GuestPools, Policy, Privilege, Resource};
-use peerage_api::pools::{AddPoolGuest, PoolMove, RemovePoolGuest};
+use peerage_api::access::pools::{AddPoolGuest, PoolMove, RemovePoolGuest};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_inventory::{Engine, GuestKey};
 use peerage_node::replica::Edits;

@@ -4,9 +4,9 @@ use peerage_access_proto::{
     COMMENT_CHARS_MAX, Caller, ExpectedVm, Grant, POOLS_MAX, POOLS_PATH, Policy, Pool, Privilege,
     Resource, Subject,
 };
-use peerage_api::access::Gone;
-use peerage_api::pools::{self as api, AddPool, GetPool, RemovePool, SetPool};
-use peerage_api::vm_backups::JobFilter;
+use peerage_api::access::pools::{AddPool, GetPool, RemovePool, SetPool};
+use peerage_api::access::{Gone, pools as api};
+use peerage_api::guests::backups::JobFilter;
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_backups::jobs::BackupJob;
 use peerage_node::replica::Edits;

@@ -16,9 +16,10 @@ use peerage_settings::{Section, TYPE};
 use crate::api::failure::{
     bad_name_error, require_membership, standalone_error, write_error_to_api,
 };
-use crate::api::validation::prepare_edits;
-use crate::api::write_options::{RevertScope, WriteOptions};
-use crate::api::{Agent, VisibilityFilter, commit, settings};
+use crate::api::writes::commit;
+use crate::api::writes::validation::prepare_edits;
+use crate::api::writes::write_options::{RevertScope, WriteOptions};
+use crate::api::{Agent, VisibilityFilter, settings};
 
 impl Agent {
     pub(super) fn cert_context(&self) -> ApiResult<Arc<CertContext>> {

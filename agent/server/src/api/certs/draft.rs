@@ -12,7 +12,8 @@ use peerage_settings::{FieldProblem, TYPE, deserialize_document};
 use serde_json::Value;
 
 use super::documents::{bad_request, build_edit, document_path, refused_error};
-use crate::api::{authorize, validation};
+use crate::api::authorize;
+use crate::api::writes::validation;
 
 /// An edit, and the certificate spec that results from it.
 pub(super) struct Draft {

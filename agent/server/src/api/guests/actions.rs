@@ -9,7 +9,8 @@ use peerage_inventory::{GuestKey, TagRules};
 use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 
-use crate::api::{Agent, commit};
+use crate::api::Agent;
+use crate::api::writes::commit;
 
 impl Agent {
     pub(in crate::api) async fn tag_node(

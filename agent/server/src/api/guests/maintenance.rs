@@ -16,7 +16,8 @@ use crate::api::agent::run_to_completion;
 use crate::api::calls::RemoteOperation;
 use crate::api::failure::require_membership;
 use crate::api::rights::authorize;
-use crate::api::{Agent, FeedEvent, Serve, commit};
+use crate::api::writes::commit;
+use crate::api::{Agent, FeedEvent, Serve};
 
 impl Serve<DrainNode> for Agent {
     async fn serve(&self, caller: &Caller, request: DrainNode) -> ApiResult<DrainReport> {

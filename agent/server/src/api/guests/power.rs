@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use peerage_access_proto::Caller;
+use peerage_api::guests::snapshots::AcceptedJob;
 use peerage_api::guests::{PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask};
-use peerage_api::snapshots::AcceptedJob;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Span};
 use peerage_guests::PowerRequest;
 use peerage_inventory::{DEADLINE_MAX, GuestKey};

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use peerage_access_proto::Caller;
-use peerage_api::events::StreamEntry;
 use peerage_api::guests::{
     Branch, GetGuest, GetTree, Guest, GuestChange, GuestDetail, Holder, ListGuests, Sample,
     WatchGuests, WhoHas,
 };
+use peerage_api::monitor::events::StreamEntry;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
 use peerage_base::task::spawn;

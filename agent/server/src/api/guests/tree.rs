@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peerage_access_proto::{Caller, Policy, Privilege, Resource, decide};
+use peerage_api::access::pools::PooledGuest;
+use peerage_api::cluster::members::MemberState;
 use peerage_api::guests::{Branch, EngineStatus, Guest, Host};
-use peerage_api::members::MemberState;
-use peerage_api::pools::PooledGuest;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guests::NodeGuests;

@@ -3,9 +3,10 @@
 mod plan_notes;
 mod start;
 mod status;
+mod updates;
 
 use peerage_access_proto::{Caller, Privilege, Resource, is_allowed_everywhere};
-use peerage_api::members::MemberState;
+use peerage_api::cluster::members::MemberState;
 use peerage_api::rollout::{
     CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutStatus, StoppedRollout,
 };
@@ -15,9 +16,9 @@ use peerage_node::replica::Views;
 use peerage_rollout_proto::{Progress, Rollout, RolloutRecords, RolloutState};
 
 use self::start::check_reachable;
-use super::commit::commit_and_wait;
 use super::failure::{require_membership, write_error_to_api};
 use super::members::list_members;
+use super::writes::commit::commit_and_wait;
 use super::{Agent, Serve};
 
 /// How long a pause or a cancellation waits for the members, in seconds.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use peerage_access_proto::Caller;
+use peerage_api::cluster::members::Member;
 use peerage_api::guests::{DrainNode, DrainReport, ListGuests, StepOutcome};
-use peerage_api::members::Member;
+use peerage_api::rollout::updates::NodeUpdates;
 use peerage_api::rollout::{RolloutStatus, StartRollout, StepPhase};
-use peerage_api::updates::NodeUpdates;
 use peerage_rollout_proto::updates::{REBOOT, SHUTDOWN, list_removals};
 use peerage_types::text::list_names;
 use tokio::time::timeout;

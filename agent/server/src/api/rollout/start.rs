@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_access_proto::{Caller, Privilege};
-use peerage_api::members::{Member, MemberState};
+use peerage_api::cluster::members::{Member, MemberState};
+use peerage_api::rollout::updates::NodeUpdates;
 use peerage_api::rollout::{RolloutStatus, StartRollout};
 use peerage_api::target::Target;
-use peerage_api::updates::NodeUpdates;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Actor, Replica};

@@ -6,11 +6,11 @@
 use std::net::IpAddr;
 
 use maud::{Markup, html};
+use peerage_api::guests::vms::CloudInitOptions;
+use peerage_api::guests::vms::ssh_keys::{starts_private_key, to_authorized_keys};
 use peerage_api::text::strip_bom;
-use peerage_api::vms::CloudInitOptions;
-use peerage_api::vms::ssh_keys::{starts_private_key, to_authorized_keys};
 
-use super::entries::{Entries, EntryError};
+use super::widgets::entries::{Entries, EntryError};
 use super::widgets::{Group, Widgets};
 use crate::page::with_inline_code;
 use crate::view::View;

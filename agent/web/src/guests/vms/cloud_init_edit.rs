@@ -4,10 +4,10 @@
 //! change names. The password and the user-data are never shown, so a blank field keeps them.
 
 use maud::{Markup, html};
-use peerage_api::vms::{CloudInitDetails, CloudInitSetting, VmChanges, VmDetails};
+use peerage_api::guests::vms::{CloudInitDetails, CloudInitSetting, VmChanges, VmDetails};
 
-use super::entries::{Entries, EntryError};
 use super::widgets::Widgets;
+use super::widgets::entries::{Entries, EntryError};
 use crate::view::View;
 
 const CLEAR_PASSWORD: &str = "clear_password";

@@ -1,16 +1,18 @@
 //! The fields in which the forms of a container differ from those of a VM.
 
 use maud::{Markup, html};
-use peerage_api::vms::container::{ContainerOptions, DEFAULT_DISK, DEFAULT_MEMORY, HostMount};
-use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, NIC_FIELDS};
-use peerage_api::vms::{HardwareItem, VmHost};
+use peerage_api::guests::vms::container::{
+    ContainerOptions, DEFAULT_DISK, DEFAULT_MEMORY, HostMount,
+};
+use peerage_api::guests::vms::fields::{DISK_FIELDS, DISK_SIZE, NIC_FIELDS};
+use peerage_api::guests::vms::{HardwareItem, VmHost};
 
 use super::create_fields::{
     NodeOffer, image_choices, render_common, render_network_select, render_node_field,
 };
 use super::details::container_has_field;
-use super::entries::{Entries, EntryError};
 use super::fields::{NamedControl, device_controls, vm_controls};
+use super::widgets::entries::{Entries, EntryError};
 use super::widgets::{Group, Widgets, render_warning};
 use crate::page::with_inline_code;
 use crate::view::View;

@@ -5,19 +5,19 @@
 //! one of the collapsed groups.
 
 use maud::{Markup, html};
-use peerage_api::vms::fields::{DISK_FIELDS, NIC_FIELDS, Placement};
-use peerage_api::vms::{HardwareItem, ImageRef, VmHost};
+use peerage_api::guests::vms::fields::{DISK_FIELDS, NIC_FIELDS, Placement};
+use peerage_api::guests::vms::{HardwareItem, ImageRef, VmHost};
 use peerage_server::api::NodeOutline;
 
-use super::choices::{Choices, NONE};
 use super::cloud_init;
 use super::fields::{NamedControl, device_controls, format_rounded, item_label, vm_controls};
 use super::node_choice::eligible_nodes;
 use super::offers::ImageOffers;
 use super::passthrough::render_device_group;
 use super::review::STEP;
+use super::widgets::choices::{Choices, NONE};
 use super::widgets::{Field, Group, Widgets};
-use crate::setup::render_bridge_remedy;
+use crate::widgets::setup::render_bridge_remedy;
 
 /// Maximum number of bridges that are listed as not allowed.
 const BRIDGES_MAX: usize = 8;

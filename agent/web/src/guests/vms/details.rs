@@ -5,13 +5,13 @@
 //! model, share a row, which is named after its *main* field.
 
 use maud::{Markup, html};
-use peerage_api::devices::DeviceDetails;
-use peerage_api::vms::container::{ContainerDetails, HostMount};
-use peerage_api::vms::fields::{
+use peerage_api::guests::devices::DeviceDetails;
+use peerage_api::guests::vms::container::{ContainerDetails, HostMount};
+use peerage_api::guests::vms::fields::{
     Control, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, Placement, VM_FIELDS, VmField,
     fields_in_row,
 };
-use peerage_api::vms::{CdDetails, DiskDetails, HardwareItem, NicDetails, VmDetails};
+use peerage_api::guests::vms::{CdDetails, DiskDetails, HardwareItem, NicDetails, VmDetails};
 
 use super::cloud_init_edit::join;
 use super::fields::{row_label, value_label};

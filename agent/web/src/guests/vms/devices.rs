@@ -1,12 +1,12 @@
 //! The fields for disks, network cards and CD drives, which Create VM, Clone and Hardware share.
 
 use maud::Markup;
-use peerage_api::vms::fields::{CD_FIELDS, DISK_FIELDS, NIC_FIELDS};
-use peerage_api::vms::{CdOptions, DiskOptions, NicOptions, VmHost};
+use peerage_api::guests::vms::fields::{CD_FIELDS, DISK_FIELDS, NIC_FIELDS};
+use peerage_api::guests::vms::{CdOptions, DiskOptions, NicOptions, VmHost};
 
-use super::choices::Choices;
-use super::entries::{Entries, EntryError};
 use super::widgets::Widgets;
+use super::widgets::choices::Choices;
+use super::widgets::entries::{Entries, EntryError};
 use crate::view::View;
 
 impl Entries {

@@ -1,10 +1,10 @@
 //! The row and the form for a VM's failover.
 
 use maud::{Markup, html};
-use peerage_api::vms::{VmChanges, VmDetails};
+use peerage_api::guests::vms::{VmChanges, VmDetails};
 
-use super::choices::Choices;
-use super::entries::Entries;
+use super::widgets::choices::Choices;
+use super::widgets::entries::Entries;
 use super::widgets::{Widgets, render_warning};
 use crate::menu::Page;
 use crate::view::View;

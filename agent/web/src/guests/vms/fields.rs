@@ -1,18 +1,18 @@
 //! Renders and parses the hardware fields of the forms for VMs.
 //!
-//! The tables in [`peerage_api::vms::fields`] give each field of a VM, disk or network card a
+//! The tables in [`peerage_api::guests::vms::fields`] give each field of a VM, disk or network card a
 //! [`Control`]: its label, its kind of input, and what leaving it blank means. This module turns a
 //! control into HTML, and the submitted text into a part of an API request.
 
 use maud::{Markup, html};
-use peerage_api::vms::fields::{
+use peerage_api::guests::vms::fields::{
     Blank, Control, DISK_SIZE, DeviceField, Input, Placement, VM_FIELDS, ValueError,
 };
-use peerage_api::vms::{ByteSize, HardwareItem, VmHost};
+use peerage_api::guests::vms::{ByteSize, HardwareItem, VmHost};
 
-use super::choices::Choices;
-use super::entries::{Entries, EntryError};
-use super::sizes::SIZE_FIELDS;
+use super::widgets::choices::Choices;
+use super::widgets::entries::{Entries, EntryError};
+use super::widgets::sizes::SIZE_FIELDS;
 use super::widgets::{Group, Widgets};
 use crate::view::View;
 

@@ -1,9 +1,9 @@
 //! Decides which nodes the Create VM form offers, and which of them it preselects.
 
 use futures_util::future::join_all;
+use peerage_api::cluster::members::MemberState;
+use peerage_api::guests::vms::{GetVmHost, VmHost};
 use peerage_api::guests::{Engine, GetTree, Kind};
-use peerage_api::members::MemberState;
-use peerage_api::vms::{GetVmHost, VmHost};
 use peerage_server::api::NodeOutline;
 use tokio::time::timeout;
 

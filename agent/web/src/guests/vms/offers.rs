@@ -7,17 +7,17 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::Kind;
-use peerage_api::images::catalog::{CATALOG, CONTAINER_CATALOG, CatalogEntry};
-use peerage_api::images::{ImageList, ImageStorage, ListImageStorages, ListImages};
+use peerage_api::guests::images::catalog::{CATALOG, CONTAINER_CATALOG, CatalogEntry};
+use peerage_api::guests::images::{ImageList, ImageStorage, ListImageStorages, ListImages};
+use peerage_api::guests::vms::VmHost;
 use peerage_api::text::url_encoded;
-use peerage_api::vms::VmHost;
 use tokio::time::timeout;
 
 use super::widgets::{render_advice, render_warning};
 use crate::menu::Page;
 use crate::page::with_inline_code;
-use crate::setup::render_network_remedy;
 use crate::view::View;
+use crate::widgets::setup::render_network_remedy;
 
 /// How many storages are listed at once. Each takes a worker on the node.
 const LISTINGS_MAX: usize = 3;

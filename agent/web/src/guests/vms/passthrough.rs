@@ -3,13 +3,13 @@
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::ApiResult;
-use peerage_api::devices::{
+use peerage_api::guests::devices::{
     DeviceDetails, DeviceKind, DeviceName, DeviceOptions, ListHostDevices, NamedDevice,
 };
 
-use super::choices::Choices;
-use super::entries::{Entries, EntryError};
 use super::target::VmView;
+use super::widgets::choices::Choices;
+use super::widgets::entries::{Entries, EntryError};
 use super::widgets::{Group, Widgets, render_warning};
 use crate::view::View;
 

@@ -6,22 +6,22 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
+use peerage_api::cluster::members::MemberState;
 use peerage_api::guests::Guest;
-use peerage_api::members::MemberState;
-use peerage_api::text::url_encoded;
-use peerage_api::vm_recovery::{
+use peerage_api::guests::recovery::{
     ListRecoverableVms, OwnerState, RecoverVm, RecoverableVm, RecoverableVms, TakeoverOptions,
 };
+use peerage_api::text::url_encoded;
 use peerage_inventory::Engine;
 use peerage_server::api::NodeOutline;
 
-use super::choices::Choices;
-use super::entries::{Entries, EntryError};
 use super::job::follow_job;
+use super::widgets::choices::Choices;
+use super::widgets::entries::{Entries, EntryError};
 use super::widgets::{Widgets, render_warning};
 use crate::page::with_error_status;
-use crate::table::Column;
 use crate::view::View;
+use crate::widgets::table::Column;
 
 pub(super) const PATH: &str = "/guests/recover";
 

@@ -4,12 +4,12 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::html;
 use peerage_access_proto::Privilege;
-use peerage_api::vms::RemoveVm;
+use peerage_api::guests::vms::RemoveVm;
 
 use super::details::render_removed_disk;
-use super::entries::{Entries, EntryError};
 use super::job::follow_job;
 use super::target::VmView;
+use super::widgets::entries::{Entries, EntryError};
 use super::widgets::{Widgets, render_warning};
 use crate::page::with_error_status;
 use crate::state::guest_url;

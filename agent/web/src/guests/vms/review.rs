@@ -4,13 +4,13 @@
 //! the button that was pressed says which step comes next.
 
 use maud::{Markup, html};
-use peerage_api::vms::VmTask;
+use peerage_api::guests::vms::VmTask;
 
-use super::choices::NONE;
 use super::details::{
     VmStage, cloud_init_rows, hardware_rows, option_rows, render_flag, render_warnings,
 };
-use super::entries::Entries;
+use super::widgets::choices::NONE;
+use super::widgets::entries::Entries;
 use crate::view::View;
 
 /// The name of the buttons that select a [`Step`].

@@ -4,20 +4,20 @@ use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
-use peerage_api::guests::{Engine, GetGuest, Guest};
-use peerage_api::snapshots::{
+use peerage_api::guests::snapshots::{
     AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, Snapshot, SnapshotList,
     format_time_ms,
 };
+use peerage_api::guests::{Engine, GetGuest, Guest};
 
-use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
-use super::row_action::RowAction;
 use super::target::render_unavailable;
+use super::widgets::entries::{Entries, EntryError, error_to_show};
+use super::widgets::row_action::RowAction;
 use super::widgets::{Widgets, render_warning};
 use crate::page::with_error_status;
-use crate::table::Column;
 use crate::view::View;
+use crate::widgets::table::Column;
 
 /// Deeper snapshots are not indented further, so that the table keeps its width.
 const INDENT_MAX: usize = 8;

@@ -1,10 +1,10 @@
 //! The row and the form for a VM's place in the start order of its host.
 
 use maud::{Markup, html};
-use peerage_api::vms::{Startup, VmDetails};
+use peerage_api::guests::vms::{Startup, VmDetails};
 
-use super::entries::{Entries, EntryError};
 use super::widgets::Widgets;
+use super::widgets::entries::{Entries, EntryError};
 use crate::view::View;
 
 pub(super) fn render_value(view: &View, startup: &Startup) -> Markup {

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
+use peerage_api::guests::statistics::{ListVmStatistics, VmStatistics};
+use peerage_api::guests::vms::{GetVm, VmDetails};
 use peerage_api::guests::{Guest, Kind};
-use peerage_api::vm_statistics::{ListVmStatistics, VmStatistics};
-use peerage_api::vms::{GetVm, VmDetails};
 use tokio::time::timeout;
 
 use super::fields::item_label;
 use super::offers::ANSWER_TIMEOUT;
-use crate::gauge::{format_memory_size, render_bar, share};
 use crate::state::guest_url;
 use crate::view::View;
+use crate::widgets::gauge::{format_memory_size, render_bar, share};
 
 /// What is known of a VM. Both parts are missing for other guests.
 #[derive(Default)]

@@ -7,7 +7,7 @@ use std::io::{Read as _, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use peerage_base::atomic_file::rename_durably_at;
-use peerage_helper::nofollow::{list_names, unlink_if_exists};
+use peerage_helper::files::nofollow::{list_names, unlink_if_exists};
 use peerage_vm::container::setup::GuestFiles;
 use peerage_vm::{Result, fail};
 use rustix::fs::{

@@ -25,9 +25,9 @@ use rustix::io::Errno;
 
 use super::walk::{check_depth, shown};
 use crate::channel::Channel;
+use crate::channel::frame_reader::FrameReader;
 use crate::container::Root;
 use crate::error::{AtPath as _, damaged};
-use crate::frame_reader::FrameReader;
 use crate::storage::space;
 
 /// The size and the number of the blocks between the decoder and the writer.

@@ -7,10 +7,9 @@ use peerage_helper::vms::RECORD_EXTENSION;
 use peerage_vm::Result;
 use peerage_vm::spec::{StorageDir, VmSpec};
 
-use crate::host_system::running_vms;
 use crate::lease::lockspace::storage_of;
-use crate::migration_journal;
-use crate::state::StateDir;
+use crate::state::{StateDir, migration_journal};
+use crate::system::running_vms;
 
 pub(super) struct LocalVms {
     pub(super) specs: BTreeMap<VmId, VmSpec>,

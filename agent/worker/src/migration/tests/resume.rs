@@ -4,7 +4,7 @@ use peerage_engines::RunState;
 use peerage_guest::vm::{VmErrorKind, VmId};
 
 use crate::migration::side::Side;
-use crate::migration_journal::Journal;
+use crate::state::migration_journal::Journal;
 use crate::tests::{TestHost, pair, take_over};
 
 /// Pauses the VM, and returns the side of a worker that continues after an interruption.

@@ -12,7 +12,7 @@ use tar::EntryType;
 
 use super::sparse::{Layout, SparseReader};
 use super::unpack::{Position, Unpacker};
-use crate::decoders;
+use crate::storage::decoders;
 
 impl Unpacker<'_> {
     pub(super) fn read_tar(&self, input: &mut dyn Read, depth: usize) -> Result<()> {

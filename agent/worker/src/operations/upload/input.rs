@@ -8,7 +8,7 @@ use peerage_guest::vm::{ImageImport, ImageRef};
 use peerage_vm::{Result, fail};
 use ring::digest::{Context, SHA256, SHA512};
 
-use crate::frame_reader::FrameReader;
+use crate::channel::frame_reader::FrameReader;
 
 /// The file as it was shipped.
 pub(super) struct Input<'a> {

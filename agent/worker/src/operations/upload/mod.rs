@@ -22,7 +22,7 @@ use peerage_guest::vm::{
     ByteSize, FileName, Image, ImageFormat, ImageImport, ImageName, ImageRef, VmError, VmErrorKind,
     VmEvent,
 };
-use peerage_vm::image_content::{
+use peerage_vm::image::content::{
     Content, ForeignFormat, SECTOR_BYTES, declared_length, is_fixed_vhd,
 };
 use peerage_vm::spec::{FileRef, Volume};

@@ -15,17 +15,16 @@ use std::thread;
 use data_encoding::HEXLOWER;
 use landlock::{ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetError};
 use peerage_guest::vm::{ByteSize, FileName, ImageImport, ImageRef, VmError, VmErrorKind};
-use peerage_vm::image_content::{Content, Packing, identify, is_disk};
-use peerage_vm::image_header::{HEADER_BYTES, inspect};
+use peerage_vm::image::content::{Content, Packing, identify, is_disk};
+use peerage_vm::image::header::{HEADER_BYTES, inspect};
 use peerage_vm::{Result, fail};
 use ring::digest::{Context, SHA256};
 use rustix::fs::{Advice, fadvise};
 
 use super::{check_limit, unusable};
 use crate::channel::Channel;
-use crate::decoders;
 use crate::error::AtPath as _;
-use crate::storage::space;
+use crate::storage::{decoders, space};
 
 /// Maximum number of nested archives and compressions, as in a compressed disk in an OVA in a zip.
 const DEPTH_MAX: usize = 4;

@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use peerage_guest::vm::{ByteSize, VmErrorKind, VmId};
-use peerage_vm::capabilities::QemuUser;
-use peerage_vm::mounts::{LockRecovery, Mount};
+use peerage_vm::host::capabilities::QemuUser;
+use peerage_vm::host::mounts::{LockRecovery, Mount};
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, FileRef, StorageDir, Volume};
 use peerage_vm::storage::DiskSource;

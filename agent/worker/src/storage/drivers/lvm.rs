@@ -9,8 +9,8 @@ use std::path::Path;
 
 use peerage_guest::vm::{ByteSize, ImageFormat, VmId};
 use peerage_vm::Result;
-use peerage_vm::capabilities::QemuUser;
-use peerage_vm::mounts::LockRecovery;
+use peerage_vm::host::capabilities::QemuUser;
+use peerage_vm::host::mounts::LockRecovery;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, LogicalVolume, Volume};
 use peerage_vm::storage::DiskSource;

@@ -10,8 +10,8 @@ use peerage_vm::Result;
 use peerage_vm::spec::{FileRef, Volume};
 use rustix::fs::OFlags;
 
-use crate::durable;
 use crate::error::{AtPath as _, optional};
+use crate::state::durable;
 use crate::storage::files::{self, IfMissing};
 use crate::storage_driver::{IfExists, PartName, RecordStore};
 

@@ -8,8 +8,8 @@ use std::io::{Seek as _, SeekFrom};
 
 use peerage_guest::vm::{ByteSize, ImageFormat, VmId};
 use peerage_vm::Result;
-use peerage_vm::capabilities::QemuUser;
-use peerage_vm::mounts::LockRecovery;
+use peerage_vm::host::capabilities::QemuUser;
+use peerage_vm::host::mounts::LockRecovery;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, Volume, ZfsVolume};
 use peerage_vm::storage::DiskSource;

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 
-use peerage_vm::mounts::Mount;
+use peerage_vm::host::mounts::Mount;
 use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use rustix::fs::{FlockOperation, fcntl_lock};

@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 
-use peerage_vm::capabilities::QemuUser;
-use peerage_vm::mounts::Mount;
+use peerage_vm::host::capabilities::QemuUser;
+use peerage_vm::host::mounts::Mount;
 use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use rustix::fs::{OFlags, fchmod};

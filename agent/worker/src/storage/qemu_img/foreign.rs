@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_guest::vm::ByteSize;
-use peerage_vm::image_content::ForeignFormat;
+use peerage_vm::image::content::ForeignFormat;
 use peerage_vm::{Result, fail};
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use peerage_guest::vm::{RbdBackend, VmStorage};
-use peerage_helper::ceph::CephConnection;
+use peerage_helper::storage::ceph::CephConnection;
 use peerage_vm::spec::{RbdImage, StorageDir};
 use peerage_vm::{Result, fail};
 

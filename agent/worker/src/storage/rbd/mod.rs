@@ -9,7 +9,9 @@ mod writer;
 use std::fs::File;
 
 use peerage_guest::vm::{VmError, VmErrorKind};
-use peerage_helper::ceph::{CephClient, CephConnection, CephError, CephErrorKind, CephPool};
+use peerage_helper::storage::ceph::{
+    CephClient, CephConnection, CephError, CephErrorKind, CephPool,
+};
 use peerage_vm::spec::RbdImage;
 use peerage_vm::{Result, fail};
 

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::process::{Child, ChildStdin, Stdio};
 
-use peerage_helper::ceph::CephError;
+use peerage_helper::storage::ceph::CephError;
 use peerage_vm::{Result, fail};
 
 use super::Rbd;

@@ -20,13 +20,13 @@ use super::hypervisor::FakeHypervisor;
 use super::images::{FakeImage, read_data};
 use super::log::CapturedLog;
 use super::machine::Machine;
-use crate::bridges::HostBridge;
 use crate::channel::Channel;
-use crate::host_system::HostSystem;
 use crate::process::dispatch;
+use crate::records::state_files::StateFiles;
 use crate::state::StateDir;
-use crate::state_files::StateFiles;
 use crate::storage::volumes;
+use crate::system::HostSystem;
+use crate::system::bridges::HostBridge;
 use crate::worker::Worker;
 
 pub(crate) const MIB: u64 = 1 << 20;

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::Write as _;
 
 use peerage_guest::vm::{ByteSize, VmId};
-use peerage_vm::capabilities::QemuUser;
-use peerage_vm::mounts::LockRecovery;
+use peerage_vm::host::capabilities::QemuUser;
+use peerage_vm::host::mounts::LockRecovery;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, Volume};
 use peerage_vm::storage::DiskSource;

@@ -5,7 +5,7 @@ use peerage_settings::Help;
 
 use crate::vm::details::{VmDetails, VmHost};
 use crate::vm::hardware::ValueError;
-use crate::vm::hardware_item::HardwareItem;
+use crate::vm::hardware::item::HardwareItem;
 use crate::vm::options::{VmChanges, VmOptions};
 use crate::vm::size::ByteSize;
 

@@ -5,8 +5,8 @@ use super::description::{
 };
 use super::value::{FieldValue, store};
 use crate::vm::details::{CdDetails, DiskDetails, NicDetails};
-use crate::vm::devices::{CdOptions, DiskOptions, NicOptions};
 use crate::vm::hardware::ValueError;
+use crate::vm::hardware::devices::{CdOptions, DiskOptions, NicOptions};
 use crate::vm::options::VLAN_TAGS;
 use crate::vm::size::ByteSize;
 

@@ -16,7 +16,7 @@ pub use devices::{CD_FIELDS, DISK_FIELDS, DISK_SIZE, NIC_FIELDS};
 pub use table::VM_FIELDS;
 
 pub use super::hardware::ValueError;
-use super::hardware_item::HardwareItem;
+use super::hardware::item::HardwareItem;
 
 /// Returns the fields that a row of the Hardware page shows.
 pub fn fields_in_row(row: &HardwareItem) -> Vec<&'static VmField> {

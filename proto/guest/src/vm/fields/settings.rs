@@ -8,7 +8,7 @@ use super::description::{
 };
 use super::value::{FieldValue, store};
 use crate::vm::details::VmHost;
-use crate::vm::hardware_item::HardwareItem;
+use crate::vm::hardware::item::HardwareItem;
 
 macro_rules! setting {
     (

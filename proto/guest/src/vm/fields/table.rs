@@ -10,7 +10,7 @@ use super::description::{
 use super::settings;
 use super::value::{FieldValue, store};
 use crate::vm::details::VmHost;
-use crate::vm::hardware_item::HardwareItem;
+use crate::vm::hardware::item::HardwareItem;
 
 /// The fields of a VM, in the order of the CLI's help.
 pub static VM_FIELDS: &[VmField] = &[

@@ -5,8 +5,10 @@
 
 mod choices;
 mod cpu_flags;
+pub(crate) mod devices;
 mod error;
 mod hyperv;
+pub(crate) mod item;
 mod pci;
 mod settings;
 mod smbios;

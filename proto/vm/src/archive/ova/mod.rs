@@ -17,7 +17,7 @@ use super::gzip::gzip;
 use super::input::peek;
 use super::tar_limits::{Budgeted, TAR_HEADER_BYTES_MAX};
 use super::vmdk::VmdkReader;
-use crate::image_content::Packing;
+use crate::image::content::Packing;
 use crate::import::ovf::DESCRIPTOR_BYTES_MAX;
 use crate::{Result, fail};
 

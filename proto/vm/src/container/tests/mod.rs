@@ -10,7 +10,7 @@ use peerage_guest::vm::ByteSize;
 use serde_json::{Value, from_value, json};
 
 use super::{ContainerHost, ContainerSpec, Location, Plan, plan_create};
-use crate::capabilities::Limits;
+use crate::host::capabilities::Limits;
 use crate::plan::Bridge;
 use crate::spec::StorageDir;
 use crate::{Result, fail};

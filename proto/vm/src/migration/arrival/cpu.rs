@@ -5,7 +5,7 @@
 
 use peerage_guest::vm::{CheckKind, MigrationCheck};
 
-use crate::capabilities::Processor;
+use crate::host::capabilities::Processor;
 use crate::models::CpuModel;
 
 /// Maximum number of missing flags that a message names.

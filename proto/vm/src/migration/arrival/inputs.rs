@@ -8,8 +8,8 @@ use peerage_guest::vm::{ByteSize, MigrationId, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::capabilities::Processor;
 use crate::format::{Stored as _, lowest_format_of};
+use crate::host::capabilities::Processor;
 use crate::plan::PlanHost;
 use crate::spec::{Chain, VmSpec, Volume};
 

@@ -12,7 +12,7 @@ use super::checklist::Checklist;
 use super::cpu::has_all_flags;
 use super::inputs::{ArrivalHost, Offer, SnapshotOffer};
 use super::takeover::plan_takeover;
-use crate::capabilities::Processor;
+use crate::host::capabilities::Processor;
 use crate::models::CpuModel;
 use crate::spec::{Platform, VmSpec};
 use crate::{Result, fail};

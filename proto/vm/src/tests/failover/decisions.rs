@@ -5,7 +5,7 @@ use peerage_guest::vm::{VmErrorKind, VmId};
 
 use super::world::lease_owner;
 use crate::failover::{FAILURES_MAX, LeaseRecord, VmSummary, check_file_system, takeover_rank};
-use crate::mounts::Mount;
+use crate::host::mounts::Mount;
 
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
 

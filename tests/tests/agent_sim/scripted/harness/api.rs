@@ -3,9 +3,9 @@
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use peerage_api::invites::CreateInvite;
-use peerage_api::members::{ListMembers, Member};
-use peerage_api::node::{CreateDataCenter, GetStatus, Join};
+use peerage_api::cluster::invites::CreateInvite;
+use peerage_api::cluster::members::{ListMembers, Member};
+use peerage_api::cluster::node::{CreateDataCenter, GetStatus, Join};
 use peerage_api::settings::{GetDocument, SetFields};
 use peerage_api::{ApiResult, ErrorCode, Operation};
 use peerage_node::node::Node;

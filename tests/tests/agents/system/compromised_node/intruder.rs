@@ -9,7 +9,7 @@ use peerage_access_proto::{CallHead, Local, OriginalCaller, Rank};
 use peerage_cluster::invitation::{Invitation, Terms};
 use peerage_cluster::roster::{Roster, datacenter_path, invite_path, member_path};
 use peerage_cluster::wire::{CloseCode, Refusal, RefusalCode, RelayMessage, StreamKind};
-use peerage_crdt::gc_watermark::{ClosedWriter, GcCertificate, GcProposal};
+use peerage_crdt::gc::watermark::{ClosedWriter, GcCertificate, GcProposal};
 use peerage_crdt::sync::{
     FRAME_BYTES_MAX, GcRequest, ProvenVector, PushFrame, SyncFrame, SyncSummary, chunks,
 };

@@ -10,7 +10,7 @@ use peerage_tests::wait::{LATER, until, until_count_reaches};
 use peerage_types::identity::{Keypair, SIGNATURE_LEN};
 
 use super::{CompromisedMember, DialPolicy};
-use crate::resources::gossiped_usage;
+use crate::monitor::resources::gossiped_usage;
 
 /// The number of CPUs in a false record.
 const FALSE_CPUS: f64 = 4321.0;

@@ -5,7 +5,7 @@ use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
 use super::site::{Site, build_lab, pings, wait_for_ping};
-use crate::time_limits::retry_with_longer_limits;
+use crate::api::time_limits::retry_with_longer_limits;
 
 #[test]
 fn devices_of_the_host_are_left_alone() {

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::directory::{ADD_REALM, delete, dn, group, modify, person, start_directory};
 use super::site::{PASSWORD, Visitor, with_site};
-use crate::doctor::assert_diagnosed;
+use crate::monitor::doctor::assert_diagnosed;
 
 #[test]
 fn only_the_right_name_and_password_sign_in() {

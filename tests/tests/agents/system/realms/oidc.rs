@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::provider::{ADD_REALM, Provider};
 use super::site::{Visitor, with_site};
-use crate::doctor::assert_diagnosed;
+use crate::monitor::doctor::assert_diagnosed;
 
 fn now_s() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::pools::pool_path;
+use peerage_api::access::pools::pool_path;
 
 use super::acl::{Acl, is_below};
 use super::privileges::{

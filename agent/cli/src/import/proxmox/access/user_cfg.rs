@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::vm_import::pve_config::decode_percent;
+use peerage_api::guests::import::pve_config::decode_percent;
 
 use super::acl::{Acl, AclRole};
 use super::privileges::{Privileges, UNMAPPED, built_in_role, parse_privilege};

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use peerage_access::realms::{RealmErrorKind, redirect_url, web_origin};
 use peerage_access_proto::{Caller, Privilege, Realm, Resource};
 use peerage_api::ApiResult;
-use peerage_api::doctor::{Finding, Level};
-use peerage_api::realms::{RealmDetails, SyncRealm, TestRealm};
+use peerage_api::access::realms::{RealmDetails, SyncRealm, TestRealm};
+use peerage_api::monitor::doctor::{Finding, Level};
 use tokio::time::timeout;
 
 use super::details::{bad_request, find_realm, provider_error};

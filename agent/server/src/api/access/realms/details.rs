@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use peerage_access::realms::{RealmError, redirect_url, web_origin};
 use peerage_access_proto::{Access, Caller, Realm, RealmStatus};
-use peerage_api::doctor::{Finding, Level};
-use peerage_api::realms::{GroupRule, ListRealms, RealmDetails};
+use peerage_api::access::realms::{GroupRule, ListRealms, RealmDetails};
+use peerage_api::monitor::doctor::{Finding, Level};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::clock::rfc3339;
 

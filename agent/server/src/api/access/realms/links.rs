@@ -3,8 +3,8 @@
 use peerage_access_proto::{
     Access, Account, Caller, Groups, Identity, Privilege, Realm, Resource, access_name,
 };
+use peerage_api::access::realms::{LinkUser, UnlinkUser};
 use peerage_api::access::{ListUsers, UserDetails, UserRealm};
-use peerage_api::realms::{LinkUser, UnlinkUser};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::clock::rfc3339;
 

@@ -5,7 +5,7 @@ use peerage_access_proto::{
     Access, BoundSecret, Caller, MappingRule, REALMS_MAX, RULES_MAX, Realm, RealmTrust, RealmUsers,
     realm_name, same_name,
 };
-use peerage_api::realms::{AddRealm, GroupRule, RealmDetails, RemoveRealm, SetRealm};
+use peerage_api::access::realms::{AddRealm, GroupRule, RealmDetails, RemoveRealm, SetRealm};
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_cluster::secrets::Sealer;
 use peerage_node::replica::Edits;

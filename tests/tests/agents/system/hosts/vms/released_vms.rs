@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::backup_site::{assert_same_disks, backups, directory, disk_io, label, wait_until_clean};
 use super::migration_site::wait_for_counter;
 use super::site::{console, prints, refuses, run, wait_for};
-use crate::released_data::{assert_has_fields, golden};
+use crate::store::released_data::{assert_has_fields, golden};
 
 /// Each VM of `tests/golden/make-vms`, with the counter that its guest boots with, if it has a guest.
 const VMS: [(&str, Option<u16>); 4] =

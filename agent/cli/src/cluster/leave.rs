@@ -1,0 +1,80 @@
+//! The `peerage leave` command, which takes this node out of its cluster.
+
+use clap::Args;
+use peerage_api::cluster::node::{GetStatus, Leave};
+use peerage_api::{ApiError, ErrorCode, Named};
+
+use crate::output::table::Table;
+use crate::output::text::abbreviate_id;
+use crate::vm_warnings::VmWarnings;
+use crate::{CliResult, Client, Console};
+
+/// Leave the cluster.
+#[derive(Debug, Args)]
+pub struct LeaveArgs {
+    /// Leave even if this node has changes that no other member is known to have
+    #[arg(long)]
+    force: bool,
+    /// Do not ask for confirmation; the command still refuses to lose data
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(crate) async fn leave_cluster(
+    args: LeaveArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let status = match console.can_prompt() && !args.force {
+        true => Some(client.call(&GetStatus {}).await?),
+        false => None,
+    };
+    let datacenter = status.as_ref().and_then(|status| status.datacenter.as_ref());
+    let mut warnings = VmWarnings::default();
+    if let (Some(status), Some(Named { name, id }), false) = (&status, datacenter, args.yes) {
+        warnings.preview_departure(&status.node.id, client, console).await;
+        let mut about = Table::default();
+        about.add_row(["Cluster", &format!("{name} ({})", abbreviate_id(id))]);
+        about.add_row([
+            "Node",
+            &format!("{} ({})", status.node.name, abbreviate_id(&status.node.id)),
+        ]);
+        if !console.confirm(&about, "Leave?")? {
+            return Err(declined_error());
+        }
+    }
+    let left = console.with_progress("leaving", client.call(&Leave { force: args.force })).await;
+    let departure = match (left, datacenter) {
+        (Err(error), Some(Named { name, .. })) if error.code == ErrorCode::NeedsForce => {
+            if !console.confirm_by_name(&error, name)? {
+                return Err(declined_error());
+            }
+            console.with_progress("leaving", client.call(&Leave { force: true })).await?
+        }
+        (left, _) => left?,
+    };
+    warnings.print(&departure.vm_warnings, console);
+    if console.wants_json() {
+        return console.print_json(&departure);
+    }
+    let departure = departure.result;
+    console.print_info(format_args!(
+        "left {}; this node is standalone now",
+        departure.datacenter.name
+    ));
+    if !departure.told.is_empty() {
+        console.print_info(format_args!("notified: {}", departure.told.join(", ")));
+    }
+    if let Some(notice) = &departure.notice {
+        console.print_info(&notice.message);
+        if let Some(hint) = &notice.hint {
+            console.print_info(format_args!("  {hint}"));
+        }
+    }
+    console.print_info(format_args!("its old data is archived in {}", departure.backup));
+    Ok(())
+}
+
+fn declined_error() -> crate::CliError {
+    ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into()
+}

@@ -1,0 +1,289 @@
+//! The checks of `peerage doctor` that concern the whole cluster.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+use std::time::UNIX_EPOCH;
+
+use peerage_api::Since;
+use peerage_api::certs::{Cert, CertState, ListCerts};
+use peerage_api::cluster::former_nodes::{FormerNodes, ListFormerNodes};
+use peerage_api::cluster::members::{ListMembers, Member, MemberState, NoticeTopic};
+use peerage_api::cluster::node::Status;
+use peerage_api::cluster_backups::schedule::{GetBackupSchedule, ScheduledBackups};
+use peerage_api::guests::backups::BACKUP_NOTICE;
+use peerage_api::guests::health::VM_HEALTH_HINT;
+use peerage_api::guests::migration::IN_DOUBT_NOTICE;
+use peerage_api::monitor::doctor::{Finding, Level};
+use peerage_api::monitor::tasks::{ListTasks, TaskPage, TaskStatus};
+use peerage_api::settings::approvals::ListPendingApprovals;
+use peerage_api::settings::impact::{Impact, ListImpact};
+
+use super::backup_jobs::check_backup_jobs;
+use super::failover::check_failover;
+use super::not_checked;
+use crate::Client;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// A backup is reported when it is older than this many days.
+const BACKUP_DAYS_MAX: u64 = 30;
+
+/// Reports the VMs whose storage or network is gone, or is somewhere else.
+async fn check_vm_settings(client: &Client) -> Vec<Finding> {
+    let finding = |impact: Impact| Finding::warning("vms", impact.message, impact.hint);
+    match client.call(&ListImpact::default()).await {
+        Ok(impacts) => impacts.into_iter().map(finding).collect(),
+        Err(error) => vec![not_checked("the storages and networks of VMs", &error)],
+    }
+}
+
+pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Finding> {
+    if status.datacenter.is_none() {
+        return vec![Finding::ok("members", "this node is not in a cluster")];
+    }
+    let backups = ListTasks {
+        action: Some("cluster.backup".to_owned()),
+        status: Some(TaskStatus::Ok),
+        // A backup from a clock that was ahead would look recent until its date.
+        until: Some(Since::At(now_ms() + DAY_MS)),
+        limit: Some(NonZeroU32::MIN),
+        ..ListTasks::default()
+    };
+    let list_certs = ListCerts::default();
+    let list_approvals = ListPendingApprovals::default();
+    let (members, certs, approvals, backups, schedule, former_nodes) = tokio::join!(
+        client.call(&ListMembers {}),
+        client.call(&list_certs),
+        client.call(&list_approvals),
+        client.call(&backups),
+        client.call(&GetBackupSchedule {}),
+        client.call(&ListFormerNodes {})
+    );
+    let unapproved = |path: &String| {
+        Finding::failed(
+            "secrets",
+            format!(
+                "{path} is not in effect, because the destination of its secrets is not approved"
+            ),
+            format!("review it with `peerage settings approve {path}`"),
+        )
+    };
+    let of_former_nodes =
+        |former: &FormerNodes| Finding::warning("settings", former.message(), former.hint());
+    let results = [
+        ("members", members.map(|members| check_members(&members))),
+        ("certificates", certs.map(|certs| check_certs(&certs))),
+        (
+            "secrets",
+            approvals.map(|approvals| {
+                approvals.iter().map(|approval| unapproved(&approval.path)).collect()
+            }),
+        ),
+        ("backup", backups.map(|page| vec![check_backup(&page)])),
+        ("the backup jobs", check_backup_jobs(client).await),
+        ("failover", check_failover(client).await),
+        (
+            "the schedule of backups",
+            schedule.map(|schedule| schedule.map(check_schedule).unwrap_or_default()),
+        ),
+        (
+            "the nodes of documents",
+            former_nodes.map(|all| all.iter().map(of_former_nodes).collect()),
+        ),
+    ];
+    let mut findings = results
+        .map(|(what, result)| result.unwrap_or_else(|error| vec![not_checked(what, &error)]))
+        .concat();
+    findings.extend(check_vm_settings(client).await);
+    if let conflicts @ 1.. = status.settings.conflicts {
+        findings.push(Finding::warning(
+            "conflicts",
+            format!("unresolved conflicts in the settings: {conflicts}"),
+            "`peerage settings conflicts` lists them",
+        ));
+    }
+    findings
+}
+
+fn check_members(members: &[Member]) -> Vec<Finding> {
+    let current = || members.iter().filter(|details| !details.state.is_gone());
+    let mut findings = Vec::new();
+    let mut versions = BTreeMap::<&str, Vec<&str>>::new();
+    for member @ Member { name, .. } in current() {
+        if member.is_overdue(now_ms()) {
+            findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage node remove {name}`")));
+        } else if let Some(by) = member.shut_down_by() {
+            findings.push(Finding::warning(
+                "members",
+                format!("{name} was shut down by {by}"),
+                format!(
+                    "power it on again; if it is gone for good, run `peerage node remove {name}`"
+                ),
+            ));
+        } else if member.maintenance.is_some() && member.state != MemberState::Alive {
+            findings.push(Finding::warning(
+                "members",
+                format!("{name} is offline, and in maintenance mode"),
+                "if it is not being rebooted or repaired, look at its console",
+            ));
+        } else if member.maintenance.is_some() {
+            findings.push(Finding::warning(
+                "members",
+                format!("{name} is in maintenance mode"),
+                format!("when the work is done, run `peerage node resume {name}`"),
+            ));
+        } else if member.state != MemberState::Alive {
+            findings.push(Finding::failed("members", format!("{name} is {}", member.state), format!("run `peerage doctor` on {name}; if it is gone for good, run `peerage node remove {name}`")));
+        } else if member.path.starts_with("via") {
+            findings.push(Finding::warning(
+                "members",
+                format!("{name} is only reached {}", member.path),
+                "allow UDP between the two nodes; `peerage node reachability` shows all paths",
+            ));
+        }
+        member.version.iter().for_each(|version| versions.entry(version).or_default().push(name));
+    }
+    if findings.is_empty() {
+        findings.push(Finding::ok("members", "all members are online"));
+    }
+    // This node's own checks report its notices.
+    for details in current().filter(|details| !details.is_self) {
+        let name = &details.name;
+        if details.notice(NoticeTopic::VmBackups).is_some() {
+            findings.push(Finding::warning(
+                "backups",
+                format!("{BACKUP_NOTICE} on {name}"),
+                "`peerage guest backup status` shows which VM, and why",
+            ));
+        }
+        if let Some(notice) = details.notice(NoticeTopic::VmOwner) {
+            let message = format!("{name}: {}", notice.message);
+            let remedy = "`peerage task list --action guest.check-owner` names the VM, and \
+                `peerage task show ID` says what to do";
+            findings.push(Finding::failed("vm-owner", message, remedy));
+        }
+        if let Some(notice) = details.notice(NoticeTopic::VmHealth) {
+            let message = format!("{name}: {}", notice.message);
+            findings.push(Finding::failed("vm-health", message, VM_HEALTH_HINT));
+        }
+        if details.notice(NoticeTopic::Migration).is_some() {
+            findings.push(Finding::failed(
+                "migration",
+                format!("{IN_DOUBT_NOTICE} on {name}"),
+                "`peerage guest migration list` shows what it waits for, and what to do",
+            ));
+        }
+    }
+    let listed = Vec::from_iter(
+        versions.iter().map(|(version, names)| format!("{version} on {:.200}", names.join(", "))),
+    );
+    findings.extend(match versions.len() {
+        0 | 1 => versions
+            .keys()
+            .next()
+            .map(|version| Finding::ok("versions", format!("all members run version {version}"))),
+        _ => Some(Finding::warning(
+            "versions",
+            format!("the versions differ: {}", listed.join("; ")),
+            "upgrade the older nodes: see `peerage guide upgrading`",
+        )),
+    });
+    findings
+}
+
+fn check_certs(certs: &[Cert]) -> Vec<Finding> {
+    let check = |cert: &Cert| {
+        let name = &cert.name;
+        let days = cert.until_ms?.checked_sub(now_ms()).map(|left_ms| left_ms / DAY_MS);
+        let remedy = format!(
+            "`peerage cert show {name}` shows why it is not renewed; if it was imported, import a \
+             new one"
+        );
+        match days {
+            None => Some(Finding::failed(
+                "certificates",
+                format!("the certificate {name} has expired"),
+                remedy,
+            )),
+            Some(days) => cert.ends_soon.then(|| Finding {
+                level: if days < 7 { Level::Failed } else { Level::Warning },
+                ..Finding::warning(
+                    "certificates",
+                    format!("the certificate {name} expires within {} days", days + 1),
+                    remedy,
+                )
+            }),
+        }
+    };
+    let check_state = |cert: &Cert| {
+        let name = &cert.name;
+        let why = cert.why.as_deref().unwrap_or("the reason is unknown");
+        let remedy = format!("`peerage cert show {name}` has the details");
+        match cert.state {
+            CertState::Failing => Some(Finding::failed(
+                "certificates",
+                format!("the certificate {name} cannot be ordered: {why}"),
+                remedy,
+            )),
+            CertState::Undeployed => Some(Finding::warning(
+                "certificates",
+                format!("the certificate {name} is not deployed on all its nodes"),
+                remedy,
+            )),
+            _ => None,
+        }
+    };
+    let enabled = certs.iter().filter(|cert| cert.state != CertState::Disabled);
+    let findings =
+        Vec::from_iter(enabled.flat_map(|cert| [check(cert), check_state(cert)]).flatten());
+    if findings.is_empty() {
+        vec![Finding::ok("certificates", "no certificate is failing or about to expire")]
+    } else {
+        findings
+    }
+}
+
+fn check_schedule(ScheduledBackups { problem, missing, .. }: ScheduledBackups) -> Vec<Finding> {
+    let problem = problem.map(|why| {
+        Finding::failed(
+            "backup",
+            format!("scheduled backups fail: {why}"),
+            "fix the cause, then run `peerage backup-schedule set`",
+        )
+    });
+    let lack = |secret| {
+        Finding::warning(
+            "backup",
+            format!("a restore from the scheduled backup would leave out: {secret}"),
+            "keep a copy of it outside the cluster",
+        )
+    };
+    problem.into_iter().chain(missing.into_iter().map(lack)).collect()
+}
+
+fn check_backup(page: &TaskPage) -> Finding {
+    let remedy = "run `peerage backup FILE`, and keep the file outside the cluster";
+    match page
+        .tasks
+        .first()
+        .map(|task| (task, now_ms().saturating_sub(task.record.time_ms()) / DAY_MS))
+    {
+        None if !page.missing.is_empty() => Finding::warning(
+            "backup",
+            "no backup of the cluster is recorded on the nodes that answer",
+            remedy,
+        ),
+        None => Finding::warning("backup", "no backup of the cluster is recorded", remedy),
+        Some((_, days)) if days > BACKUP_DAYS_MAX => {
+            Finding::warning("backup", format!("the last backup is {days} days old"), remedy)
+        }
+        Some((task, _)) => Finding::ok(
+            "backup",
+            format!("the last backup was made at {} on {}", task.time, task.node),
+        ),
+    }
+}
+
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}

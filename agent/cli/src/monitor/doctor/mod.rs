@@ -1,0 +1,181 @@
+//! `peerage doctor`: checks a node and its cluster, and prints a remedy for each problem.
+
+mod backup_jobs;
+mod bundle;
+mod cluster;
+mod failover;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use futures_util::{StreamExt, stream};
+use peerage_api::cluster::members::{ListMembers, Member, MemberState};
+use peerage_api::cluster::node::GetStatus;
+use peerage_api::monitor::doctor::{CheckNode, Finding};
+use peerage_api::{ApiError, ErrorCode, Exit};
+
+use crate::host::config::Setting;
+use crate::output::findings::{Row, fail_on_failures, print_rows};
+use crate::{CliResult, Client, Console};
+
+/// Without `--all`, this many other nodes probe the port of this one.
+const WITNESSES: usize = 3;
+
+/// How many nodes run their checks at once.
+const CONCURRENCY: usize = 8;
+
+/// The arguments of `peerage doctor`.
+#[derive(Debug, Args)]
+pub struct DoctorArgs {
+    /// Run the checks on every online node
+    #[arg(long)]
+    all: bool,
+    /// Also write a support archive (.tar.gz) without secrets to this new file
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
+    /// The agent's configuration file [default: /etc/peerage/peerage.toml]
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+}
+
+/// What can be learned about this host without an agent.
+pub struct LocalHost<'h> {
+    /// The agent's configuration, or why it is invalid.
+    pub settings: Result<Vec<Setting>, ApiError>,
+    /// Checks the host, given whether the agent runs.
+    pub check: &'h dyn Fn(bool) -> Vec<Finding>,
+}
+
+/// Runs the checks and prints the findings. It fails if any check does.
+pub async fn run(
+    args: DoctorArgs,
+    host: Option<LocalHost<'_>>,
+    client: &Client,
+    console: &mut Console,
+) -> Exit {
+    let is_local = !client.is_forwarding() && client.server().is_none();
+    let outcome = diagnose(args, host.filter(|_| is_local), client, console).await;
+    console.report_outcome(outcome)
+}
+
+async fn diagnose(
+    args: DoctorArgs,
+    host: Option<LocalHost<'_>>,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    if let Some(path) = args.bundle.as_ref().filter(|path| path.exists()) {
+        return Err(ApiError::new(ErrorCode::Failed, format!("{} exists", path.display()))
+            .hint("specify a file that does not exist yet")
+            .into());
+    }
+    let status = client.call(&GetStatus {}).await;
+    let own = status.as_ref().ok().map(|status| status.node.name.clone());
+    let mut local = Vec::new();
+    let is_remote_failure = match (&status, client.is_forwarding()) {
+        (Err(_), true) => client.clone().through(None).call(&GetStatus {}).await.is_ok(),
+        _ => false,
+    };
+    if let (Err(error), true) = (&status, is_remote_failure) {
+        local.push(failure("members", error, "run `peerage doctor` on that host itself"));
+    } else if let Err(error) = &status {
+        local.push(failure(
+            "agent",
+            error,
+            "start it with `systemctl start peerage`; `journalctl -u peerage` shows why it stopped",
+        ));
+    }
+    if let Some(host) = &host {
+        if let Err(error) = &host.settings {
+            local.push(config_finding(error));
+        }
+        local.extend((host.check)(
+            !status.as_ref().is_err_and(|error| error.code == ErrorCode::Unreachable),
+        ));
+    }
+    let mut rows =
+        Vec::from_iter(local.into_iter().map(|finding| Row { node: own.clone(), finding }));
+    if let Ok(status) = &status {
+        rows.extend(
+            console
+                .with_progress("checking", check_nodes(&status.node.name, args.all, client))
+                .await,
+        );
+        let direct = client.clone().through(None);
+        rows.extend(
+            cluster::check_cluster(status, &direct)
+                .await
+                .into_iter()
+                .map(|finding| Row { node: None, finding }),
+        );
+    }
+    // The worst findings come last, where they stay on the screen.
+    rows.sort_by_key(|row| row.finding.level);
+    print_rows(&rows, console)?;
+    if let Some(path) = &args.bundle {
+        bundle::write_bundle(path, &rows, host.and_then(|host| host.settings.ok()), client).await?;
+        console.print_info(format_args!(
+            "wrote {}; it has names and addresses, but no values of settings and no keys",
+            path.display()
+        ));
+    }
+    fail_on_failures(&rows)
+}
+
+/// Reports a configuration that could not be loaded. A file that this user may not read can still
+/// be correct, so it is only skipped.
+fn config_finding(error: &ApiError) -> Finding {
+    if error.code == ErrorCode::Forbidden {
+        return not_checked("the configuration", error);
+    }
+    failure("config", error, "correct the file; `peerage config show` checks it")
+}
+
+fn failure(check: &str, error: &ApiError, default_remedy: &str) -> Finding {
+    Finding::failed(check, &error.message, error.hint.as_deref().unwrap_or(default_remedy))
+}
+
+/// Runs the checks of the node `own`. The others run theirs too, or only probe its port.
+async fn check_nodes(own: &str, all: bool, client: &Client) -> Vec<Row> {
+    let direct = client.clone().through(None);
+    let members = direct.call(&ListMembers {}).await.unwrap_or_default();
+    let takes_part = |member: &&Member| member.name != own && member.state == MemberState::Alive;
+    let others = members.iter().filter(takes_part).take(if all { usize::MAX } else { WITNESSES });
+    let others = others.map(|member| {
+        (
+            member.name.clone(),
+            direct.clone().through((!member.is_self).then_some(member.id.as_str())),
+            (!all).then(|| own.to_owned()),
+        )
+    });
+    let check = |(name, client, peer): (String, Client, Option<String>)| async move {
+        let findings = client
+            .call(&CheckNode { peer })
+            .await
+            .unwrap_or_else(|error| vec![not_checked(&name, &error)]);
+        stream::iter(findings).map(move |finding| Row { node: Some(name.clone()), finding })
+    };
+    let requests = [(own.to_owned(), client.clone(), None)].into_iter().chain(others);
+    stream::iter(requests).map(check).buffered(CONCURRENCY).flatten().collect().await
+}
+
+/// Reports a check that could not run, so that it does not pass silently.
+fn not_checked(what: &str, error: &ApiError) -> Finding {
+    Finding::warning(
+        "skipped",
+        format!("{what} could not be checked: {}", error.message),
+        error.hint.as_deref().unwrap_or("run this again as root, when all nodes answer"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_configuration_is_skipped_by_its_code() {
+        let check = |code, message: &str| config_finding(&ApiError::new(code, message)).check;
+        assert_eq!(check(ErrorCode::Forbidden, "unreadable"), "skipped");
+        assert_eq!(check(ErrorCode::BadRequest, "invalid"), "config");
+    }
+}

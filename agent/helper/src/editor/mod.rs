@@ -1,0 +1,333 @@
+//! Edits the allowlist for `peerage helper allow` and `deny`.
+//!
+//! This runs in the process of whoever types the command. The helper has no request for it, so
+//! neither the agent nor another node can widen the allowlist.
+//!
+//! `allow` adds only keys that are missing. `deny` comments a table out with a marker, and a later
+//! `allow` restores it, so values that root has chosen survive both.
+
+pub(crate) mod capability;
+mod toml_text;
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use peerage_guest::vm::passthrough::{DeviceMapping, DeviceMappings, DeviceName};
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use toml::{Table, Value};
+use wildmatch::WildMatch;
+
+use self::capability::{Capability, CapabilityStatus};
+use super::allowlist::Allowlist;
+use super::host_config::install_if_changed;
+use crate::allowlist::former::{check_converted, current_path, read_converted};
+use crate::files::nofollow::resolve_configured_path;
+use crate::files::write::FileDraft;
+
+/// Why the allowlist cannot be read or edited.
+#[derive(Debug, thiserror::Error)]
+pub enum AllowlistError {
+    /// A file is unreadable or invalid. The message names it.
+    #[error("{0}")]
+    Invalid(String),
+    /// The table is spelled in a way that cannot be edited line by line.
+    #[error("cannot edit [{table}] in {}: it is an inline table or has dotted keys", file.display())]
+    Layout {
+        /// The file.
+        file: PathBuf,
+        /// The dotted key of the table.
+        table: String,
+    },
+    /// A file cannot be written.
+    #[error("cannot write {}: {error}", file.display())]
+    Write {
+        /// The file.
+        file: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+}
+
+#[derive(Debug, Clone)]
+struct EditedFile {
+    path: PathBuf,
+    original: String,
+    text: String,
+}
+
+impl EditedFile {
+    fn read(path: PathBuf) -> Result<Self, AllowlistError> {
+        let text = read_converted(&path).map_err(AllowlistError::Invalid)?;
+        Ok(Self { path, original: text.clone(), text })
+    }
+
+    fn has_table(&self, capability: Capability) -> bool {
+        self.text.parse().is_ok_and(|parsed| capability.table_in(&parsed).is_some())
+    }
+
+    /// Replaces the text, provided that it is valid TOML, has the capability's table if
+    /// `is_present`, and means the same in every other table.
+    fn replace_text(
+        &mut self,
+        text: String,
+        capability: Capability,
+        is_present: bool,
+    ) -> Result<(), AllowlistError> {
+        let others = |text: &str| {
+            let mut parsed: Table = text.parse().ok()?;
+            remove_table(&mut parsed, capability.table_key());
+            Some(parsed)
+        };
+        let edited = Self { text, ..self.clone() };
+        if others(&edited.text) != others(&self.text) || edited.has_table(capability) != is_present
+        {
+            let table = capability.table_key().join(".");
+            return Err(AllowlistError::Layout { file: edited.path, table });
+        }
+        *self = edited;
+        Ok(())
+    }
+
+    /// Replaces or removes a table. Fails if the result means anything else.
+    fn set_table(&mut self, key: &[&str], entries: &[(&str, Value)]) -> Result<(), AllowlistError> {
+        let mut text = toml_text::remove_table(&self.text, key);
+        let mut expected: Table = self.text.parse().unwrap_or_default();
+        remove_table(&mut expected, key);
+        let is_removed = text.parse::<Table>().is_ok_and(|parsed| parsed == expected);
+        if !entries.is_empty() {
+            text = toml_text::add_entries(&text, key, entries);
+        }
+        if !is_removed || text.parse::<Table>().is_err() {
+            return Err(AllowlistError::Layout { file: self.path.clone(), table: key.join(".") });
+        }
+        self.text = text;
+        Ok(())
+    }
+
+    fn write_error(&self, error: io::Error) -> AllowlistError {
+        AllowlistError::Write { file: self.path.clone(), error }
+    }
+
+    /// Checks that the file, and the directory in which it is replaced, are writable.
+    fn check_writable(&self) -> io::Result<()> {
+        let path = resolve_configured_path(&self.path)?;
+        for existing in path.ancestors().filter(|path| path.exists()) {
+            accessat(CWD, existing, Access::WRITE_OK, AtFlags::EACCESS)?;
+            if existing != path {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the file atomically, unless someone else has changed it since it was read.
+    fn install(&self) -> io::Result<()> {
+        check_converted(&self.path)?;
+        let path = resolve_configured_path(&self.path)?;
+        let folder = path.parent().unwrap_or(&path);
+        fs::create_dir_all(folder)?;
+        let lock = File::open(folder)?;
+        lock.lock()?;
+        let draft = FileDraft::edit_existing(&path, |old| match old == self.original.as_bytes() {
+            true => Ok(self.text.clone().into_bytes()),
+            false => Err(io::Error::other(
+                "the file was changed by another program: run the command again",
+            )),
+        })?;
+        install_if_changed(draft).map(drop)
+    }
+}
+
+/// Removes a table, and the tables above it that it leaves empty.
+fn remove_table(parent: &mut Table, key: &[&str]) {
+    let [first, rest @ ..] = key else { return parent.clear() };
+    if let Some(Value::Table(table)) = parent.get_mut(*first) {
+        remove_table(table, rest);
+        if table.is_empty() {
+            parent.remove(*first);
+        }
+    }
+}
+
+/// Returns the prefix of the lines that `deny` has commented out.
+fn denied_marker(capability: Capability) -> String {
+    format!("# denied {capability}: ")
+}
+
+/// The allowlist, with edits that are not yet saved.
+#[derive(Debug, Clone)]
+pub struct AllowlistEditor {
+    current: EditedFile,
+    /// The root of the file system in which installed programs are detected.
+    pub(super) host_root: PathBuf,
+}
+
+impl AllowlistEditor {
+    /// Reads the allowlist at `path`. A missing file allows nothing.
+    ///
+    /// # Errors
+    /// If the helper would reject it.
+    pub fn open(path: &Path) -> Result<Self, AllowlistError> {
+        let path = std::path::absolute(path)
+            .map_err(|error| AllowlistError::Invalid(format!("{}: {error}", path.display())))?;
+        let editor =
+            Self { current: EditedFile::read(current_path(&path))?, host_root: "/".into() };
+        editor.validate()?;
+        Ok(editor)
+    }
+
+    /// Returns the path of the allowlist.
+    pub fn path(&self) -> &Path {
+        &self.current.path
+    }
+
+    /// Returns what is allowed of a capability, including unsaved edits.
+    pub fn status(&self, capability: Capability) -> CapabilityStatus {
+        capability.status_in(&self.table())
+    }
+
+    /// Returns what root must still do on this host for a capability's defaults to have an effect.
+    pub fn manual_step(&self, capability: Capability) -> Option<&'static str> {
+        capability.manual_step(&self.host_root)
+    }
+
+    /// Returns the files that have unsaved edits.
+    pub fn changed_paths(&self) -> Vec<&Path> {
+        self.changed_files().map(|file| file.path.as_path()).collect()
+    }
+
+    /// Allows a capability, with the default for each key that it does not set.
+    ///
+    /// # Errors
+    /// If its table cannot be edited.
+    pub fn allow(&mut self, capability: Capability) -> Result<(), AllowlistError> {
+        if capability.table_in(&self.table()).is_none() {
+            self.restore(capability);
+        }
+        let mut entries = capability.default_entries(&self.host_root);
+        if let Some(table) = capability.table_in(&self.table()) {
+            // The keys of the other tables depend on each other, so no default fits beside them.
+            let is_extensible = matches!(capability, Capability::Storage | Capability::Guests);
+            entries.retain(|(key, _)| is_extensible && !table.contains_key(*key));
+            if entries.is_empty() {
+                return Ok(());
+            }
+        }
+        let text = toml_text::add_entries(&self.current.text, capability.table_key(), &entries);
+        self.current.replace_text(text, capability, true)
+    }
+
+    /// Adds a bridge to `bridges` of `[vms]`, unless a pattern there matches it. Returns whether it
+    /// was added.
+    ///
+    /// # Errors
+    /// If `[vms]` is missing, or cannot be edited.
+    pub fn allow_bridge(&mut self, bridge: &str) -> Result<bool, AllowlistError> {
+        const KEY: &str = "bridges";
+        let parsed = self.table();
+        let Some(table) = Capability::Vms.table_in(&parsed) else {
+            return Err(AllowlistError::Invalid(format!("{} has no [vms]", self.path().display())));
+        };
+        let mut bridges = table.get(KEY).and_then(Value::as_array).cloned().unwrap_or_default();
+        let mut patterns = bridges.iter().filter_map(Value::as_str);
+        if patterns.any(|pattern| WildMatch::new(pattern).matches(bridge)) {
+            return Ok(false);
+        }
+
+        bridges.push(bridge.into());
+        let bridges = Value::Array(bridges);
+        let text =
+            toml_text::set_entry(&self.current.text, Capability::Vms.table_key(), KEY, &bridges);
+        self.current.replace_text(text, Capability::Vms, true)?;
+        Ok(true)
+    }
+
+    /// Returns the devices that root has named, including unsaved edits.
+    ///
+    /// # Errors
+    /// If the edits have made the allowlist invalid.
+    pub fn devices(&self) -> Result<DeviceMappings, AllowlistError> {
+        Ok(self.parse()?.devices)
+    }
+
+    /// Names a device, or with `None` removes the name.
+    ///
+    /// # Errors
+    /// If its table cannot be edited.
+    pub fn set_device(
+        &mut self,
+        name: &DeviceName,
+        mapping: Option<&DeviceMapping>,
+    ) -> Result<(), AllowlistError> {
+        if self.devices()?.get(name) == mapping {
+            return Ok(());
+        }
+        let key = ["device", name.as_str()];
+        let entries = mapping.map(DeviceMapping::entries).unwrap_or_default();
+        let entries: Vec<_> = entries.into_iter().map(|(key, text)| (key, text.into())).collect();
+        self.current.set_table(&key, &entries)
+    }
+
+    /// Denies a capability.
+    ///
+    /// # Errors
+    /// If its table cannot be edited.
+    pub fn deny(&mut self, capability: Capability) -> Result<(), AllowlistError> {
+        let marker = denied_marker(capability);
+        let file = &mut self.current;
+        if file.has_table(capability) {
+            let text = toml_text::comment_out(&file.text, capability.table_key(), &marker);
+            file.replace_text(text, capability, false)?;
+        }
+        Ok(())
+    }
+
+    /// Checks, without writing, that [`save`](Self::save) can be expected to succeed.
+    ///
+    /// # Errors
+    /// If the result is invalid, or this user cannot write a file that has edits.
+    pub fn check_saveable(&self) -> Result<(), AllowlistError> {
+        self.validate()?;
+        self.changed_files()
+            .try_for_each(|file| file.check_writable().map_err(|error| file.write_error(error)))
+    }
+
+    /// Replaces each edited file atomically. Its owner, its mode and symlinks to it are kept.
+    ///
+    /// # Errors
+    /// Those of [`check_saveable`](Self::check_saveable), or if a file has changed since it was read.
+    pub fn save(&self) -> Result<(), AllowlistError> {
+        self.check_saveable()?;
+        self.changed_files()
+            .try_for_each(|file| file.install().map_err(|error| file.write_error(error)))
+    }
+
+    /// Restores what `deny` has commented out, unless later edits have made that invalid.
+    fn restore(&mut self, capability: Capability) {
+        let mut restored = self.clone();
+        let text = toml_text::uncomment(&self.current.text, &denied_marker(capability));
+        // This fails if there is nothing to restore.
+        if restored.current.replace_text(text, capability, true).is_ok()
+            && restored.validate().is_ok()
+        {
+            *self = restored;
+        }
+    }
+
+    fn changed_files(&self) -> impl Iterator<Item = &EditedFile> {
+        [&self.current].into_iter().filter(|file| file.text != file.original)
+    }
+
+    fn validate(&self) -> Result<(), AllowlistError> {
+        self.parse().map(drop)
+    }
+
+    fn parse(&self) -> Result<Allowlist, AllowlistError> {
+        Allowlist::parse(&self.current.text, &self.current.path).map_err(AllowlistError::Invalid)
+    }
+
+    fn table(&self) -> Table {
+        self.current.text.parse().unwrap_or_default()
+    }
+}

@@ -1,0 +1,45 @@
+//! Records which libvirt pools peerage has defined, so that it removes only those.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use crate::program::is_installed;
+use crate::storage::libvirt_pool::Pool;
+use crate::storage::mount::{STATE_DIR, write_or_remove};
+use crate::unconfined::HostTask;
+
+const EXTENSION: &str = ".pool";
+
+/// Makes the libvirt pool of the storage `id` match `wanted`.
+pub(super) async fn reconcile_pool(id: &str, wanted: Option<Pool>) -> Result<(), String> {
+    let failed = |why| format!("its libvirt pool peerage-{id} failed: {why}");
+    let recorded = tokio::fs::read(record_path(id)).await.ok();
+    let recorded: Option<Pool> = recorded.and_then(|text| serde_json::from_slice(&text).ok());
+    if let Some(pool) = recorded.filter(|pool| Some(pool) != wanted.as_ref()) {
+        if is_installed("virsh") {
+            HostTask::UndefinePool { id: id.to_owned(), pool }.run().await.map_err(failed)?;
+        }
+        write_or_remove(record_path(id), None, 0o600).await?;
+    }
+    if let Some(pool) = wanted {
+        write_or_remove(record_path(id), serde_json::to_string(&pool).ok(), 0o600).await?;
+        HostTask::DefinePool { id: id.to_owned(), pool }.run().await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Removes the pools of all storages except `retained`.
+pub(super) async fn remove_pools_except<T>(retained: &BTreeMap<String, T>) -> Result<(), String> {
+    let mut outcome = Ok(());
+    for entry in Vec::from_iter(std::fs::read_dir(STATE_DIR).into_iter().flatten().flatten()) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if let Some(id) = name.strip_suffix(EXTENSION).filter(|id| !retained.contains_key(*id)) {
+            outcome = outcome.and(reconcile_pool(id, None).await);
+        }
+    }
+    outcome
+}
+
+fn record_path(id: &str) -> PathBuf {
+    Path::new(STATE_DIR).join(format!("{id}{EXTENSION}"))
+}

@@ -1,0 +1,141 @@
+//! Writes scheduled backups to a storage, and deletes the oldest.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::Path;
+
+use peerage_backups::schedule::{cluster_of_file, expired_files};
+use peerage_base::atomic_file::{Durability, Replacement};
+use peerage_base::task::spawn_blocking;
+use peerage_helper_proto::BackupUpload;
+use peerage_storage::Layout;
+use rustix::fs::Dir;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use super::probe::{StorageProbe, probe_storage, resolve_storage_dir};
+use crate::files::nofollow::{open_descendant_dir, reopen_readable, unlink_if_exists};
+
+/// Maximum size of a backup.
+const BYTES_MAX: u64 = 2 << 30;
+
+/// Writes the backup that `source` delivers, and returns its path.
+pub(crate) async fn store(
+    upload: BackupUpload,
+    age_min_s: u64,
+    layout: Layout,
+    source: impl AsyncRead + Unpin,
+) -> Result<String, String> {
+    if cluster_of_file(&upload.name).is_none() || !(1..=BYTES_MAX).contains(&upload.bytes) {
+        return Err(format!("{:.80} is not a valid name for a backup file", upload.name));
+    }
+
+    let Layout { path, mount_point, .. } = layout;
+    let below = upload.storage.backup_directory()?.to_owned();
+    let type_name = upload.storage.type_name().to_owned();
+
+    // The probe fails if the storage is not mounted or hangs.
+    let probe = StorageProbe {
+        path: path.clone(),
+        creates: false,
+        mount_point,
+        folders: vec![below.clone()],
+        type_name,
+    };
+    probe_storage(&probe).await?;
+
+    let file = format!("{path}/{below}/{}", upload.name);
+    let open_directory = move || {
+        let storage = resolve_storage_dir(Path::new(&path), false)?;
+        reopen_readable(open_descendant_dir(storage, Path::new(&below), false)?)
+    };
+    let writing = async {
+        let directory = spawn_blocking(open_directory).await??;
+        write_and_prune(directory, upload, age_min_s, source).await
+    };
+    match writing.await {
+        Ok(()) => Ok(file),
+        Err(error) => Err(format!("{file}: {error}")),
+    }
+}
+
+/// Writes the backup under a temporary name, renames it, and then deletes the expired backups.
+async fn write_and_prune(
+    directory: OwnedFd,
+    upload: BackupUpload,
+    age_min_s: u64,
+    source: impl AsyncRead + Unpin,
+) -> io::Result<()> {
+    let BackupUpload { name, bytes, keep, .. } = upload;
+
+    // Two nodes can write the same backup at once, so the temporary name has a random part.
+    let partial = format!(".{name}.{:x}.partial", RandomState::new().hash_one(&name));
+    let create = {
+        let directory = directory.try_clone()?;
+        let name = name.clone();
+        let partial = partial.clone();
+        move || replacement(&directory, &name, &partial).create_temp_file()
+    };
+    let mut file = tokio::fs::File::from_std(spawn_blocking(create).await??);
+    let written = copy_and_sync(source, &mut file, bytes).await;
+
+    let finish = move || {
+        let replacement = replacement(&directory, &name, &partial);
+        if let Err(error) = written {
+            // If the temporary file stays, a later backup prunes it.
+            let _ = replacement.discard();
+            return Err(error);
+        }
+        replacement.commit()?;
+        prune(&directory, &name, keep, age_min_s)
+    };
+    spawn_blocking(finish).await?
+}
+
+/// Copies exactly `bytes` bytes to `file`, and flushes them to the disk.
+async fn copy_and_sync(
+    source: impl AsyncRead + Unpin,
+    file: &mut tokio::fs::File,
+    bytes: u64,
+) -> io::Result<()> {
+    let copied = tokio::io::copy(&mut source.take(bytes), &mut *file).await?;
+    if copied != bytes {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    file.sync_all().await
+}
+
+fn replacement<'a>(directory: &'a OwnedFd, name: &str, partial: &str) -> Replacement<'a> {
+    Replacement::in_dir(directory.as_fd(), name)
+        .temp_path(partial)
+        .durability(Durability::BestEffort)
+}
+
+/// Deletes the expired backups of the cluster that `new` belongs to, and what interrupted writes
+/// left behind. `new` stays even if a wrong clock made it look old.
+fn prune(directory: &OwnedFd, new: &str, keep: u32, age_min_s: u64) -> io::Result<()> {
+    let is_ours = |name: &str| name != new && cluster_of_file(name) == cluster_of_file(new);
+    let mut older = Vec::new();
+    for entry in Dir::read_from(directory)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let is_abandoned =
+            final_name_of_partial(&name).is_some_and(|backup| is_ours(backup) && backup < new);
+        if is_abandoned {
+            unlink_if_exists(directory, name)?;
+        } else if is_ours(&name) {
+            older.push(name);
+        }
+    }
+
+    for name in expired_files(&older, new, keep, age_min_s) {
+        unlink_if_exists(directory, name)?;
+    }
+    Ok(())
+}
+
+/// Returns `NAME` for a temporary file that is called `.NAME.RANDOM.partial`.
+fn final_name_of_partial(file_name: &str) -> Option<&str> {
+    let stem = file_name.strip_prefix('.')?.strip_suffix(".partial")?;
+    let (name, _random) = stem.rsplit_once('.')?;
+    Some(name)
+}

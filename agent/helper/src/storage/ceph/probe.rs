@@ -1,0 +1,145 @@
+//! The periodic probe of an `rbd` storage. It also keeps the storage's connection current.
+
+use std::io::Write as _;
+
+use data_encoding::BASE64;
+use peerage_guest::vm::is_ceph_fsid;
+use peerage_storage::{Volume, ceph_key};
+use serde_json::Value;
+use tempfile::NamedTempFile;
+
+use super::client::CephClient;
+use super::error::{CephError, CephErrorKind};
+use super::{CephConnection, CephPool, Urgency};
+use crate::storage::pool_status::PoolStatus;
+
+/// Returns the status of a storage. With its `id`, also stores its connection.
+pub(crate) fn probe(
+    id: Option<&str>,
+    volume: &Volume,
+    data_pool: Option<&str>,
+) -> Result<PoolStatus, String> {
+    volume.check()?;
+    Urgency::Check.apply();
+    let Volume::Rbd { pool, monhost, username, keyring } = volume else {
+        return Err("the helper does not support this storage type".to_owned());
+    };
+    let key = keyring.as_deref().map(ceph_key);
+    let key_file = key.map(write_key).transpose()?;
+    let mut options = vec!["--id".to_owned(), username.clone()];
+    if !monhost.is_empty() {
+        options
+            .extend(["--conf=/dev/null".to_owned(), format!("--mon-host={}", monhost.join(","))]);
+    }
+    options.extend(key_file.as_ref().map(|file| format!("--keyfile={}", file.path().display())));
+    let client = CephClient { options };
+
+    let monitor_map: Value =
+        client.query(&["ceph", "mon", "dump"]).map_err(|error| {
+            match username.strip_prefix("client.") {
+                Some(name) => format!("`username` must be without `client.`: set it to {name}"),
+                None if key.is_none() && error.kind == CephErrorKind::NoMonitors => {
+                    "Ceph is unreachable, or needs a key: check `monhost`, and set `keyring=@FILE`"
+                        .into()
+                }
+                None => describe(error),
+            }
+        })?;
+    if let Some(id) = id {
+        match key {
+            Some(key) => store_connection(id, monhost, username, key, &monitor_map)?,
+            None => CephConnection::remove(id),
+        }
+    }
+
+    let CephPool { usage, mut problems, .. } =
+        CephPool::read(&client, pool, data_pool).map_err(describe)?;
+    // Only a request to the pool shows that its OSDs answer.
+    let provisioned =
+        match client.query::<Value>(&["rbd", "pool", "stats", &format!("--pool={pool}")]) {
+            Ok(stats) => stats["images"]["provisioned_bytes"].as_u64(),
+            Err(error) if error.kind == CephErrorKind::TimedOut => return Err(describe(error)),
+            Err(error) if error.kind == CephErrorKind::Denied => {
+                problems.push(format!(
+                    "it cannot hold disks, because the Ceph user lacks the capability `osd \
+                     'profile rbd pool={pool}'`"
+                ));
+                None
+            }
+            Err(error) => {
+                problems.push(format!("its images cannot be read: {error}"));
+                None
+            }
+        };
+    Ok(PoolStatus { usage, problems, provisioned })
+}
+
+fn describe(error: CephError) -> String {
+    match error.kind {
+        CephErrorKind::NoMonitors => {
+            "Ceph is unreachable, or rejects the key: check `monhost`, `username` and `keyring`"
+                .to_owned()
+        }
+        CephErrorKind::TimedOut => {
+            "the pool is unreachable, although its monitors answer: see `ceph health detail`"
+                .to_owned()
+        }
+        _ => error.message,
+    }
+}
+
+fn write_key(key: &str) -> Result<NamedTempFile, String> {
+    // The key also goes into a configuration, where any other text could set options.
+    if key.is_empty() || BASE64.decode(key.as_bytes()).is_err() {
+        return Err(
+            "`keyring` has no Ceph key: set `keyring=@FILE` to a file from `ceph auth get USER`"
+                .into(),
+        );
+    }
+    let failed = |error| format!("the storage's key cannot be written to /run: {error}");
+    let mut file = NamedTempFile::new_in("/run").map_err(failed)?;
+    file.write_all(key.as_bytes()).map_err(failed)?;
+    Ok(file)
+}
+
+fn store_connection(
+    id: &str,
+    monhost: &[String],
+    user: &str,
+    key: &str,
+    monitor_map: &Value,
+) -> Result<(), String> {
+    let monitors = if monhost.is_empty() { list_monitors(monitor_map) } else { monhost.join(",") };
+    let fsid = monitor_map["fsid"].as_str().filter(|fsid| is_ceph_fsid(fsid));
+    let Some(fsid) = fsid.filter(|_| !monitors.is_empty()) else {
+        return Err("the output of `ceph mon dump` cannot be read".to_owned());
+    };
+    let connection = CephConnection {
+        storage: id.to_owned(),
+        fsid: fsid.to_owned(),
+        user: user.to_owned(),
+        monitors,
+        key: key.to_owned(),
+    };
+    connection.store()?;
+    connection.update_libvirt()
+}
+
+/// Returns the addresses of all monitors, as a value of `mon_host`.
+fn list_monitors(monitor_map: &Value) -> String {
+    let is_plain =
+        |text: &&str| text.chars().all(|c| c.is_ascii_alphanumeric() || ".:[]".contains(c));
+    let mut monitors = Vec::new();
+    for monitor in monitor_map["mons"].as_array().into_iter().flatten() {
+        let mut addresses = Vec::new();
+        for entry in monitor["public_addrs"]["addrvec"].as_array().into_iter().flatten() {
+            if let Some(protocol) = entry["type"].as_str().filter(is_plain)
+                && let Some(address) = entry["addr"].as_str().filter(is_plain)
+            {
+                addresses.push(format!("{protocol}:{address}"));
+            }
+        }
+        monitors.push(format!("[{}]", addresses.join(",")));
+    }
+    monitors.join(",")
+}

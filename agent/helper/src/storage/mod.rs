@@ -1,0 +1,13 @@
+//! Mounts, probes and activates the storages of this host.
+
+pub(crate) mod backups;
+pub mod ceph;
+pub mod disks;
+pub mod file_systems;
+pub(crate) mod libvirt_pool;
+pub(crate) mod mount;
+mod mount_errors;
+pub mod pool_status;
+pub(crate) mod probe;
+pub mod seen_mounts;
+pub(crate) mod volume;

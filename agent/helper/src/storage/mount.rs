@@ -1,0 +1,473 @@
+//! Mounts storages through systemd mount units.
+//!
+//! Every step is idempotent, so the next process completes the work of one that was killed. This
+//! process never enters a mounted directory, where a dead server would block it;
+//! [`probe`](super::probe::probe) does that.
+
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fs, io};
+
+use nix::unistd::User;
+use peerage_base::blocking::run_isolated;
+use peerage_base::task::spawn_blocking;
+use peerage_helper_proto::{HostResponse, NewFile};
+use peerage_storage::{Layout, MOUNT_SECONDS, MountMatch, MountUnit, Storage};
+use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
+use serde::Deserialize;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use super::mount_errors::{with_remedy, without_systemctl_output};
+use super::probe::{
+    ProbeReport, StorageProbe, is_mounted, is_stale_handle, probe_storage, resolve_parent,
+    resolve_storage_dir,
+};
+use crate::exec::{Command, RunOptions, run_command};
+use crate::files::nofollow;
+use crate::files::write::FileDraft;
+use crate::host_config::{install_if_changed, remove_if_exists};
+use crate::program::require_installed;
+
+/// Directory of the mount units. systemd mounts them at boot, even without the agent.
+pub(crate) const UNIT_DIR: &str = "/etc/systemd/system";
+
+/// Directory for credentials, and for the record of the options with which each storage was
+/// mounted.
+pub(crate) const STATE_DIR: &str = "/etc/peerage/storage";
+
+/// Extension of a marker file that keeps a mount point from being removed with its storage. It is
+/// written if root, not peerage, created the mount point.
+const KEEP: &str = "keep";
+
+/// The users that run QEMU on Debian and Ubuntu, and on RHEL, Fedora and SUSE.
+const QEMU_USERS: [&str; 2] = ["libvirt-qemu", "qemu"];
+
+/// Time for which a reload of systemd waits for further storages.
+const RELOAD_DELAY: Duration = Duration::from_millis(300);
+
+/// How long the directories above a storage may take to answer.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The `[storage]` table of the allowlist.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AllowedStorage {
+    /// The directories in which storages are allowed. A storage must be a direct child of one. This
+    /// prevents nesting a storage in another, whose server could redirect root with a symlink.
+    pub(crate) folders: Vec<PathBuf>,
+    /// The allowed storage types. If unset, those that version 0.1 set up.
+    pub(crate) types: Option<Vec<String>>,
+    /// Whether storages may be defined as libvirt pools.
+    #[serde(default)]
+    pub(crate) libvirt: bool,
+}
+
+impl AllowedStorage {
+    pub(crate) fn allows_type(&self, name: &str) -> bool {
+        match &self.types {
+            Some(types) => types.iter().any(|listed| listed == name),
+            None => Storage::TYPES.contains(&name),
+        }
+    }
+
+    /// Returns the layout of a storage, if its location is allowed.
+    pub(crate) async fn checked_layout(
+        &self,
+        id: &str,
+        storage: &Storage,
+    ) -> Result<Layout, String> {
+        let layout = storage.layout(id, &state_file_path(&storage.path, "credentials"))?;
+        self.check_location(Path::new(&layout.path))?;
+        // systemd refuses a mount point with a symlink in its path.
+        let mut storage = storage.clone();
+        storage.path = real_path(&layout.path).await?;
+        if storage.type_name() == "cifs"
+            && let Some(uid) = find_qemu_uid().await?
+        {
+            storage.give_share_to_qemu(uid);
+        }
+        storage.layout(id, &state_file_path(&storage.path, "credentials"))
+    }
+
+    /// Checks that a storage may have this directory.
+    pub(crate) fn check_location(&self, path: &Path) -> Result<(), String> {
+        let above = path.parent().unwrap_or(Path::new("/"));
+        if self.folders.iter().any(|listed| listed == above) {
+            return Ok(());
+        }
+        let above = above.display();
+        let listed = Vec::from_iter(self.folders.iter().map(|folder| folder.to_string_lossy()));
+        if listed.is_empty() {
+            return Err(format!(
+                "storage in {above} is not allowed on this node: as root, add it to `folders` of \
+                 [storage] in helper.toml"
+            ));
+        }
+        let allowed = listed.join(", ");
+        Err(format!(
+            "storage in {above} is not allowed on this node, only directly in {allowed}: choose a \
+             path there, or as root add {above} to `folders` of [storage] in helper.toml"
+        ))
+    }
+}
+
+/// Returns the ID of QEMU's user, if libvirt is installed.
+async fn find_qemu_uid() -> Result<Option<u32>, String> {
+    run_blocking("/etc/passwd", |_| {
+        for name in QEMU_USERS {
+            if let Some(user) = User::from_name(name)? {
+                return Ok(Some(user.uid.as_raw()));
+            }
+        }
+        Ok(None)
+    })
+    .await
+}
+
+/// Returns the path of a storage without root's symlinks in its allowed folder.
+async fn real_path(path: &str) -> Result<String, String> {
+    let owned = PathBuf::from(path);
+    let parent = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0;
+    let resolved = run_isolated(parent, RESOLVE_TIMEOUT, move || resolve_parent(&owned)).await;
+    let resolved = resolved.map_err(|error| format!("{parent}: {error}"))?;
+    Ok(resolved.map_err(|error| error.to_string())?.to_string_lossy().into_owned())
+}
+
+/// Mounts a storage if necessary, creates its directories, and returns its state.
+pub(crate) async fn set_up_storage(
+    id: &str,
+    layout: Layout,
+    storage: &Storage,
+) -> Result<HostResponse, String> {
+    let Layout { path, unit, mount_point, folders } = layout;
+    let create_missing = storage.create_base_path;
+    let type_name = storage.type_name().to_owned();
+    let mut active_mount = match &unit {
+        Some(unit) => install_and_start_mount_unit(id, &path, unit, create_missing).await?,
+        None => MountMatch::Same,
+    };
+    let probe = StorageProbe { path, creates: create_missing, mount_point, folders, type_name };
+    let report = match (probe_storage(&probe).await, &unit) {
+        (Err(why), Some(unit)) if is_stale_handle(&why) => {
+            unmount_stale_share(&probe.path, &unit.name).await?;
+            active_mount =
+                install_and_start_mount_unit(id, &probe.path, unit, create_missing).await?;
+            probe_storage(&probe).await?
+        }
+        (Err(why), None) if is_stale_handle(&why) => {
+            return Err(format!(
+                "{why}; the server has replaced this export: unmount it, and mount it again"
+            ));
+        }
+        (report, _) => report?,
+    };
+    let name = unit.map(|unit| unit.name).unwrap_or_default();
+    if active_mount == MountMatch::Outdated {
+        return Err(format!(
+            "it is still mounted with its previous options: when it is no longer in use, run \
+             `systemctl restart '{name}'` as root"
+        ));
+    }
+    match judge(report, &probe.path, storage)? {
+        // The share works as before, so its guests and backups go on.
+        HostResponse::Active(usage) if active_mount == MountMatch::LacksAccessOptions => {
+            let why = format!(
+                "its owner and modes take effect at the next mount: when it is no longer in use, \
+                 run `systemctl restart '{name}'` as root"
+            );
+            Ok(HostResponse::Limited(usage, why))
+        }
+        response => Ok(response),
+    }
+}
+
+fn judge(report: ProbeReport, path: &str, storage: &Storage) -> Result<HostResponse, String> {
+    let limited = |why: &str| Ok(HostResponse::Limited(report.usage, why.to_owned()));
+    match (report.is_read_only, storage.needs_writes()) {
+        (true, true) => Err(format!(
+            "{path} is read-only: look for disk errors with `dmesg`; if it is meant to be, limit the storage's content to ISO images and templates, or add ro to a share's options"
+        )),
+        (true, false) if !storage.is_read_only() => limited("it is read-only"),
+        (false, true) if report.is_write_denied => {
+            limited("its server does not let root write to it")
+        }
+        _ => Ok(HostResponse::Active(report.usage)),
+    }
+}
+
+/// Unmounts a share whose handle is stale, unless it is in use. Nothing is forced or stopped.
+async fn unmount_stale_share(path: &str, unit: &str) -> Result<(), String> {
+    let _ = run_systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
+    match is_mounted(path).map_err(|error| error.to_string())? {
+        true => Err(format!(
+            "{path} has a stale file handle, because the server has replaced the export; it is mounted again once the programs that use it have stopped (`fuser -vm {path}` lists them)"
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Installs the unit and mounts the storage. Returns how the active mount matches the unit. A
+/// storage is never remounted for new options, because that would stop the programs that use it on
+/// all hosts at once.
+async fn install_and_start_mount_unit(
+    id: &str,
+    path: &str,
+    unit: &MountUnit,
+    create_missing: bool,
+) -> Result<MountMatch, String> {
+    let file = Path::new(UNIT_DIR).join(&unit.name);
+    let name = unit.name.as_str();
+    let before = tokio::fs::read_to_string(&file).await.ok();
+    let is_up = is_mounted(path).map_err(|error| error.to_string())?;
+    match before.as_deref().map(MountUnit::storage_of) {
+        Some(Some((owner, _))) if owner == id => {}
+        Some(Some((owner, _))) => {
+            return Err(format!("storage/{owner} already uses the directory {path}"));
+        }
+        None if !is_up && unit_property(name, "FragmentPath").await?.is_empty() => {}
+        _ => {
+            return Err(format!(
+                "this host already has a mount at {path} that peerage does not manage"
+            ));
+        }
+    }
+    let mut active_mount = MountMatch::Same;
+    if is_up {
+        // Record the options of the active mount under its systemd invocation id. The id changes
+        // with each mount, so a remount invalidates the record.
+        let mounting = unit_property(name, "InvocationID").await? + "\n";
+        let record = state_file_path(path, "mounted");
+        let known = tokio::fs::read_to_string(&record).await.unwrap_or_default();
+        let in_use = known.strip_prefix(&mounting).or(before.as_deref()).unwrap_or_default();
+        active_mount = unit.compare_with_active(in_use);
+        let differs = active_mount != MountMatch::Same;
+        write_or_remove(record, differs.then(|| format!("{mounting}{in_use}")), 0o600).await?;
+    } else {
+        run_blocking(path, move |path| protect_mount_point(path, create_missing)).await?;
+    }
+    // Write the unit first: it is how the credentials file is found for cleanup after the storage
+    // is deleted.
+    let is_new = write_or_remove(file, Some(unit.text.clone()), 0o644).await?;
+    write_or_remove(state_file_path(path, "credentials"), unit.credentials.clone(), 0o600).await?;
+    write_or_remove(state_file_path(path, KEEP), (!create_missing).then(String::new), 0o600)
+        .await?;
+    let is_known = !is_new
+        && unit_property(name, "NeedDaemonReload").await? == "no"
+        && unit_property(name, "UnitFileState").await? == "enabled";
+    if !is_known {
+        run_systemctl(&["enable", "--quiet", "--no-reload", name]).await?;
+        reload_systemd().await?;
+    }
+    if !is_up {
+        // Without its mount program, the kernel's error would name no cause.
+        let file_system = unit.text.lines().find_map(|line| line.strip_prefix("Type="));
+        require_installed(&format!("mount.{}", file_system.unwrap_or_default()))?;
+        let begun = SystemTime::now();
+        if run_systemctl(&["start", name]).await.is_err() {
+            return Err(with_remedy(mount_failure_message("mounted", name, begun).await));
+        }
+        info!("mounted storage/{id} at {path}");
+    }
+    Ok(active_mount)
+}
+
+/// A mount unit that peerage manages.
+#[derive(Debug)]
+pub(crate) struct ManagedMount {
+    id: String,
+    pub(crate) path: String,
+    unit: String,
+}
+
+impl ManagedMount {
+    /// Lists all managed mount units, except those of the storages in `retained`.
+    pub(crate) async fn list_except(
+        mut retained: BTreeMap<String, Option<String>>,
+    ) -> Result<Vec<Self>, String> {
+        for at in retained.values_mut() {
+            // A storage whose path cannot be resolved stays wherever it is mounted.
+            *at = match at.as_deref() {
+                Some(path) => real_path(path).await.ok(),
+                None => None,
+            };
+        }
+        let read = move |unit: String| {
+            let text = fs::read_to_string(Path::new(UNIT_DIR).join(&unit)).ok()?;
+            let (id, path) = MountUnit::storage_of(&text)?;
+            let is_here =
+                |at: &Option<String>| at.as_ref().is_none_or(|at| Path::new(at) == Path::new(path));
+            (!retained.get(id).is_some_and(is_here)).then(|| Self {
+                id: id.into(),
+                path: path.into(),
+                unit,
+            })
+        };
+        run_blocking(UNIT_DIR, move |units| {
+            let entries = match fs::read_dir(units) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+                entries => entries?,
+            };
+            let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+            Ok(names.filter(|name| name.ends_with(".mount")).filter_map(read).collect())
+        })
+        .await
+    }
+
+    /// Unmounts the storage unless it is in use, then removes its unit, credentials and empty mount
+    /// point. The caller must then [reload systemd](reload_systemd).
+    pub(crate) async fn unmount_and_clean_up(&self) -> Result<(), String> {
+        let Self { id, path, unit } = self;
+        let begun = SystemTime::now();
+        run_systemctl(&["disable", "--quiet", "--no-reload", unit]).await?;
+        // Ignore requirements, or systemd would stop the services that depend on the mount at every
+        // unmount attempt.
+        let stopped = run_systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
+        if is_mounted(path).map_err(|error| error.to_string())? {
+            return Err(format!(
+                "storage/{id}: {}",
+                mount_failure_message("unmounted", unit, begun).await
+            ));
+        }
+        stopped?;
+        // A directory that is missing or not empty is left alone.
+        let keep = state_file_path(path, KEEP);
+        let _ = run_blocking(path, move |path| {
+            set_immutable(&open_mount_point(path, false)?, false);
+            if keep.exists() { Ok(()) } else { fs::remove_dir(path) }
+        })
+        .await;
+        for file in [
+            state_file_path(path, "credentials"),
+            state_file_path(path, "mounted"),
+            state_file_path(path, KEEP),
+            Path::new(UNIT_DIR).join(unit),
+        ] {
+            run_blocking(file, remove_if_exists).await?;
+        }
+        // Ignore the error: `reset-failed` fails unless the unit is in the failed state.
+        let _ = run_systemctl(&["reset-failed", unit]).await;
+        info!("unmounted storage/{id} at {path}");
+        Ok(())
+    }
+}
+
+/// Makes systemd read the unit files again. Concurrent callers share one reload, because it can take
+/// seconds.
+pub(crate) async fn reload_systemd() -> Result<(), String> {
+    static LAST_BEGUN: Mutex<Option<Instant>> = Mutex::const_new(None);
+    let asked = Instant::now();
+    let mut last_begun = LAST_BEGUN.lock().await;
+    if last_begun.is_none_or(|begun| begun <= asked) {
+        sleep(RELOAD_DELAY).await;
+        let begun = Instant::now();
+        run_systemctl(&["daemon-reload"]).await?;
+        *last_begun = Some(begun);
+    }
+    Ok(())
+}
+
+/// Prepares a mount point so that no program can write into it while nothing is mounted.
+fn protect_mount_point(path: &Path, create_missing: bool) -> io::Result<()> {
+    let folder = open_mount_point(path, create_missing)?;
+    // Check for a third entry, since even an empty directory contains `.` and `..`.
+    if Dir::read_from(&folder)?.nth(2).is_some() {
+        return Err(io::Error::other(
+            "the mount point is not empty, and mounting would hide its files",
+        ));
+    }
+    if !ioctl_getflags(&folder).is_ok_and(|flags| flags.contains(IFlags::IMMUTABLE)) {
+        fchmod(&folder, Mode::from_raw_mode(0o555))?;
+        set_immutable(&folder, true);
+    }
+    Ok(())
+}
+
+/// Opens the underlying mount point on the host, never the mounted storage.
+fn open_mount_point(path: &Path, create_missing: bool) -> io::Result<OwnedFd> {
+    let place = resolve_storage_dir(path, create_missing)?;
+    match is_mounted(&path.to_string_lossy())? {
+        true => Err(io::Error::other("the storage has only just been mounted")),
+        false => nofollow::reopen_readable(place),
+    }
+}
+
+/// Sets or clears the immutable flag, which also applies to root. If the file system lacks it, only
+/// the mode keeps other users out.
+fn set_immutable(folder: &OwnedFd, is_on: bool) {
+    if let Ok(mut flags) = ioctl_getflags(folder) {
+        flags.set(IFlags::IMMUTABLE, is_on);
+        let _ = ioctl_setflags(folder, flags);
+    }
+}
+
+/// Returns the path of a state file for the mount at `folder`. It is keyed by directory because a
+/// storage that was recreated elsewhere briefly has two mounts.
+pub(crate) fn state_file_path(folder: &str, extension: &str) -> PathBuf {
+    Path::new(STATE_DIR).join(format!("{}.{extension}", folder.trim_matches('/').replace('/', "+")))
+}
+
+/// Writes `text` to a file, or removes the file if it is `None`. Returns whether anything changed.
+pub(crate) async fn write_or_remove(
+    file: PathBuf,
+    text: Option<String>,
+    mode: u32,
+) -> Result<bool, String> {
+    run_blocking(file, move |path| match text {
+        Some(text) => install_if_changed(FileDraft::new(
+            Path::new("/"),
+            NewFile { path: path.into(), text, mode, ..NewFile::default() },
+        )?),
+        None => remove_if_exists(path),
+    })
+    .await
+}
+
+async fn run_blocking<T: Send + 'static>(
+    path: impl Into<PathBuf>,
+    step: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let path = path.into();
+    let done =
+        spawn_blocking(move || step(&path).map_err(|error| format!("{}: {error}", path.display())));
+    done.await.map_err(|error| error.to_string())?
+}
+
+/// Builds the error message for a failed mount or unmount, with the journal output of `mount` or
+/// `umount` after `since`.
+async fn mount_failure_message(desired_state: &str, unit: &str, since: SystemTime) -> String {
+    let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+    let since = format!("--since=@{since:.3}");
+    let of_unit = format!("_SYSTEMD_UNIT={unit}");
+    let _ = system("journalctl", &["--sync"]).await;
+    let output = system("journalctl", &["--quiet", "--output=cat", &since, &of_unit]).await;
+    let has_timed_out = unit_property(unit, "Result").await.is_ok_and(|result| result == "timeout");
+    match without_systemctl_output(&output.unwrap_or_default()).as_str() {
+        "" if has_timed_out => {
+            format!(
+                "it cannot be {desired_state}: the server did not answer within {MOUNT_SECONDS} s"
+            )
+        }
+        "" => format!("it cannot be {desired_state}: `systemctl status '{unit}'` shows why"),
+        output => format!("it cannot be {desired_state}: {output}"),
+    }
+}
+
+async fn unit_property(unit: &str, name: &str) -> Result<String, String> {
+    run_systemctl(&["show", "--value", "--property", name, unit]).await
+}
+
+pub(crate) async fn run_systemctl(args: &[&str]) -> Result<String, String> {
+    system("systemctl", args).await
+}
+
+async fn system(program: &str, args: &[&str]) -> Result<String, String> {
+    let args = [program].into_iter().chain(args.iter().copied()).map(str::to_owned);
+    let command = Command { run: args.collect(), timeout: Some(2 * MOUNT_SECONDS) };
+    run_command(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() })
+        .await
+        .map_err(|error| error.to_string())
+}

@@ -1,0 +1,154 @@
+//! Probes a storage in a separate process, which can be killed if the server does not respond.
+
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use peerage_monitor_proto::resources::mounts::is_read_only_after_errors;
+use peerage_storage::Usage;
+use rustix::fs::{Access, AtFlags, accessat, fstatfs};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+use crate::exec::{Command, RunOptions, run_command};
+use crate::files::nofollow::{open_descendant_dir, open_dir_path, resolve_configured_path};
+
+/// The first argument that selects the probe subprocess.
+pub const PROBE: &str = "@probe";
+
+/// Timeout for a probe, in seconds.
+const PROBE_TIMEOUT_SECONDS: u64 = 10;
+
+/// The type of a Btrfs file system (statfs(2)).
+const BTRFS_SUPER_MAGIC: u32 = 0x9123_683e;
+
+const ROOT_SQUASH_REMEDY: &str = "; the export probably maps root to nobody (root_squash): export it \
+    with no_root_squash, create the directory on the server, or set create-subdirs=false";
+
+/// The input of the probe subprocess.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StorageProbe {
+    /// The storage's directory.
+    pub(crate) path: String,
+    /// Whether to create the storage's directory if it is missing.
+    pub(crate) creates: bool,
+    /// A path that must be a mount point.
+    pub(crate) mount_point: Option<String>,
+    /// Subdirectories to create in the storage.
+    pub(crate) folders: Vec<String>,
+    /// The storage's type.
+    pub(crate) type_name: String,
+}
+
+/// The output of the probe subprocess.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ProbeReport {
+    pub(crate) usage: Usage,
+    /// Whether its file system is read-only.
+    pub(crate) is_read_only: bool,
+    /// Whether its server lets root write to none of its subdirectories.
+    pub(crate) is_write_denied: bool,
+}
+
+/// Returns whether a probe has failed because the server no longer knows the mounted directory.
+pub(crate) fn is_stale_handle(error: &str) -> bool {
+    error.contains(&io::Error::from(Errno::STALE).to_string())
+}
+
+/// Creates a storage's directories, and checks that it responds.
+pub(crate) async fn probe_storage(probe: &StorageProbe) -> Result<ProbeReport, String> {
+    let input = serde_json::to_string(probe).map_err(|error| error.to_string())?;
+    let command = Command {
+        run: vec!["/proc/self/exe".into(), PROBE.into()],
+        timeout: Some(PROBE_TIMEOUT_SECONDS),
+    };
+    let with = RunOptions { input: &input, is_quiet: true, ..RunOptions::default() };
+    match run_command("that probes it", &command, with).await {
+        Ok(output) => {
+            serde_json::from_str(&output).map_err(|_| format!("{}: {output}", probe.path))
+        }
+        Err(why) => {
+            Err(format!("{} does not answer: {why}; check its server or its disk", probe.path))
+        }
+    }
+}
+
+/// Runs the probe described on standard input. Prints its report as JSON, or an error message.
+pub fn probe_main() {
+    let probe = serde_json::from_reader(io::stdin().lock()).map_err(io::Error::from);
+    match probe.and_then(check_storage) {
+        Ok(report) => println!("{}", serde_json::json!(report)),
+        Err(error) => println!("{error}"),
+    }
+}
+
+fn check_storage(
+    StorageProbe { path, creates: create_missing, mount_point, folders, type_name }: StorageProbe,
+) -> io::Result<ProbeReport> {
+    // The mount table has no symlinks. The last component is a storage's own, and is not followed.
+    let resolve = |at: String| Some(resolve_parent(Path::new(&at)).ok()?.to_str()?.to_owned());
+    let mount_point = mount_point.map(|at| resolve(at.clone()).unwrap_or(at));
+    let must_be_mounted = || match &mount_point {
+        Some(at) if !is_mounted(at)? => Err(io::Error::other(format!(
+            "nothing is mounted at {at}, so nothing is written to that directory"
+        ))),
+        _ => Ok(()),
+    };
+    must_be_mounted()?;
+    let storage = resolve_storage_dir(Path::new(&path), create_missing)?;
+    // Check again now that the directory is open. The open descriptor keeps the storage from being
+    // unmounted after this check.
+    must_be_mounted()?;
+    // `fstatfs` always reaches the server; it is not served from a cache.
+    let statistics = fstatfs(&storage)?;
+    // The field is signed on some architectures.
+    if type_name == "btrfs" && statistics.f_type as u32 != BTRFS_SUPER_MAGIC {
+        return Err(io::Error::other("it is not on Btrfs: mount one there, or use the type dir"));
+    }
+    let write_error = |dir: &OwnedFd| accessat(dir, ".", Access::WRITE_OK, AtFlags::empty()).err();
+    let is_read_only = write_error(&storage) == Some(Errno::ROFS)
+        || is_read_only_after_errors(&read_mount_table()?, &path);
+    let mut is_write_denied = !folders.is_empty();
+    for folder in folders {
+        let made = open_descendant_dir(storage.try_clone()?, Path::new(&folder), true);
+        let made = made.map_err(|error| {
+            let remedy = match (type_name.as_str(), error.kind()) {
+                ("nfs", io::ErrorKind::PermissionDenied) => ROOT_SQUASH_REMEDY,
+                (_, io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => {
+                    "; allow writing there, or set create-subdirs=false"
+                }
+                _ => "",
+            };
+            io::Error::other(format!("its directory {folder} cannot be created: {error}{remedy}"))
+        })?;
+        is_write_denied &= matches!(write_error(&made), Some(Errno::ACCESS | Errno::ROFS));
+    }
+    let bytes = |blocks: u64| blocks.saturating_mul(statistics.f_frsize as u64);
+    let used = bytes(statistics.f_blocks.saturating_sub(statistics.f_bfree));
+    // As in df(1), space that cannot be written does not count: reserved blocks, and on Btrfs what
+    // is allocated to metadata.
+    let usage = Usage::new(used.saturating_add(bytes(statistics.f_bavail)), used);
+    Ok(ProbeReport { usage, is_read_only, is_write_denied })
+}
+
+pub(crate) fn read_mount_table() -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
+}
+
+/// Resolves root's symlinks in the directories above `path`. May block.
+pub(crate) fn resolve_parent(path: &Path) -> io::Result<PathBuf> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok(resolve_configured_path(parent)?.join(name))
+}
+
+/// Returns whether `path` is a mount point. Reads only the mount table, so it cannot hang on a file
+/// system.
+pub(crate) fn is_mounted(path: &str) -> io::Result<bool> {
+    Ok(read_mount_table()?.lines().any(|line| line.split(' ').nth(4) == Some(path)))
+}
+
+/// Returns an `O_PATH` descriptor for a storage's directory. The allowlisted parent must exist.
+pub(crate) fn resolve_storage_dir(path: &Path, create_missing: bool) -> io::Result<OwnedFd> {
+    let (listed, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    open_descendant_dir(open_dir_path(listed)?, Path::new(name), create_missing)
+}

@@ -1,0 +1,139 @@
+//! Tracks members that reject this node's membership with valid evidence.
+//!
+//! This node may have been admitted by a node that had already been removed without knowing it.
+//! Members that learned of the removal first do not accept the admission, and only the operator can
+//! fix that. Usually, though, the admission is still propagating, so a rejection is reported only
+//! once it has persisted, and the rejecting node is redialled until it accepts. This node never
+//! gives up its data or membership by itself.
+
+mod messages;
+mod table;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::wire::RefusalCode;
+use peerage_mesh::{DialError, Mesh};
+use peerage_monitor_proto::node_meta::OBJECTORS_MAX;
+use peerage_types::backoff::Backoff;
+use peerage_types::id::NodeId;
+use peerage_types::notice::{NoticeText, NoticeTopic};
+use tokio::time::sleep;
+
+pub use self::messages::RejectionReport;
+use self::messages::describe_rejection;
+pub use self::table::MembershipRejectionReason;
+use self::table::RejectionTable;
+use crate::membership::members::Members;
+use crate::membership::node_meta::NodeMetaHandle;
+use crate::membership::tasks::Tasks;
+use crate::notices::Notices;
+
+/// Backoff for redialling a rejecting node.
+const REDIAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(60));
+
+/// Rejections of this node's membership. Redials the rejecting nodes, and reports persistent
+/// rejections to the operator and the other members.
+#[derive(Clone)]
+pub struct MembershipRejections {
+    table: Arc<RejectionTable>,
+    members: Members,
+    mesh: Mesh,
+    notices: Notices,
+    node_meta: NodeMetaHandle,
+    tasks: Tasks,
+}
+
+impl MembershipRejections {
+    pub(crate) fn new(
+        members: Members,
+        mesh: Mesh,
+        notices: Notices,
+        node_meta: NodeMetaHandle,
+        tasks: Tasks,
+    ) -> Self {
+        Self { table: Arc::default(), members, mesh, notices, node_meta, tasks }
+    }
+
+    /// Records that a dialled node does not consider this node a member.
+    pub(crate) fn record_rejection(&self, by: NodeId, reason: MembershipRejectionReason) {
+        if self.table.record_rejection(by, reason) {
+            self.tasks.spawn(self.clone().redial_until_accepted(by));
+        }
+    }
+
+    /// Returns whether a rejection from node `by` is recorded.
+    pub(crate) fn contains(&self, by: &NodeId) -> bool {
+        self.table.contains(by)
+    }
+
+    /// Returns a report for each rejection that has lasted long enough to be shown to the operator.
+    pub fn persistent_rejections(&self) -> Vec<RejectionReport> {
+        let roster = self.members.roster();
+        let standing = self.table.reported_rejections();
+        standing.iter().map(|(reason, by)| describe_rejection(&roster, *reason, by)).collect()
+    }
+
+    /// Returns why `node` rejects this node's membership, if it does.
+    pub fn rejection_reason(&self, node: &NodeId) -> Option<&'static str> {
+        self.table.reported_reason(node).map(|reason| match reason {
+            MembershipRejectionReason::AdmittedBy(_) => {
+                "it does not accept this node as a member (see `peerage status`)"
+            }
+            MembershipRejectionReason::PutOutBoth { .. } => {
+                "it is running, but considers this node removed (see `peerage status`)"
+            }
+        })
+    }
+
+    /// Redials a rejecting node until it accepts this node or its rejection is no longer relevant.
+    async fn redial_until_accepted(self, by: NodeId) {
+        for attempt in 0.. {
+            sleep(REDIAL_BACKOFF.wait(attempt)).await;
+            let is_member = self.members.roster().is_current(&by);
+            let reason = self.table.reason(&by);
+            let matters =
+                is_member == matches!(reason, Some(MembershipRejectionReason::AdmittedBy(_)));
+            // Keep retrying if the node is unreachable. If it rejects this node again, the
+            // handshake code records that.
+            let is_over = !matters
+                || self.mesh.is_connected(by)
+                || match self.mesh.connect(by).await {
+                    // The dial succeeded, or the rejecting host has a new identity.
+                    Ok(()) | Err(DialError::WrongKey { is_self: false, .. }) => true,
+                    Err(DialError::Refused(refusal)) => has_left_cluster(refusal.code),
+                    Err(_) => false,
+                };
+            if is_over {
+                self.table.remove(&by);
+                return self.publish_rejections();
+            }
+            if self.table.mark_reported_if_persistent(&by).is_some() {
+                self.publish_rejections();
+            }
+        }
+    }
+
+    /// Updates the notice about rejections. Also lists the nodes that consider this one removed in
+    /// its metadata, so that the other members on this side dial them too.
+    fn publish_rejections(&self) {
+        let contested = self.persistent_rejections();
+        // The grade is the number of distinct reasons, so each reason is announced once, however
+        // many nodes report it later.
+        let grade = u8::try_from(contested.len()).unwrap_or(u8::MAX);
+        let all = |each: fn(&RejectionReport) -> &str| {
+            contested.iter().map(each).collect::<Vec<_>>().join("; ")
+        };
+        let state = NoticeText::new(all(|c| &c.message), all(|c| &c.hint)).grade(grade);
+        self.notices.set(NoticeTopic::Contested, (grade > 0).then_some(state));
+        let mut objectors = self.table.mutually_removed_nodes();
+        objectors.truncate(OBJECTORS_MAX);
+        self.node_meta.update(|own| own.objectors = objectors);
+    }
+}
+
+/// Whether this refusal code means that the node has left the cluster: it is standalone or in
+/// another one.
+pub(crate) fn has_left_cluster(code: RefusalCode) -> bool {
+    matches!(code, RefusalCode::Standalone | RefusalCode::WrongDataCenter)
+}

@@ -1,0 +1,356 @@
+//! The audit log of one node, based on the changes that it signed. Lists and reverts those changes.
+
+mod rollback;
+
+use peerage_access_proto::{Access, Caller, Privilege, REALM_RECORDS, Resource, Subject, approval};
+use peerage_api::settings::audit::{
+    AuditEntry, AuditEntryKind, ListAuditEntries, NodeRevertOutcome, RevertNodeChanges,
+};
+use peerage_api::wait::Wait;
+use peerage_api::{ApiResult, Named};
+use peerage_cluster::roster::{
+    InviteRecord, Roster, invite_path, is_admission, unadmitted_signers,
+};
+use peerage_crdt::{AuditScope, Edit, Path, Replica, SignedChange, UndoPlan};
+use peerage_host::clock::rfc3339;
+use peerage_node::replica::{Edits, Views};
+use peerage_types::id::{InviteId, NodeId};
+
+use super::agent::run_to_completion;
+use super::cluster::invites;
+use super::failure::{
+    bad_name_error, require_membership, resolve_error_to_api, write_error_to_api,
+};
+use super::redaction::RevertReport;
+use super::settings::written_change_to_api;
+use super::writes::commit::{commit_until_unchanged, local_only_wait_outcome};
+use super::writes::secrets;
+use super::writes::write_options::WriteOptions;
+use super::{Agent, Lazy, List, Serve, VisibilityFilter, authorize};
+
+/// Maximum number of invitations revoked per commit.
+const INVITES_MAX: usize = 1024;
+
+pub(super) fn parse_path_filter(path: Option<&String>) -> ApiResult<Option<Path>> {
+    let path = path.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
+    path.map_err(|e| bad_name_error(&e))
+}
+
+impl Serve<ListAuditEntries> for Agent {
+    async fn serve(&self, _: &Caller, request: ListAuditEntries) -> ApiResult<List<AuditEntry>> {
+        let membership = require_membership(&self.node)?;
+        let views = membership.replica.views().borrow().clone();
+        let id = views.roster.resolve(&request.node).map_err(|e| resolve_error_to_api(&e))?.id;
+        let below = parse_path_filter(request.path.as_ref())?;
+        let now_ms = self.now_ms();
+        let since_ms = request.since.ms(now_ms);
+        let look = membership.replica.read(move |replica| {
+            let scope = AuditScope::of(replica, id, since_ms, now_ms)
+                .with_signers(unadmitted_signers(replica));
+            let is_meant = |change: &&SignedChange| {
+                below.as_ref().is_none_or(|below| change.path.is_at_or_below(below))
+            };
+            let is_in_force = |change: &SignedChange| {
+                replica.document(&change.path).is_some_and(|document| document.is_in_force(change))
+            };
+            let changes = scope.changes(replica).filter(is_meant);
+            let look = changes.map(|change| (change.clone(), is_in_force(change)));
+            look.collect::<Vec<(SignedChange, bool)>>()
+        });
+        let mut look = look.await.map_err(write_error_to_api)?;
+        look.sort_by_key(|(change, _)| std::cmp::Reverse((change.at, change.dot)));
+        let held_bytes = size_of_val(&*look);
+        let entry = move |(change, is_in_effect): (SignedChange, bool)| {
+            let is_setting = !change.path.is_reserved();
+            let summary =
+                if is_setting { None } else { Some(summarize_change(&change, &views, now_ms)?) };
+            let roster = views.roster.clone();
+            Some(Lazy::new(change.size_bytes(), move || {
+                audit_entry(id, &change, is_in_effect, summary, &roster)
+            }))
+        };
+        Ok(List::new(held_bytes, look.into_iter().filter_map(entry)))
+    }
+}
+
+/// A description of a change to a reserved record (membership or access control).
+struct ChangeSummary {
+    kind: AuditEntryKind,
+    message: String,
+    command: Option<String>,
+}
+
+fn audit_entry(
+    node: NodeId,
+    change: &SignedChange,
+    is_in_effect: bool,
+    summary: Option<ChangeSummary>,
+    roster: &Roster,
+) -> AuditEntry {
+    let entry = AuditEntry {
+        at: rfc3339(change.at.wall_ms()),
+        actor: match change.dot.writer.node {
+            signer if signer == node => change.actor.who.clone(),
+            signer => format!("made-up key {}", signer.short()),
+        },
+        stamp: change.stamp().to_string(),
+        current: is_in_effect,
+        ..AuditEntry::default()
+    };
+    match summary {
+        Some(ChangeSummary { kind, message, command }) => {
+            AuditEntry { kind, message, command, ..entry }
+        }
+        None => AuditEntry {
+            kind: AuditEntryKind::Settings,
+            path: change.path.to_string(),
+            change: written_change_to_api(change, roster),
+            ..entry
+        },
+    }
+}
+
+/// Describes a change to a reserved record. Returns `None` for routine changes, such as a new node
+/// address.
+fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option<ChangeSummary> {
+    let Views { roster, access, .. } = views;
+    let by = change.dot.writer.node;
+    let sets = |name: &str| change.set.contains_key(name);
+    let of_members =
+        |message, command| Some(ChangeSummary { kind: AuditEntryKind::Members, message, command });
+    if let Some(id) = parse_record_id::<NodeId>(change, "@member/") {
+        let name = roster.name_of(&id);
+        let is_there = id != by && roster.is_current(&id);
+        return if sets("removed") {
+            of_members(format!("removed {name}: it must join again to return"), None)
+        } else if is_admission(change) && id != by {
+            let removing = is_there.then(|| format!("peerage node remove {name}"));
+            of_members(format!("admitted {name}"), removing)
+        } else if sets("accepted") {
+            of_members(format!("accepted {name}"), None)
+        } else if sets("name") && id != by {
+            let renaming = is_there.then(|| format!("peerage node rename {name} NEW"));
+            of_members(format!("gave {name} its name"), renaming)
+        } else {
+            None
+        };
+    }
+    if let Some(id) = parse_record_id::<InviteId>(change, "@invite/") {
+        let short = id.short();
+        return if sets("revoked") {
+            of_members(format!("revoked the invitation {short}"), None)
+        } else if roster.invite(&id).and_then(InviteRecord::issuer) != Some(by) {
+            // Another node issued this invitation. The audited node only stored a copy when it
+            // admitted a member with it, so omit the entry.
+            None
+        } else {
+            let revoking = invites::is_invite_open(roster, &id, now_ms);
+            let revoking = revoking.then(|| format!("peerage invite remove {short}"));
+            of_members(format!("created the invitation {short}"), revoking)
+        };
+    }
+    match access.describe_change(change, roster) {
+        Some(message) => Some(ChangeSummary {
+            kind: AuditEntryKind::Access,
+            message,
+            command: undo_command(change, access),
+        }),
+        None if sets("name") && !Access::is_access_path(&change.path) => {
+            of_members("named the cluster".to_owned(), None)
+        }
+        None => None,
+    }
+}
+
+/// Parses the ID from a change's path, if the path starts with `kind`.
+fn parse_record_id<I: std::str::FromStr>(change: &SignedChange, kind: &str) -> Option<I> {
+    change.path.as_str().strip_prefix(kind)?.parse().ok()
+}
+
+/// Returns the CLI command that undoes an access-control change.
+fn undo_command(change: &SignedChange, access: &Access) -> Option<String> {
+    let is_new = ["added", "grant", "token"].iter().any(|name| change.set.contains_key(*name));
+    if let Some(name) = change.path.as_str().strip_prefix(REALM_RECORDS) {
+        return Some(format!("peerage realm set {} --disable", access.realms().named(name)?.name));
+    }
+    match Subject::at(&change.path)? {
+        Subject::User(id) => {
+            let name = &access.account(&id)?.name.shown;
+            let resets = change.set.contains_key("password");
+            match (is_new, resets) {
+                (true, _) => Some(format!("peerage user remove {name}")),
+                (false, true) => Some(format!("peerage user passwd {name}")),
+                (false, false) => None,
+            }
+        }
+        Subject::Group(id) => {
+            let group = access.groups().find(|group| group.id == id && is_new)?;
+            Some(format!("peerage group remove {}", group.name.shown))
+        }
+        Subject::Role(id) => {
+            let role = access.custom_roles().find(|role| role.id == id && is_new)?;
+            Some(format!("peerage role remove {}", role.name.shown))
+        }
+        Subject::Grant(id) => {
+            access.grant_named(&id.to_string())?;
+            Some(format!("peerage grant remove {}", id.short()))
+        }
+        Subject::Token(id) => {
+            Some(format!("peerage token remove {}", access.token(&id)?.name.shown))
+        }
+        Subject::Ended => None,
+    }
+}
+
+impl Serve<RevertNodeChanges> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: RevertNodeChanges,
+    ) -> ApiResult<NodeRevertOutcome> {
+        let agent = self.clone();
+        let caller = caller.clone();
+        run_to_completion(async move { revert_node_changes(&agent, &caller, request).await }).await
+    }
+}
+
+async fn revert_node_changes(
+    agent: &Agent,
+    caller: &Caller,
+    request: RevertNodeChanges,
+) -> ApiResult<NodeRevertOutcome> {
+    let RevertNodeChanges { node, since, path, dry_run, wait, timeout } = request;
+    let membership = require_membership(&agent.node)?;
+    let roster = membership.roster();
+    let member = roster.resolve(&node).map_err(|e| resolve_error_to_api(&e))?;
+    let id = member.id;
+    let name = member.name.clone();
+    let visibility = agent.visibility_filter(caller);
+    let now_ms = agent.now_ms();
+    let since_ms = since.ms(now_ms);
+    let below = parse_path_filter(path.as_ref())?;
+    let back = NodeRevert { id, since_ms, now_ms, below };
+    let look = back.clone();
+    let viewer = visibility.clone();
+    let look = membership.replica.read(move |replica| look.preview(replica, &viewer)).await;
+    let (RevertReport { documents, lost }, invites, members) =
+        look.map_err(write_error_to_api)??;
+    let mut outcome = NodeRevertOutcome {
+        node: Named { name, id: id.to_string() },
+        documents,
+        lost,
+        invites: invites.iter().map(InviteId::short).collect(),
+        members: members.iter().map(|id| roster.name_of(id)).collect(),
+        commits: 0,
+        dry_run,
+        wait: local_only_wait_outcome(&roster, wait),
+    };
+    if dry_run {
+        return Ok(outcome);
+    }
+    // A revoked invitation must outlast this node.
+    let needs_second_node = !invites.is_empty() && roster.current().count() > 1;
+    let wait = if needs_second_node && wait == Wait::Local { Wait::Nodes(2) } else { wait };
+    let decide = || {
+        let back = back.clone();
+        move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+            back.next_commit_edits(replica, visibility)
+        }
+    };
+    (outcome.commits, outcome.wait) =
+        commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?;
+    Ok(outcome)
+}
+
+/// Selects the changes of one node to revert.
+#[derive(Clone)]
+struct NodeRevert {
+    id: NodeId,
+    since_ms: u64,
+    now_ms: u64,
+    below: Option<Path>,
+}
+
+type RevertPreview = (RevertReport, Vec<InviteId>, Vec<NodeId>);
+
+impl NodeRevert {
+    fn audit_scope(&self, replica: &Replica) -> AuditScope {
+        AuditScope::of(replica, self.id, self.since_ms, self.now_ms)
+            .with_signers(unadmitted_signers(replica))
+    }
+
+    /// Previews the revert: what would change, what cannot be restored, and the node's open
+    /// invitations and admitted members.
+    fn preview(
+        &self,
+        replica: &Replica,
+        visibility: &VisibilityFilter,
+    ) -> ApiResult<RevertPreview> {
+        let scope = self.audit_scope(replica);
+        let mut report = RevertReport::default();
+        let mut edits = Edits::new();
+        for (path, UndoPlan { set, unset, lost }) in scope.undo_plans(replica, self.below.as_ref())
+        {
+            visibility.authorize_indirect_write(path)?;
+            report.add_document(path, set.keys(), unset.iter(), lost.iter(), visibility);
+            edits.push((path.clone(), Edit { set, unset, ..Edit::default() }));
+        }
+        secrets::check_revert_of_secrets(replica, edits, WriteOptions::for_revert(visibility))?;
+        let roster = &visibility.policy.roster;
+        let admitted = scope.changes(replica).filter(|change| is_admission(change));
+        let admitted = admitted.filter_map(|change| parse_record_id::<NodeId>(change, "@member/"));
+        let mut members: Vec<_> =
+            admitted.filter(|id| *id != self.id && roster.is_current(id)).collect();
+        members.sort_unstable();
+        members.dedup();
+        Ok((report, self.open_invites(&scope, replica, visibility), members))
+    }
+
+    /// Returns the invitations that the node issued and that are still valid.
+    fn open_invites(
+        &self,
+        scope: &AuditScope,
+        replica: &Replica,
+        visibility: &VisibilityFilter,
+    ) -> Vec<InviteId> {
+        let roster = &visibility.policy.roster;
+        if self.below.is_some()
+            || authorize(
+                &visibility.policy,
+                &visibility.caller,
+                Privilege::MemberInvite.on(Resource::Root),
+            )
+            .is_err()
+        {
+            return Vec::new();
+        }
+        let issued = scope.changes(replica).filter(|change| change.set.contains_key("terms"));
+        let issued = issued.filter_map(|change| parse_record_id::<InviteId>(change, "@invite/"));
+        let is_its = |id: &InviteId| {
+            let issuer = roster.invite(id).and_then(InviteRecord::issuer);
+            issuer == Some(self.id) && invites::is_invite_open(roster, id, self.now_ms)
+        };
+        issued.filter(is_its).take(INVITES_MAX).collect()
+    }
+
+    /// Returns the next batch of edits of the revert, as many as fit in one commit.
+    fn next_commit_edits(
+        &self,
+        replica: &Replica,
+        visibility: &VisibilityFilter,
+    ) -> ApiResult<Edits> {
+        let scope = self.audit_scope(replica);
+        let revoking = |id| (invite_path(&id), Roster::revoke_edit());
+        let invites = self.open_invites(&scope, replica, visibility);
+        let mut edits: Edits = invites.into_iter().map(revoking).collect();
+        let mut settings = scope.undo_edits(replica, self.below.as_ref(), edits.len());
+        approval::truncate_to_fit_commit(&mut settings, edits.len());
+        settings.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
+        edits.extend(secrets::encrypt_secrets(
+            replica,
+            settings,
+            WriteOptions::for_revert(visibility),
+        )?);
+        Ok(edits)
+    }
+}

@@ -1,0 +1,330 @@
+//! Handlers that create, list, revoke and inspect invitations.
+
+use std::net::IpAddr;
+
+use peerage_access_proto::Caller;
+use peerage_api::cluster::invites as api;
+use peerage_api::cluster::invites::{
+    CreateInvite, CreatedInvite, Inspect, Inspection, Invite, ListInvites, RevokeInvite,
+};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Named, Span};
+use peerage_cluster::invitation::{Invitation, JoinInformation, SEEDS_MAX, Secret, Seed, Terms};
+use peerage_cluster::roster::{InviteRecord, Roster, invite_path};
+use peerage_crdt::Replica;
+use peerage_host::clock::rfc3339;
+use peerage_host::links::{Origin, OwnLinks, default_route_addresses};
+use peerage_node::membership::Members;
+use peerage_node::node::Node;
+use peerage_node::replica::Views;
+use peerage_types::address::Address;
+use peerage_types::id::InviteId;
+use peerage_types::links::{best_of, move_to_front};
+use peerage_types::time::HumanDuration;
+
+use crate::api::failure::{require_membership, transaction_error_to_api, write_error_to_api};
+use crate::api::{Agent, List, Serve, members};
+
+/// Default lifetime of an invitation, in seconds.
+const TTL_DEFAULT_S: u64 = 24 * 3600;
+
+/// Maximum number of addresses per seed node in an invitation. The limit keeps the invitation
+/// string short enough to paste or read aloud.
+const SEED_ADDRESSES_MAX: usize = 4;
+
+/// State of an invitation that is still valid.
+const OPEN: &str = "open";
+
+/// Maximum length of the node name pattern, in bytes.
+const PATTERN_BYTES_MAX: usize = 128;
+
+impl Serve<CreateInvite> for Agent {
+    async fn serve(&self, caller: &Caller, request: CreateInvite) -> ApiResult<CreatedInvite> {
+        create_invite(&self.node, &self.links.own(), caller, request).await
+    }
+}
+
+async fn create_invite(
+    node: &Node,
+    links: &OwnLinks,
+    caller: &Caller,
+    request: CreateInvite,
+) -> ApiResult<CreatedInvite> {
+    let membership = require_membership(node)?;
+    let CreateInvite { ttl, uses, node_name, strict, no_secret } = request;
+    let bad = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
+    if node_name.as_ref().is_some_and(|p| p.is_empty() || p.len() > PATTERN_BYTES_MAX) {
+        return Err(bad("the node name pattern must have 1 to 128 characters, such as pve-*")
+            .at("node_name"));
+    }
+    let ttl = ttl.unwrap_or(Span::seconds(TTL_DEFAULT_S)).duration();
+    if ttl.is_zero() {
+        return Err(bad("an invitation must be valid for more than zero seconds").at("ttl"));
+    }
+    let roster = membership.roster();
+    if let Some(why) = members::local_unaccepted_reason(&membership.me, &roster) {
+        let message = format!("this node may not admit other nodes yet: {why}");
+        return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
+            "create the Join Information on another member, or accept this node there with \
+                 `peerage node accept {}`",
+            node.name()
+        )));
+    }
+    let now_ms = node.now().wall_ms;
+    let secret = Secret::new(rand::random());
+    let seeds = select_seed_nodes(node, links, &membership.members, &roster, strict);
+    let warnings = seed_reachability_warnings(links, &seeds);
+    let terms = Terms {
+        datacenter: membership.datacenter,
+        datacenter_name: roster.datacenter_name.clone(),
+        issuer: membership.me,
+        issuer_name: node.name(),
+        invite: secret.key().invite_id(),
+        seeds,
+        issued_ms: now_ms,
+        expires_ms: now_ms + ttl.as_millis() as u64,
+        uses: uses.at_most(),
+        node_name,
+        strict,
+    };
+    let terms = trim_seeds_to_fit(terms);
+    let Terms { invite, expires_ms, .. } = terms;
+    let invitation = Invitation::issue(terms, node.key());
+    let actor = caller.actor();
+    let edit = Roster::invite_edit(&invitation);
+    let written = membership.replica.write(invite_path(&invite), edit, actor, false).await;
+    written.map_err(write_error_to_api)?;
+    let password = no_secret.then(|| secret.password());
+    let secret = (!no_secret).then_some(secret);
+    let token = JoinInformation { invitation, secret }.to_string();
+    Ok(CreatedInvite {
+        id: invite.to_string(),
+        expires: rfc3339(expires_ms),
+        password,
+        command: match uses.is_reusable() {
+            false => format!("peerage join {token}"),
+            true => "peerage join".to_owned(),
+        },
+        uses: uses.at_most(),
+        warnings,
+        token,
+    })
+}
+
+/// Returns the seed nodes that a joining node contacts: this node, then other online members. If
+/// `strict` is set, returns only this node.
+fn select_seed_nodes(
+    node: &Node,
+    links: &OwnLinks,
+    members: &Members,
+    roster: &Roster,
+    strict: bool,
+) -> Vec<Seed> {
+    let best = |addresses: &[Address]| best_of(addresses, SEED_ADDRESSES_MAX);
+    let mut own = own_addresses(node, links);
+    let seen = roster.member(&members.me).map(|me| me.seen.as_slice()).unwrap_or_default();
+    let seen = seen.iter().copied().map(Address::Ip).filter(|seen| !own.contains(seen));
+    let seen: Vec<Address> = seen.collect();
+    own.extend(seen);
+    let own = Seed { node: members.me, addresses: best(&own) };
+    let others = members.alive().into_iter().filter_map(|id| {
+        let met = node.mesh().peer(id).and_then(|peer| peer.path.address());
+        let met: Vec<IpAddr> = met.map(|address| address.ip()).into_iter().collect();
+        let addresses = best(&move_to_front(&roster.member(&id)?.all_addresses(), &met));
+        Some(Seed { node: id, addresses })
+    });
+    let count = if strict { 0 } else { SEEDS_MAX - 1 };
+    std::iter::once(own).chain(others.take(count)).collect()
+}
+
+/// Removes seed nodes from the end of an invitation's terms until they fit the size limit. The
+/// first seed, which is this node, is always kept.
+fn trim_seeds_to_fit(mut terms: Terms) -> Terms {
+    while !terms.fit() && terms.seeds.len() > 1 {
+        terms.seeds.pop();
+    }
+    terms
+}
+
+/// Returns this node's addresses, most likely reachable first: the source address of the default
+/// route, then those that members have dialled. An order set by an operator is kept.
+fn own_addresses(node: &Node, links: &OwnLinks) -> Vec<Address> {
+    match links.origin {
+        Origin::Interfaces => {
+            let peers = node.mesh().peers().into_iter();
+            let met = peers.filter(|peer| !peer.dialled).filter_map(|peer| peer.local);
+            let first: Vec<IpAddr> = default_route_addresses().into_iter().chain(met).collect();
+            move_to_front(&links.addresses(), &first)
+        }
+        _ => links.addresses(),
+    }
+}
+
+/// Returns warnings about why a host might fail to join through these seeds. The first seed is this
+/// node.
+fn seed_reachability_warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
+    let alone = |seed: &Seed| seed.addresses.iter().all(Address::is_loopback);
+    if seeds.iter().all(alone) {
+        let why = match links.origin {
+            Origin::Listen => "the agent listens only on that address (--listen)",
+            Origin::Interfaces => "this host has no other address (yet)",
+            Origin::Set | Origin::Configured(_) => "its links are configured that way",
+        };
+        let at: Vec<_> = links.addresses().iter().map(Address::to_string).collect();
+        return vec![format!(
+            "this Join Information works only on this host: it contains only {}, because {why}; \
+             create it again once this host has a network address, or after `peerage links set \
+             ADDRESS`",
+            at.join(", ")
+        )];
+    }
+    let own = seeds.first().map(|seed| seed.addresses.as_slice()).unwrap_or_default();
+    let left: Vec<_> = links.addresses().into_iter().filter(|at| !own.contains(at)).collect();
+    if left.is_empty() {
+        return Vec::new();
+    }
+    let left: Vec<_> = left.iter().map(Address::to_string).collect();
+    vec![format!(
+        "Join Information holds at most {SEED_ADDRESSES_MAX} addresses of this node, so {} was \
+         left out; to include it, list it first in `peerage links set ADDRESS...`",
+        left.join(", ")
+    )]
+}
+
+impl Serve<ListInvites> for Agent {
+    async fn serve(&self, _: &Caller, _: ListInvites) -> ApiResult<List<Invite>> {
+        Ok(List::from_vec(list_invites(&self.node)))
+    }
+}
+
+fn list_invites(node: &Node) -> Vec<Invite> {
+    let Some(membership) = node.membership() else { return Vec::new() };
+    let roster = membership.roster();
+    let mut records: Vec<_> = roster.invites().collect();
+    let issued_ms = |record: &InviteRecord| record.terms.as_ref().map(|terms| terms.issued_ms);
+    records.sort_by_key(|record| std::cmp::Reverse((issued_ms(record), record.id)));
+    records.into_iter().map(|record| invite_to_api(record, &roster, node.now().wall_ms)).collect()
+}
+
+/// Returns the state of an invitation and the number of nodes that it has admitted.
+fn state_and_use_count(record: &InviteRecord, roster: &Roster, now_ms: u64) -> (&'static str, u32) {
+    let used = u32::try_from(roster.admitted_with(&record.id).count()).unwrap_or(u32::MAX);
+    let state = match &record.terms {
+        _ if record.revoked => "revoked",
+        Some(terms) if terms.expires_ms <= now_ms => "expired",
+        Some(Terms { uses: Some(uses), .. }) if used >= *uses => "used up",
+        Some(_) => OPEN,
+        None => "unknown",
+    };
+    (state, used)
+}
+
+/// Returns whether an invitation still admits nodes.
+pub(crate) fn is_invite_open(roster: &Roster, id: &InviteId, now_ms: u64) -> bool {
+    roster.invite(id).is_some_and(|record| state_and_use_count(record, roster, now_ms).0 == OPEN)
+}
+
+fn invite_to_api(record: &InviteRecord, roster: &Roster, now_ms: u64) -> Invite {
+    let (state, used) = state_and_use_count(record, roster, now_ms);
+    let terms = record.terms.as_ref();
+    Invite {
+        id: record.id.to_string(),
+        issuer: terms.map_or_else(String::new, |terms| roster.name_of(&terms.issuer)),
+        created: terms.map(|terms| rfc3339(terms.issued_ms)),
+        expires: terms.map(|terms| rfc3339(terms.expires_ms)),
+        uses: record.uses(),
+        used,
+        node_name: terms.and_then(|terms| terms.node_name.clone()),
+        state: state.into(),
+    }
+}
+
+impl Serve<RevokeInvite> for Agent {
+    async fn serve(&self, caller: &Caller, request: RevokeInvite) -> ApiResult<Invite> {
+        let membership = require_membership(&self.node)?;
+        let actor = caller.actor();
+        let now_ms = self.node.now().wall_ms;
+        let decide = move |_: &Replica, views: &Views| {
+            let record = find_invite(&views.roster, &request.id)?;
+            let revoking = || (invite_path(&record.id), Roster::revoke_edit());
+            let edits = (!record.revoked).then(revoking).into_iter().collect();
+            Ok::<_, ApiError>((InviteRecord { revoked: true, ..record.clone() }, edits))
+        };
+        let wants_receipt = true;
+        let revoked = membership.replica.transact(actor, wants_receipt, decide).await;
+        let (revoked, write) = revoked.map_err(transaction_error_to_api)?;
+        crate::api::revocation::wait_for_second_node(&membership, &write).await?;
+        Ok(invite_to_api(&revoked, &membership.roster(), now_ms))
+    }
+}
+
+/// Finds the one invitation whose ID starts with `id`, which needs at least four characters.
+fn find_invite<'a>(roster: &'a Roster, id: &str) -> ApiResult<&'a InviteRecord> {
+    let begins = |record: &&InviteRecord| id.len() >= 4 && record.id.to_string().starts_with(id);
+    let found: Vec<_> = roster.invites().filter(begins).collect();
+    match found[..] {
+        [record] => Ok(record),
+        [] => {
+            let message = format!("there is no invitation {:?}", truncate_for_message(id));
+            Err(ApiError::new(ErrorCode::NotFound, message).hint(
+                "`peerage invite list` lists the invitations; the first four digits of an \
+                     ID are enough",
+            ))
+        }
+        _ => {
+            let message = format!("the prefix {:?} matches several IDs", truncate_for_message(id));
+            Err(ApiError::new(ErrorCode::BadRequest, message).hint("use more digits of the ID"))
+        }
+    }
+}
+
+fn truncate_for_message(text: &str) -> String {
+    text.chars().take(80).collect()
+}
+
+impl Serve<Inspect> for Agent {
+    async fn serve(&self, _: &Caller, request: Inspect) -> ApiResult<Inspection> {
+        inspect_invite(&self.node, &request)
+    }
+}
+
+fn inspect_invite(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
+    let read = JoinInformation::parse(&request.token);
+    let information = read.map_err(|error| {
+        ApiError::new(ErrorCode::BadRequest, error.to_string())
+            .hint("run `peerage invite` on any member to get Join Information")
+    })?;
+    let terms = information.invitation.terms();
+    let now_ms = node.now().wall_ms;
+    let membership = node.membership();
+    let member_of_it = membership.as_ref().filter(|m| m.datacenter == terms.datacenter);
+    let record = member_of_it.map(|m| m.roster()).and_then(|r| r.invite(&terms.invite).cloned());
+    let message = if terms.expires_ms <= now_ms {
+        Some(format!("expired {} ago", HumanDuration::ms(now_ms - terms.expires_ms)))
+    } else if record.is_some_and(|record| record.revoked) {
+        Some("revoked".into())
+    } else if member_of_it.is_some() {
+        Some("this node is already a member of that cluster".into())
+    } else if let Some(membership) = &membership {
+        let name = &membership.roster().datacenter_name;
+        Some(format!("this node is a member of {name}, and must leave it first"))
+    } else {
+        None
+    };
+    let seeds = terms.seeds.iter().map(|seed| api::Seed {
+        id: seed.node.to_string(),
+        addresses: seed.addresses.iter().map(|at| at.clone().canonical().to_string()).collect(),
+    });
+    Ok(Inspection {
+        datacenter: Named { name: terms.datacenter_name.clone(), id: terms.datacenter.to_string() },
+        issuer: terms.issuer_name.clone(),
+        seeds: seeds.collect(),
+        expires: rfc3339(terms.expires_ms),
+        uses: terms.uses,
+        node_name: terms.node_name.clone(),
+        strict: terms.strict,
+        secret: information.secret.is_some(),
+        valid: message.is_none(),
+        message,
+        already: member_of_it.is_some(),
+    })
+}

@@ -1,0 +1,350 @@
+//! Handlers for the consoles of guests and for the shell of a node.
+//!
+//! Each agent on the way relays the messages, and keeps checking the caller's privileges. The
+//! guest's node also records the console as a task.
+
+use std::future::pending;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use peerage_access_proto::{Caller, Privilege, Requirement, Resource};
+use peerage_api::duplex::{Control, Message, ProtocolError};
+use peerage_api::guests::consoles::{
+    ConsoleRequest, GuestConsole, ListConsoles, OpenGuestConsole, OpenNodeShell, console_error,
+};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
+use peerage_console::{MessageSocket, RelayEnd, Role, SocketError, Traffic, relay};
+use peerage_helper::ConsoleTarget;
+use peerage_host::config::WEB_LIBRARIES;
+use peerage_inventory::{Engine, GuestKey};
+use peerage_jobs::JobSpec;
+use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
+use peerage_types::id::NodeId;
+use tokio::time::{sleep, timeout};
+
+use crate::api::calls::OtherNode;
+use crate::api::duplex::{DuplexClient, DuplexReply};
+use crate::api::{Agent, Serve, Target, authorize};
+
+/// How long a client may take to send its first message.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval at which the privileges for an open console are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Serve<ListConsoles> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListConsoles) -> ApiResult<Vec<GuestConsole>> {
+        authorize(
+            &self.sign_in.rights().policy(),
+            caller,
+            Privilege::GuestAudit.on(request.resource()),
+        )?;
+        match self.resolve_target(&request.node)? {
+            Target::Here => {
+                let _permit = self.diagnosis_permits.acquire().await;
+                self.guests
+                    .list_consoles(&GuestKey { engine: request.engine, key: request.key })
+                    .await
+            }
+            Target::There(other) => {
+                let request = ListConsoles { node: other.id.to_string(), ..request };
+                self.ask(caller, other, &request).await
+            }
+        }
+    }
+}
+
+impl Serve<OpenGuestConsole> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        OpenGuestConsole { node, engine, key }: OpenGuestConsole,
+    ) -> ApiResult<DuplexReply> {
+        self.prepare_console(caller, &node, Some(GuestKey { engine, key }))
+    }
+}
+
+impl Serve<OpenNodeShell> for Agent {
+    async fn serve(&self, caller: &Caller, request: OpenNodeShell) -> ApiResult<DuplexReply> {
+        self.prepare_console(caller, &request.node, None)
+    }
+}
+
+impl Agent {
+    /// Returns the directory in which the web UI first looks for xterm.js and noVNC.
+    pub fn console_library_dir(&self) -> &Path {
+        self.config.as_ref().map_or(Path::new(WEB_LIBRARIES), |config| config.web_libraries())
+    }
+
+    fn prepare_console(
+        &self,
+        caller: &Caller,
+        node: &str,
+        guest: Option<GuestKey>,
+    ) -> ApiResult<DuplexReply> {
+        let other = match self.resolve_target(node)? {
+            Target::Here => None,
+            Target::There(other) => Some(other),
+        };
+        let session = ConsoleSession {
+            agent: self.clone(),
+            caller: caller.clone(),
+            node_id: other.as_ref().map_or_else(|| self.id(), |member| member.id.to_string()),
+            has_host_access: AtomicBool::new(guest.is_none()),
+            guest,
+        };
+        session.authorize()?;
+        Ok(DuplexReply {
+            forwarded_to: other.as_ref().map(|member| (member.id, member.name.clone())),
+            traffic: Traffic::Interactive,
+            run: Box::new(|client| Box::pin(session.run(client, other))),
+        })
+    }
+}
+
+/// One console, on its own node or on the node that forwards it.
+struct ConsoleSession {
+    agent: Agent,
+    caller: Caller,
+    /// The ID of the console's node, which a rename does not change.
+    node_id: String,
+    /// `None` for the node's own shell.
+    guest: Option<GuestKey>,
+    has_host_access: AtomicBool,
+}
+
+impl ConsoleSession {
+    fn require(&self, requirement: Requirement<'_>) -> ApiResult<()> {
+        authorize(&self.agent.sign_in.rights().policy_for(&self.caller), &self.caller, requirement)
+    }
+
+    fn require_host_access(&self) -> ApiResult<()> {
+        self.require(Privilege::NodeShell.on(Resource::Node(&self.node_id)))
+    }
+
+    fn authorize(&self) -> ApiResult<()> {
+        if let Some(GuestKey { engine, key }) = &self.guest {
+            let guest = Resource::Guest { node: &self.node_id, engine: engine.as_str(), key };
+            self.require(Privilege::GuestConsole.on(guest))?;
+            // A rule that hides a guest also hides its console.
+            self.require(Privilege::GuestAudit.on(guest))?;
+        }
+        if self.has_host_access.load(Ordering::Relaxed) {
+            self.require_host_access()
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn run(self, mut client: DuplexClient, other: Option<OtherNode>) -> Option<Control> {
+        let end = async {
+            let request = read_request(&mut client).await?;
+            self.authorize()?;
+            match other {
+                Some(other) => self.forward(client, other, request).await,
+                None => {
+                    let socket = client.socket.clone();
+                    let end = self.open_here(client, request).await;
+                    if let Some(node) =
+                        self.departure().filter(|_| !matches!(end, Ok(RelayEnd::Client(_))))
+                    {
+                        socket.send(Control::Moved { node: node.to_string() }).await;
+                    }
+                    end
+                }
+            }
+        };
+        match end.await.unwrap_or_else(RelayEnd::Error) {
+            RelayEnd::Exit(code) => Some(Control::Exit { code }),
+            RelayEnd::Error(error) => Some(Control::Error(error)),
+            RelayEnd::Client(SocketError::Protocol(error)) => {
+                Some(Control::Error(bad_request(error)))
+            }
+            RelayEnd::Client(_) | RelayEnd::Upstream(_) => None,
+        }
+    }
+
+    /// Returns the node to which the guest has just migrated.
+    fn departure(&self) -> Option<NodeId> {
+        let guest = self.guest.as_ref().filter(|guest| guest.engine == Engine::Libvirt)?;
+        self.agent.vms.departure(&guest.key.parse().ok()?)
+    }
+
+    async fn forward(
+        &self,
+        client: DuplexClient,
+        other: OtherNode,
+        request: ConsoleRequest,
+    ) -> ApiResult<RelayEnd> {
+        let Self { agent, caller, .. } = self;
+        let node = self.node_id.clone();
+        let name = other.name.clone();
+        let upstream = match self.guest.clone() {
+            Some(GuestKey { engine, key }) => {
+                agent
+                    .open_duplex(
+                        caller,
+                        other,
+                        &OpenGuestConsole { node, engine, key },
+                        Traffic::Interactive,
+                    )
+                    .await?
+            }
+            None => {
+                agent
+                    .open_duplex(caller, other, &OpenNodeShell { node }, Traffic::Interactive)
+                    .await?
+            }
+        };
+        upstream.send(Control::Open(request)).await;
+        match self.relay(client, upstream, None, pending()).await? {
+            RelayEnd::Upstream(error) => Err(ApiError::new(
+                ErrorCode::NodeUnreachable,
+                format!("the console was cut off from {name}: {error}"),
+            )
+            .hint("`peerage node list` shows the last known state of each node")),
+            end => Ok(end),
+        }
+    }
+
+    async fn open_here(
+        &self,
+        client: DuplexClient,
+        request: ConsoleRequest,
+    ) -> ApiResult<RelayEnd> {
+        let agent = &self.agent;
+        let has_command = !request.command.is_empty();
+        // The command is not recorded, since it can contain a secret.
+        let (record, target) = match &self.guest {
+            Some(guest) => {
+                // A console that follows a fast migration can arrive before this node lists the VM.
+                if guest.engine == Engine::Libvirt && self.departure().is_none() {
+                    agent.guests.wait_until_listed(guest).await;
+                }
+                let may_access_host = self.require_host_access().is_ok();
+                let (name, target) =
+                    agent.guests.find_console(guest, request.console, may_access_host).await?;
+                let action = if has_command { "guest.exec" } else { "guest.console" };
+                (
+                    TaskRecord::new(action, &name, format!("guest/{}/{}", guest.engine, guest.key)),
+                    target,
+                )
+            }
+            None => {
+                let action = if has_command { "node.exec" } else { "node.shell" };
+                (
+                    TaskRecord::new(action, &agent.node.name(), format!("node/{}", self.node_id)),
+                    ConsoleTarget::Host,
+                )
+            }
+        };
+        let privilege =
+            if self.guest.is_some() { Privilege::GuestConsole } else { Privilege::NodeShell };
+        let record = record.by(&agent.caller_label(&self.caller));
+        let spec = JobSpec::cancellable(
+            record,
+            privilege,
+            "the console is closed, and its command is ended",
+        );
+        let job = agent.jobs().begin(spec.owned_by(&self.caller));
+        let end = async {
+            let socket =
+                agent.guests.helper().open_console(target, request).await.map_err(console_error)?;
+            let upstream = MessageSocket::new(socket, Role::Client).await;
+            match self.relay(client, upstream, Some(job.id()), job.cancelled()).await? {
+                RelayEnd::Upstream(_) => Err(ApiError::new(
+                    ErrorCode::Failed,
+                    "the console's process has ended unexpectedly",
+                )
+                .hint("see `journalctl -u peerage-hands` on its host")),
+                end => Ok(end),
+            }
+        };
+        let end = end.await.unwrap_or_else(RelayEnd::Error);
+        let (status, text) = task_result(&end, has_command);
+        let is_cancelled = job.is_cancelled() && matches!(end, RelayEnd::Error(_));
+        job.end(if is_cancelled { TaskStatus::Interrupted } else { status }, &text);
+        Ok(end)
+    }
+
+    /// Relays until the console ends. Dropping `upstream` hangs up on the guest.
+    ///
+    /// # Errors
+    /// The console was cancelled, or the caller may no longer use it.
+    async fn relay(
+        &self,
+        client: DuplexClient,
+        upstream: MessageSocket,
+        task_id: Option<&str>,
+        cancelled: impl Future<Output = ()>,
+    ) -> ApiResult<RelayEnd> {
+        let on_client_control = |control: &Control| {
+            if *control == Control::Activity {
+                (client.record_activity)();
+            }
+        };
+        let on_upstream_control = |control: &mut Control| {
+            if let Control::Opened { task, host_access } = control {
+                self.has_host_access.fetch_or(*host_access, Ordering::Relaxed);
+                task_id.inspect(|id| (*id).clone_into(task));
+            }
+        };
+        let withdrawn = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                self.authorize()?;
+            }
+        };
+        let end = tokio::select! {
+            end = relay(&client.socket, &upstream, on_client_control, on_upstream_control) => end,
+            error = client.interrupted => return Err(error),
+            () = cancelled => return Err(ApiError::new(ErrorCode::Refused, "the console's task was cancelled")),
+            error = withdrawn => return error,
+        };
+        // A client that closes in order can open the same serial port again at once.
+        if end == RelayEnd::Client(SocketError::Closed) {
+            upstream.close(None).await;
+        }
+        Ok(end)
+    }
+}
+
+async fn read_request(client: &mut DuplexClient) -> ApiResult<ConsoleRequest> {
+    let first = tokio::select! {
+        biased;
+        error = &mut client.interrupted => return Err(error),
+        first = timeout(OPEN_TIMEOUT, client.socket.receive()) => first,
+    };
+    match first {
+        Ok(Ok(Message::Control(Control::Open(request)))) => {
+            request.validate().map(|()| request).map_err(bad_request)
+        }
+        Ok(Err(error)) => Err(bad_request(error)),
+        _ => Err(bad_request(ProtocolError::NotOpened)),
+    }
+}
+
+fn bad_request(error: impl std::error::Error) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, error.to_string()).hint("see `peerage guide consoles`")
+}
+
+/// Returns the status and the output of a console's task. A shell's exit code is only that of its
+/// last command, so it is no failure.
+fn task_result(end: &RelayEnd, has_command: bool) -> (TaskStatus, String) {
+    match end {
+        RelayEnd::Exit(Some(code)) => {
+            let status =
+                if has_command && *code != 0 { TaskStatus::Failed } else { TaskStatus::Ok };
+            (status, format!("it has ended with exit code {code}"))
+        }
+        RelayEnd::Exit(None) => (TaskStatus::Ok, "the engine has closed the console".to_owned()),
+        RelayEnd::Error(error) => (TaskStatus::Failed, error.message.clone()),
+        RelayEnd::Client(SocketError::Closed) if !has_command => {
+            (TaskStatus::Ok, "the user has closed the console".to_owned())
+        }
+        RelayEnd::Client(error) | RelayEnd::Upstream(error) => {
+            (TaskStatus::Interrupted, error.to_string())
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The source's side of the copy of an image between two nodes.
+
+use peerage_access_proto::Caller;
+use peerage_api::duplex::{Control, Message};
+use peerage_api::guests::consoles::Channel;
+use peerage_api::guests::images::{SendImage, UPLOAD_WINDOW_BYTES};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_console::{MessageSocket, Traffic};
+use peerage_vms::images::ImageSource as _;
+use tokio::sync::Semaphore;
+use tokio::task::yield_now;
+
+use crate::api::{Agent, DuplexClient, DuplexReply, Serve};
+
+impl Serve<SendImage> for Agent {
+    async fn serve(&self, caller: &Caller, request: SendImage) -> ApiResult<DuplexReply> {
+        // This is no download for clients.
+        if !matches!(caller, Caller::Forwarded(_)) {
+            let message = "an image is only sent to other nodes: see `peerage image copy --help`";
+            return Err(ApiError::new(ErrorCode::Forbidden, message));
+        }
+        self.visibility_filter(caller).authorize_use(request.storage.path())?;
+
+        let agent = self.clone();
+        let run = |client: DuplexClient| async move {
+            let DuplexClient { socket, interrupted, .. } = client;
+            let end = tokio::select! {
+                end = agent.send_image(&request, &socket) => end,
+                error = interrupted => Err(error),
+            };
+            Some(match end {
+                Ok(()) => Control::Exit { code: Some(0) },
+                Err(error) => Control::Error(error),
+            })
+        };
+        Ok(DuplexReply {
+            forwarded_to: None,
+            traffic: Traffic::Bulk,
+            run: Box::new(|client| Box::pin(run(client))),
+        })
+    }
+}
+
+impl Agent {
+    /// Sends an image, and returns once the receiver has acknowledged all of it.
+    async fn send_image(&self, request: &SendImage, socket: &MessageSocket) -> ApiResult<()> {
+        // One permit stands for one byte. Sending uses permits up, and acknowledgements return them.
+        let credit = Semaphore::new(UPLOAD_WINDOW_BYTES);
+        let take_credit = async |bytes: usize| {
+            credit.acquire_many(bytes as u32).await.expect("it is never closed").forget();
+        };
+        let sending = async {
+            let mut image = self.images.open(&request.storage, &request.name).await?;
+            while let Some(chunk) = image.next_chunk().await? {
+                take_credit(chunk.len()).await;
+                socket.send(Message::Data(Channel::Main, chunk)).await;
+                // A fast transfer must not delay the failure detector, which shares this thread.
+                yield_now().await;
+            }
+            take_credit(UPLOAD_WINDOW_BYTES).await;
+            Ok(())
+        };
+        let receiving = async {
+            loop {
+                match socket.receive().await {
+                    Ok(Message::Control(Control::Ack { bytes })) => {
+                        let room = UPLOAD_WINDOW_BYTES.saturating_sub(credit.available_permits());
+                        credit.add_permits(room.min(bytes as usize));
+                    }
+                    Ok(_) => {}
+                    Err(error) => return ApiError::new(ErrorCode::Failed, error.to_string()),
+                }
+            }
+        };
+        tokio::select! {
+            end = sending => end,
+            error = receiving => Err(error),
+        }
+    }
+}

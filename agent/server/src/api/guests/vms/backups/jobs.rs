@@ -1,0 +1,156 @@
+//! Handlers for backup jobs, which back up the VMs that match a filter on a schedule.
+//!
+//! The jobs are replicated, so any node can serve these requests. Even a request to run a job only
+//! writes the current time into the job. Each node then notices that time, and backs up its own
+//! VMs. A [`VisibilityFilter`] holds the caller's permissions.
+
+use peerage_access_proto::{Caller, Privilege, is_allowed_everywhere};
+use peerage_api::guests::backups::{
+    AddBackupJob, BackupJobDetails, ListBackupJobs, RemoveBackupJob, RunBackupJob, SetBackupJob,
+};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
+use peerage_backups::jobs::BackupJob;
+use peerage_crdt::Replica;
+use peerage_host::clock::rfc3339;
+use peerage_node::replica::{Edits, Views};
+
+use super::job_changes::{JobChange, check_and_apply_change};
+use super::job_pools::{pool_problem, with_pool_names};
+use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::guests::vms::AUDIT;
+use crate::api::guests::vms::planner::storage_path;
+use crate::api::redaction::HIDDEN;
+use crate::api::writes::commit::commit_boxed;
+use crate::api::{Agent, Serve, VisibilityFilter};
+
+impl Serve<ListBackupJobs> for Agent {
+    async fn serve(&self, caller: &Caller, _: ListBackupJobs) -> ApiResult<Vec<BackupJobDetails>> {
+        let visibility = self.visibility_filter(caller);
+        let now_ms = self.now_ms();
+        let read = move |replica: &Replica| {
+            BackupJob::all(replica)
+                .into_iter()
+                .map(|(id, job)| visibility.job_details(id, job, replica, now_ms))
+                .collect()
+        };
+        require_membership(&self.node)?.replica.read(read).await.map_err(write_error_to_api)
+    }
+}
+
+impl Serve<AddBackupJob> for Agent {
+    async fn serve(&self, caller: &Caller, request: AddBackupJob) -> ApiResult<BackupJobDetails> {
+        self.write_backup_job(caller, request.job, JobChange::Add(request.options)).await
+    }
+}
+
+impl Serve<SetBackupJob> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetBackupJob) -> ApiResult<BackupJobDetails> {
+        self.write_backup_job(caller, request.job, JobChange::Set(request.options)).await
+    }
+}
+
+impl Serve<RunBackupJob> for Agent {
+    async fn serve(&self, caller: &Caller, request: RunBackupJob) -> ApiResult<BackupJobDetails> {
+        self.write_backup_job(caller, request.job, JobChange::Run).await
+    }
+}
+
+impl Serve<RemoveBackupJob> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: RemoveBackupJob,
+    ) -> ApiResult<BackupJobDetails> {
+        self.write_backup_job(caller, request.job, JobChange::Remove).await
+    }
+}
+
+impl Agent {
+    /// Authorizes and commits a change in one transaction, and returns the job's details.
+    pub(crate) async fn write_backup_job(
+        &self,
+        caller: &Caller,
+        id: String,
+        change: JobChange,
+    ) -> ApiResult<BackupJobDetails> {
+        let now_ms = self.now_ms();
+        // The transaction returns only edits, so the job's details leave it through a channel.
+        let (sender, mut receiver) = tokio::sync::oneshot::channel();
+        let decide = move |replica: &Replica,
+                           views: &Views,
+                           visibility: &VisibilityFilter|
+              -> ApiResult<Edits> {
+            visibility.authorize_backup_jobs()?;
+            let is_removal = matches!(change, JobChange::Remove);
+            let job =
+                check_and_apply_change(&id, change, replica, &views.roster, visibility, now_ms)?;
+            let edit = if is_removal { BackupJob::removal_edit(&id) } else { job.edit(&id) };
+            let details = visibility.job_details(id, job, replica, now_ms);
+            // This fails only if the request was cancelled, and then nobody needs the details.
+            let _ = sender.send(details);
+            Ok(vec![edit])
+        };
+
+        let visibility = self.visibility_filter(caller);
+        let wait_timeout = None;
+        commit_boxed(&self.node, &visibility, Wait::Local, wait_timeout, Box::new(decide)).await?;
+        receiver.try_recv().map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
+    }
+}
+
+impl VisibilityFilter {
+    /// Checks that the caller may see and back up every VM.
+    pub(super) fn authorize_backup_jobs(&self) -> ApiResult<()> {
+        let is_allowed = |privilege| is_allowed_everywhere(&self.policy, &self.caller, privilege);
+        if is_allowed(Privilege::GuestBackup) && is_allowed(AUDIT) {
+            return Ok(());
+        }
+        let message = "a backup job can select any VM, so it needs guest.backup and guest.audit \
+                       on all of /, without a deny rule";
+        Err(ApiError::new(ErrorCode::Forbidden, message))
+    }
+
+    /// Returns the ID, or a placeholder if the caller may neither read nor use the storage.
+    pub(super) fn redact_storage_id(&self, id: String) -> String {
+        let path = storage_path(&id);
+        if self.can_read(&path) || self.authorize_use(&path).is_ok() {
+            id
+        } else {
+            HIDDEN.to_owned()
+        }
+    }
+
+    /// Converts a job for the API. A hidden storage also hides its problem, which could name it.
+    fn job_details(
+        &self,
+        id: String,
+        job: BackupJob,
+        replica: &Replica,
+        now_ms: u64,
+    ) -> BackupJobDetails {
+        let storage = self.redact_storage_id(job.storage.clone());
+        let is_storage_hidden = storage != job.storage;
+        let mut problem = job.storage_problem(&id, replica, &self.policy.roster);
+        if is_storage_hidden && problem.is_some() {
+            problem = Some(HIDDEN.to_owned());
+        }
+        let pools = self.policy.access.pools();
+        let problem = problem.or_else(|| pool_problem(&job, pools));
+        let next_ms = if job.enabled { job.schedule.next_ms(now_ms) } else { None };
+
+        BackupJobDetails {
+            problem,
+            next: next_ms.map(rfc3339),
+            job: id,
+            schedule: job.schedule.to_string(),
+            target: with_pool_names(&job.target, pools),
+            exclude: with_pool_names(&job.exclude, pools),
+            storage,
+            retention: job.retention.to_string(),
+            verify_days: job.verify_days,
+            freeze: job.freeze,
+            enabled: job.enabled,
+            comment: job.comment,
+        }
+    }
+}

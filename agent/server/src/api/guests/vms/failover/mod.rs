@@ -1,0 +1,304 @@
+//! Handlers that show, disarm and arm failover, and the API's part in turning it on for a VM.
+
+mod orphans;
+mod recover;
+mod warnings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use peerage_access_proto::{Caller, Resource};
+use peerage_api::guests::failover::{
+    ArmFailover, DisarmFailover, Disarmament, FailoverNode, FailoverStatus, FailoverVm,
+    GetFailover, LeaseState, NODE_TIMEOUT, TakeoverObstacle, WatchdogState,
+};
+use peerage_api::guests::vms::{VmDetails, vm_resource};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
+use peerage_crdt::Replica;
+use peerage_guest::vm::failover::{FailoverRequest, LeaseReport, Obstacles};
+use peerage_guest::vm::{VmContext, VmOutcome, VmRequest};
+use peerage_inventory::failover::disarmament_edit;
+use peerage_node::replica::{Edits, Views};
+use peerage_types::id::NodeId;
+use peerage_vms::unexpected_outcome;
+
+use super::AUDIT;
+use crate::api::fan_out::{FanOut, MemberError};
+use crate::api::members::list_members;
+use crate::api::writes::commit::commit_boxed;
+use crate::api::{Agent, Serve, Target, VisibilityFilter};
+
+const LIMITS: FanOut = FanOut::new(32, NODE_TIMEOUT);
+
+/// How long a node checks the VMs of one storage.
+const CHECKS_TIMEOUT: Duration = Duration::from_secs(20);
+
+const REASON_CHARS_MAX: usize = 200;
+
+impl Serve<GetFailover> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetFailover) -> ApiResult<FailoverStatus> {
+        let records = self.vms.failover_records().await?;
+        let mut status = FailoverStatus { disarmed: records.disarmed, ..FailoverStatus::default() };
+        let mut members = list_members(&self.node);
+        members.retain(|member| {
+            let takes_part = member.id.parse().is_ok_and(|id| records.nodes.contains_key(&id));
+            // A forwarded request is not forwarded again.
+            takes_part && !member.is_self && !matches!(caller, Caller::Forwarded(_))
+        });
+
+        let is_listed = records.nodes.contains_key(&self.node.id());
+        let ask_others = async {
+            if members.is_empty() {
+                return Vec::new();
+            }
+            let _permit = self.fan_out_permits.acquire().await;
+            self.fan_out(caller, members, LIMITS, |_| request.clone()).collect().await
+        };
+        let (own, answers) = tokio::join!(self.observe_failover(is_listed, &request), ask_others);
+        status.merge(own?);
+        for (member, answer) in answers {
+            let mut report = answer.unwrap_or_else(|error| {
+                let problem = Some(match error {
+                    MemberError::NotAsked => "it is offline".to_owned(),
+                    MemberError::TimedOut => "it has not answered".to_owned(),
+                    MemberError::Failed(error) => error.message,
+                });
+                let name = member.name.clone();
+                let id = member.id.clone();
+                let nodes = vec![FailoverNode { name, id, problem, ..FailoverNode::default() }];
+                FailoverStatus { nodes, ..FailoverStatus::default() }
+            });
+            // A member speaks only for itself.
+            report.nodes.retain(|node| node.id == member.id);
+            for vm in &mut report.vms {
+                vm.is_from_owner &= vm.node_id == member.id;
+                vm.candidates.retain(|node| *node == member.name);
+            }
+            status.merge(report);
+        }
+
+        if !matches!(caller, Caller::Forwarded(_)) {
+            explain_absent_nodes(&mut status, &records.nodes);
+        }
+
+        let visibility = self.visibility_filter(caller);
+        let is_visible = |resource: Resource<'_>| visibility.authorize(AUDIT.on(resource)).is_ok();
+        status.vms.retain(|vm| is_visible(vm_resource(&vm.node_id, &vm.uuid)));
+        status.nodes.retain(|node| is_visible(Resource::Node(&node.id)));
+        for vm in &mut status.vms {
+            vm.obstacles
+                .retain(|obstacle| status.nodes.iter().any(|node| node.name == obstacle.node));
+        }
+        if !matches!(caller, Caller::Forwarded(_)) {
+            status.conclude();
+        }
+        Ok(status)
+    }
+}
+
+impl Agent {
+    /// Returns what this node sees. It starts no worker unless the node takes part in failover.
+    async fn observe_failover(
+        &self,
+        is_listed: bool,
+        request: &GetFailover,
+    ) -> ApiResult<FailoverStatus> {
+        let mut status = FailoverStatus::default();
+        let reports = self.vms.failover_reports();
+        if !is_listed && reports.is_empty() {
+            return Ok(status);
+        }
+
+        let context = self.vms.failover_context().await?;
+        let host = self.vms.describe_failover_host(&context).await;
+        let mut node = FailoverNode { name: self.node.name(), id: self.id(), ..Default::default() };
+        match &host {
+            Ok(host) => {
+                node.watchdog = host.watchdog;
+                node.free_memory = Some(host.free_memory);
+                node.problem.clone_from(&host.problem);
+            }
+            Err(error) => node.problem = Some(error.message.clone()),
+        }
+        let host_problem = node.problem.clone();
+
+        for (storage, report) in reports {
+            let failure =
+                report.problem.map(|why| format!("the storage {storage} cannot be read: {why}"));
+            let has_others = report.vms.iter().any(|vm| !vm.is_own);
+            let obstacles = match failure.clone().or_else(|| host_problem.clone()) {
+                Some(why) => Err(why),
+                None if request.skip_checks || !has_others => Ok(Obstacles::new()),
+                None => self.check_takeovers(&storage, &context).await,
+            };
+            for lease in report.vms {
+                // A host that has left the cluster has disarmed its VMs, and keeps them.
+                let has_left = !lease.is_own && self.member_name(&lease.node_id).is_none();
+                if has_left && lease.lease == LeaseState::Disarmed {
+                    continue;
+                }
+                let mut vm = self.describe_lease(&storage, &lease);
+                if failure.is_some() {
+                    vm.lease = LeaseState::Unknown;
+                    vm.problem = None;
+                }
+                if lease.is_own {
+                    let is_unguarded =
+                        vm.lease == LeaseState::Held && node.watchdog != WatchdogState::Armed;
+                    let unguarded =
+                        is_unguarded.then(|| "the watchdog of its host is not armed".to_owned());
+                    vm.problem =
+                        failure.clone().or(vm.problem).or(host_problem.clone()).or(unguarded);
+                } else {
+                    add_verdict(&mut vm, &node.name, &obstacles);
+                }
+                status.vms.push(vm);
+            }
+            node.problem = node.problem.or(failure);
+        }
+        status.nodes.push(node);
+        Ok(status)
+    }
+
+    async fn check_takeovers(
+        &self,
+        storage: &str,
+        context: &VmContext,
+    ) -> Result<Obstacles, String> {
+        let is_in_maintenance = self
+            .node
+            .membership()
+            .is_some_and(|membership| membership.marks().maintenance(&membership.me).is_some());
+        if is_in_maintenance {
+            return Err("it is in maintenance".to_owned());
+        }
+        let request = VmRequest::Failover(FailoverRequest::CheckTakeovers(storage.to_owned()));
+        match self.vms.query_within(request, context.clone(), CHECKS_TIMEOUT).await {
+            Ok(VmOutcome::Obstacles(obstacles)) => Ok(obstacles),
+            Ok(_) => Err(unexpected_outcome().message),
+            Err(error) => Err(error.message),
+        }
+    }
+
+    fn describe_lease(&self, storage: &str, lease: &LeaseReport) -> FailoverVm {
+        FailoverVm {
+            uuid: lease.id.clone(),
+            name: lease.name.clone(),
+            node: self.member_name(&lease.node_id).unwrap_or_else(|| lease.node.clone()),
+            node_id: lease.node_id.clone(),
+            storage: storage.to_owned(),
+            memory: lease.memory,
+            wanted: lease.wanted,
+            lease: lease.lease,
+            sequence: lease.sequence,
+            is_from_owner: lease.is_own,
+            is_ready: false,
+            preferred_nodes: self.preferred_names(&lease.preferred_nodes),
+            candidates: Vec::new(),
+            obstacles: Vec::new(),
+            problem: lease.problem.clone(),
+        }
+    }
+
+    fn member_name(&self, id: &str) -> Option<String> {
+        let roster = self.node.membership()?.roster();
+        let id: NodeId = id.parse().ok()?;
+        roster.is_current(&id).then(|| roster.name_of(&id))
+    }
+
+    /// Returns the names of the nodes with these IDs, without those that have left the cluster.
+    fn preferred_names(&self, ids: &[String]) -> Vec<String> {
+        ids.iter().filter_map(|id| self.member_name(id)).collect()
+    }
+
+    /// Replaces the IDs of a VM's preferred nodes by their names.
+    pub(super) fn with_preferred_names(&self, mut vm: VmDetails) -> VmDetails {
+        if let Some(policy) = &mut vm.failover {
+            policy.preferred_nodes = self.preferred_names(&policy.preferred_nodes);
+        }
+        vm
+    }
+
+    /// Returns the IDs of the nodes with these names, each once.
+    pub(super) fn preferred_ids(&self, names: &[String]) -> ApiResult<Vec<String>> {
+        let mut seen = BTreeSet::new();
+        let mut ids = Vec::new();
+        for name in names {
+            let id = match self.resolve_target(name).map_err(|error| error.at("preferred_nodes"))? {
+                Target::There(other) => other.id.to_string(),
+                _ => self.id(),
+            };
+            if seen.insert(id.clone()) {
+                ids.push(id);
+            }
+        }
+        Ok(ids)
+    }
+
+    async fn set_disarmament(
+        &self,
+        caller: &Caller,
+        order: Option<Disarmament>,
+    ) -> ApiResult<FailoverStatus> {
+        let edit = disarmament_edit(order.as_ref());
+        let decide = move |_: &Replica, _: &Views, _: &VisibilityFilter| -> ApiResult<Edits> {
+            Ok(vec![edit])
+        };
+        let visibility = self.visibility_filter(caller);
+        commit_boxed(&self.node, &visibility, Wait::Local, None, Box::new(decide)).await?;
+        Ok(FailoverStatus { disarmed: order, ..FailoverStatus::default() })
+    }
+}
+
+/// Gives each VM without a candidate an obstacle for the nodes that do not supervise its storage.
+/// Those nodes do not see the VM, so their reports cannot say why they would not take it.
+fn explain_absent_nodes(
+    status: &mut FailoverStatus,
+    supervised: &BTreeMap<NodeId, BTreeSet<String>>,
+) {
+    for vm in status.vms.iter_mut().filter(|vm| vm.candidates.is_empty()) {
+        let storage = &vm.storage;
+        for node in status.nodes.iter().filter(|node| node.id != vm.node_id) {
+            let storages = node.id.parse().ok().and_then(|id| supervised.get(&id));
+            if storages.is_some_and(|storages| !storages.contains(storage)) {
+                let reason = format!(
+                    "it cannot use {storage} for VMs: the storage must be shared and enabled on \
+                     that node, and must either have the content type images or be a lease-storage"
+                );
+                vm.obstacles.push(TakeoverObstacle { node: node.name.clone(), reason });
+            }
+        }
+    }
+}
+
+/// Adds a node to a VM's candidates or to its obstacles. A VM that was not checked gets neither.
+fn add_verdict(vm: &mut FailoverVm, node: &str, obstacles: &Result<Obstacles, String>) {
+    let reason = match obstacles.as_ref().map(|checked| checked.get(&vm.uuid)) {
+        Ok(None) => return,
+        Ok(Some(None)) => return vm.candidates.push(node.to_owned()),
+        Ok(Some(Some(reason))) | Err(reason) => reason.clone(),
+    };
+    vm.obstacles.push(TakeoverObstacle { node: node.to_owned(), reason });
+}
+
+impl Serve<DisarmFailover> for Agent {
+    async fn serve(&self, caller: &Caller, request: DisarmFailover) -> ApiResult<FailoverStatus> {
+        let reason = request.reason.filter(|reason| !reason.trim().is_empty());
+        if let Some(reason) = &reason
+            && (reason.chars().count() > REASON_CHARS_MAX || reason.contains(char::is_control))
+        {
+            let message =
+                format!("the reason must be one line of at most {REASON_CHARS_MAX} characters");
+            return Err(ApiError::new(ErrorCode::BadRequest, message).at("reason"));
+        }
+        let order = Disarmament { by: self.caller_label(caller), at_ms: self.now_ms(), reason };
+        self.set_disarmament(caller, Some(order)).await
+    }
+}
+
+impl Serve<ArmFailover> for Agent {
+    async fn serve(&self, caller: &Caller, _: ArmFailover) -> ApiResult<FailoverStatus> {
+        self.set_disarmament(caller, None).await
+    }
+}

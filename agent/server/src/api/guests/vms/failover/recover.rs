@@ -1,0 +1,202 @@
+//! The handlers that list and recover the VMs of dead hosts. They run on the node that gets the VM.
+
+use std::time::Duration;
+
+use peerage_access_proto::{Caller, Privilege, Resource};
+use peerage_api::cluster::members::MemberState;
+use peerage_api::guests::recovery::{
+    LEASE_BREAK_TIMEOUT, ListRecoverableVms, OwnerState, RecoverVm, RecoverableVms,
+};
+use peerage_api::guests::vms::{ImageRef, VmDetails, VmId, VmTask, vm_resource};
+use peerage_api::target::Target as Selector;
+use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_guest::vm::{OwnershipRequest, Takeover, VmRequest};
+
+use super::orphans::Candidate;
+use crate::api::guests::vms::planner::{ALL_NETWORKS, Planner};
+use crate::api::{Agent, Serve, Target, VisibilityFilter};
+
+/// How long a list waits for a storage.
+const LIST_TIMEOUT: Duration = Duration::from_secs(8);
+
+impl Serve<ListRecoverableVms> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: ListRecoverableVms,
+    ) -> ApiResult<RecoverableVms> {
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = ListRecoverableVms { node: other.id.to_string() };
+            return self.ask(caller, other, &request).await;
+        }
+
+        let visibility = self.visibility_filter(caller);
+        let (candidates, problems) = self.find_candidates(&visibility, LIST_TIMEOUT).await?;
+        let mut vms = Vec::new();
+        for candidate in candidates {
+            if candidate.holder.is_none() && candidate.authorize(&visibility).is_ok() {
+                vms.push(candidate.listed);
+            }
+        }
+        vms.sort_by_key(|vm| (vm.owner.clone(), vm.name.clone()));
+        Ok(RecoverableVms { node: self.node.name(), vms, problems })
+    }
+}
+
+impl Serve<RecoverVm> for Agent {
+    async fn serve(&self, caller: &Caller, request: RecoverVm) -> ApiResult<VmTask> {
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = RecoverVm { node: other.id.to_string(), ..request };
+            return self.ask(caller, other, &request).await;
+        }
+
+        let visibility = self.visibility_filter(caller);
+        let candidate = self.find_candidate(&visibility, &request.uuid).await?;
+        candidate.authorize(&visibility)?;
+        let mut planner = Planner::new(self, caller, &[ALL_NETWORKS.to_owned()]).await?;
+        planner.apply_deny_rules_of(&request.uuid);
+        if candidate.check_not_denied(&visibility, Privilege::GuestPassthrough).is_err() {
+            planner.withhold_devices();
+        }
+        self.check_owner_is_gone(&candidate, &request)?;
+        planner.notes.extend(self.check_not_cut_off(&candidate, &request, &visibility)?);
+
+        let order = Takeover {
+            vm: candidate.stored.clone(),
+            may_be_foreign: candidate.may_be_foreign,
+            options: request.options.clone(),
+        };
+        let order = VmRequest::Ownership(OwnershipRequest::TakeOver(Box::new(order)));
+        let plan = planner.plan(&order).await?;
+        check_devices(&planner, &plan).await?;
+        if request.options.start || plan.onboot {
+            let power = Privilege::GuestPower;
+            visibility.authorize(power.on(vm_resource(&request.node, &request.uuid)))?;
+            candidate.check_not_denied(&visibility, power)?;
+        }
+
+        if !request.dry_run {
+            // This comes first, so that the VM's deny rules apply here from the start.
+            self.vms.link_hosts(&request.uuid, &candidate.former_hosts).await?;
+        }
+        Ok(planner.submit(order, plan, request.dry_run).await)
+    }
+}
+
+impl Agent {
+    /// Finds a VM's record. It waits for a blocked storage only if no other has the record.
+    async fn find_candidate(
+        &self,
+        visibility: &VisibilityFilter,
+        uuid: &VmId,
+    ) -> Result<Candidate, ApiError> {
+        let (mut candidates, mut problems) = self.find_candidates(visibility, LIST_TIMEOUT).await?;
+        if !problems.is_empty() && candidates.iter().all(|vm| vm.stored.id != *uuid) {
+            (candidates, problems) = self.find_candidates(visibility, LEASE_BREAK_TIMEOUT).await?;
+        }
+        let found = candidates.into_iter().find(|vm| vm.stored.id == *uuid);
+        found.ok_or_else(|| self.no_record_error(&problems))
+    }
+
+    fn no_record_error(&self, problems: &[String]) -> ApiError {
+        let node = self.node.name();
+        if let Some(problem) = problems.first() {
+            let message = format!(
+                "{node} cannot read every storage, so it is unknown whether it can recover the VM"
+            );
+            return ApiError::new(ErrorCode::Failed, message).hint(problem.clone());
+        }
+        let message = format!("no storage that you may use on {node} has a record of the VM");
+        ApiError::new(ErrorCode::NotFound, message)
+            .hint("if its disks were on a local storage, restore it with `peerage guest restore`")
+    }
+
+    /// Refuses while any member reaches the owner. SWIM declares a node down only if it answers no
+    /// indirect probe, and refutes that through no member.
+    fn check_owner_is_gone(&self, candidate: &Candidate, request: &RecoverVm) -> ApiResult<()> {
+        let name = &candidate.listed.name;
+        let owner = &candidate.listed.owner;
+        let refuse = |message: String| Err(ApiError::new(ErrorCode::Refused, message));
+        if let Some(holder) = &candidate.holder {
+            return refuse(format!(
+                "{holder} is online and has {name}: move it with `peerage guest migrate \
+                 {holder}/{name}`, or see `peerage guest migration list`"
+            ));
+        }
+        if !owner.eq_ignore_ascii_case(&request.owner) {
+            return refuse(format!("the owner of {name} is {owner}: see `peerage guest recover`"));
+        }
+        if candidate.owner == Some(self.node.id()) {
+            return Ok(());
+        }
+
+        match candidate.listed.owner_state {
+            OwnerState::Online => refuse(format!(
+                "{owner} owns {name} and is online: recover it on that node, and then migrate it"
+            )),
+            OwnerState::Suspect => {
+                let message = format!("{owner} has not been declared down yet: try again shortly");
+                Err(ApiError::new(ErrorCode::Busy, message))
+            }
+            _ if request.owner_is_off || request.dry_run => Ok(()),
+            _ => {
+                let message = format!(
+                    "{name} may still run on {owner}, and a second copy would destroy its disks"
+                );
+                let error = ApiError::new(ErrorCode::Refused, message).hint(
+                    "make sure that the host is powered off, and confirm that with --owner-is-off",
+                );
+                Err(error.at("owner_is_off"))
+            }
+        }
+    }
+
+    /// Refuses if the members that this node cannot ask about the owner may be the larger part of
+    /// the cluster. Returns a note if there are any such members.
+    fn check_not_cut_off(
+        &self,
+        candidate: &Candidate,
+        request: &RecoverVm,
+        visibility: &VisibilityFilter,
+    ) -> ApiResult<Option<String>> {
+        let mut members = self.matching_nodes(&Selector::default());
+        members.retain(|member| Some(member.id) != candidate.owner);
+        let total = members.len();
+        members.retain(|member| member.state != MemberState::Alive);
+        let count = members.len();
+        if count == 0 || candidate.owner == Some(self.node.id()) {
+            return Ok(None);
+        }
+
+        let node = self.node.name();
+        let owner = &candidate.listed.owner;
+        let may_see_all = members.iter().all(|member| {
+            let id = member.id.to_string();
+            visibility.authorize(Privilege::MemberAudit.on(Resource::Node(&id))).is_ok()
+        });
+        let message = if may_see_all {
+            let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+            let names = names.join(", ");
+            format!("{node} cannot ask {names} whether {owner} is reachable")
+        } else {
+            format!("{node} cannot ask {count} of the other members whether they reach {owner}")
+        };
+        if 2 * count < total || request.force {
+            return Ok(Some(message));
+        }
+        let error = ApiError::new(ErrorCode::NeedsForce, message)
+            .hint("check this node's network; if those members are off too, add --force");
+        Err(error.at("force"))
+    }
+}
+
+/// Checks that the caller may use the VM's storages, networks and CD image.
+async fn check_devices(planner: &Planner<'_>, plan: &VmDetails) -> ApiResult<()> {
+    for storage in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
+        planner.check_disk_storage(storage).await?;
+    }
+    for image in plan.cd_images().filter_map(|iso| iso.parse::<ImageRef>().ok()) {
+        planner.check_image(&image)?;
+    }
+    planner.check_new_networks(plan, None).await
+}

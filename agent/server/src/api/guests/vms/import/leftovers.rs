@@ -1,0 +1,65 @@
+//! Finds what a removed VM has left under a UUID, which an import with that UUID would get.
+
+use peerage_api::ApiResult;
+use peerage_api::guests::backups::ListVmBackups;
+use peerage_backups::jobs::BackupRecord;
+use peerage_crdt::Replica;
+use peerage_guest::vm::VmId;
+use peerage_inventory::Engine;
+
+use crate::api::Agent;
+use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::guests::images::own_identity;
+
+/// Whether there are grants, a pool, tags or backups under a UUID. A deny rule gives nobody anything, so it
+/// does not count.
+#[derive(Clone, Copy)]
+pub(super) enum Leftovers {
+    None,
+    Found,
+    /// A node or a storage for backups does not answer.
+    Unknown,
+}
+
+impl Agent {
+    pub(super) async fn find_leftovers(&self, id: &VmId) -> ApiResult<Leftovers> {
+        if self.has_records_of(id).await? {
+            return Ok(Leftovers::Found);
+        }
+
+        // The caller may not see the backups, and must not get them for that very reason.
+        let search = ListVmBackups { vm: Some(id.to_string()), ..ListVmBackups::default() };
+        Ok(match self.search_backups(&own_identity(), search).await {
+            Ok(list) if !list.backups.is_empty() => Leftovers::Found,
+            Ok(list) if list.problems.is_empty() => Leftovers::None,
+            _ => Leftovers::Unknown,
+        })
+    }
+
+    async fn has_records_of(&self, id: &VmId) -> ApiResult<bool> {
+        let membership = require_membership(&self.node)?;
+        let access = membership.replica.views().borrow().access.clone();
+        let suffix = format!("/guests/{}/{id}", Engine::Libvirt);
+        if access.grants().any(|grant| !grant.forbid && grant.place.as_str().ends_with(&suffix)) {
+            return Ok(true);
+        }
+
+        let pools_on = |node| access.pools_of(node, Engine::Libvirt, id.as_str());
+        let mut nodes = access.pools().nodes_with(Engine::Libvirt, id.as_str());
+        if nodes.any(|node| pools_on(node).sure.is_some()) {
+            return Ok(true);
+        }
+
+        let labels = membership.marks();
+        for member in membership.roster().all() {
+            if !labels.tags_of_guest(&member.id, Engine::Libvirt, id.as_str()).is_empty() {
+                return Ok(true);
+            }
+        }
+
+        let uuid = id.to_string();
+        let has_backups =
+            move |replica: &Replica| BackupRecord::of(replica, &uuid) != BackupRecord::default();
+        membership.replica.read(has_backups).await.map_err(write_error_to_api)
+    }
+}

@@ -1,0 +1,51 @@
+//! The handler that records the identities of Proxmox VE's VMs, for their later import.
+
+use peerage_access_proto::{Caller, ExpectedVm, Privilege};
+use peerage_api::guests::import::{PveVm, RECORDED_VMS_MAX, RecordPveVms};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
+use peerage_crdt::Replica;
+use peerage_inventory::pve_origins::PveOrigin;
+use peerage_inventory::{mac, machine_id_hash};
+
+use crate::api::writes::commit::commit_and_wait;
+use crate::api::{Agent, Serve, Target};
+
+/// Proxmox VE allows this many network cards.
+const MACS_MAX: usize = 32;
+
+impl Serve<RecordPveVms> for Agent {
+    async fn serve(&self, caller: &Caller, request: RecordPveVms) -> ApiResult<()> {
+        if request.vms.len() > RECORDED_VMS_MAX {
+            return Err(ApiError::new(
+                ErrorCode::BadRequest,
+                format!("a request can have at most {RECORDED_VMS_MAX} VMs"),
+            ));
+        }
+        let mut origins: Vec<PveOrigin> = Vec::new();
+        let mut expected: Vec<ExpectedVm> = Vec::new();
+        let visibility = self.visibility_filter(caller);
+        for PveVm { node, pool, vmid, uuid, macs } in request.vms {
+            let machine = uuid.and_then(|id| machine_id_hash(id.as_str()));
+            let macs = macs.iter().filter_map(|text| mac(text)).take(MACS_MAX).collect();
+            let Some(node) = node else {
+                if let Some(name) = pool {
+                    let pool = visibility.find_pool(&name, Privilege::PoolModify)?.id;
+                    expected.retain(|other| other.vmid != vmid);
+                    expected.push(ExpectedVm { pool, vmid, machine, macs });
+                }
+                continue;
+            };
+            let node = match self.resolve_target(&node)? {
+                Target::Here => self.node.id(),
+                Target::There(other) => other.id,
+            };
+            origins.retain(|other| other.node != node || other.vmid != vmid);
+            origins.push(PveOrigin { node, vmid, machine, macs });
+        }
+        let decide = move |replica: &Replica, _: &_, _: &_| {
+            let of_origins = origins.iter().filter_map(|origin| origin.edit(replica));
+            Ok(of_origins.chain(expected.iter().flat_map(|vm| vm.edits(replica))).collect())
+        };
+        commit_and_wait(&self.node, &visibility, Wait::Local, None, decide).await.map(drop)
+    }
+}

@@ -1,0 +1,83 @@
+//! Handler that names the VMs and backup jobs that a change of storages and networks affects.
+
+use peerage_access_proto::{Caller, Privilege, Resource};
+use peerage_api::ApiResult;
+use peerage_api::guests::vms::vm_resource;
+use peerage_api::settings::impact::{
+    Analysis, DocumentStates, Impact, ListImpact, SECTIONS, concerns_vms,
+};
+use peerage_backups::jobs::BackupJob;
+use peerage_backups::schedule::BackupSchedule;
+use peerage_crdt::Replica;
+use peerage_settings::effective_fields;
+
+use super::usage::{NodeUsage, UNNAMED};
+use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::guests::vms::AUDIT;
+use crate::api::{Agent, List, Serve, VisibilityFilter};
+
+impl Serve<ListImpact> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListImpact) -> ApiResult<List<Impact>> {
+        let visibility = self.visibility_filter(caller);
+        let viewer = visibility.clone();
+        let begin = move |replica: &Replica| begin_analysis(replica, request, &viewer);
+        let membership = require_membership(&self.node)?;
+        let mut analysis = membership.replica.read(begin).await.map_err(write_error_to_api)?;
+
+        if analysis.needs_vms() {
+            for node in self.cluster_usage(caller).await? {
+                match &node.vms {
+                    Ok(vms) => analysis.add_vms(&node.host, vms),
+                    Err(_) => analysis.add_unknown_vms(&node.host, &names(&node, &visibility)),
+                }
+            }
+        }
+        Ok(List::from_vec(analysis.finish()))
+    }
+}
+
+/// Begins an analysis with the settings and the backup jobs.
+fn begin_analysis(
+    replica: &Replica,
+    mut request: ListImpact,
+    visibility: &VisibilityFilter,
+) -> Analysis {
+    let roster = &visibility.policy.roster;
+    let mut current = DocumentStates::new();
+    for section in SECTIONS {
+        for (path, document) in replica.documents(section) {
+            current.insert(path.to_string(), effective_fields(path, document, roster));
+        }
+    }
+    // A comparison would let the caller guess the fields of a hidden document.
+    for state in [&mut request.before, &mut request.after] {
+        state.retain(|path, _| concerns_vms(path) && visibility.can_read(path));
+    }
+
+    let mut analysis = Analysis::new(&current, request);
+    let sees_jobs = visibility.authorize(AUDIT.on(Resource::Root)).is_ok();
+    for (id, job) in BackupJob::all(replica) {
+        let has_problem = job.storage_problem(&id, replica, roster).is_some();
+        analysis.add_job(if sees_jobs { &id } else { UNNAMED }, &job.storage, has_problem);
+    }
+    if let Some(schedule) = BackupSchedule::of(replica)
+        && visibility.authorize(Privilege::DataCenterAudit.on(Resource::Root)).is_ok()
+    {
+        analysis.add_schedule(&schedule.storage, schedule.pinned_storage(replica, roster).is_err());
+    }
+    analysis
+}
+
+/// Returns the last known names of a node's VMs, as far as the caller may see them.
+fn names(node: &NodeUsage, visibility: &VisibilityFilter) -> Vec<String> {
+    let mut names = Vec::new();
+    for (id, name) in &node.listed {
+        if visibility.authorize(AUDIT.on(vm_resource(&node.host.id, id))).is_ok() {
+            names.push(name.clone());
+        }
+    }
+    if names.is_empty() || names.len() < node.listed.len() {
+        names.push(UNNAMED.to_owned());
+    }
+    names
+}

@@ -1,0 +1,744 @@
+//! Handlers that read and write settings. Each read uses one snapshot of the replica.
+
+mod apply;
+mod apply_status;
+mod approvals;
+mod commit_confirm;
+pub(crate) mod offline;
+mod options;
+pub(crate) mod schema;
+mod section_status;
+mod streams;
+mod template_syntax;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_access_proto::Caller;
+use peerage_api::settings::commit_confirm::UnconfirmedChange;
+use peerage_api::settings::{
+    Conflict, Document, Edit, FieldMeta, Fields, GetDocument, GetHistory, HistoryEntry,
+    ListConflicts, ListDocuments, LosingEdit, RemoveDocument, Revert, SetFields, SettleConflict,
+    StampedDocument, WriteOutcome, WrittenChange,
+};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
+use peerage_apply::HostUnderlay;
+use peerage_cluster::roster::Roster;
+use peerage_crdt as replica;
+use peerage_crdt::change::INLINE_BYTES_MAX;
+use peerage_crdt::{Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, TrialMode};
+use peerage_host::clock::rfc3339;
+use peerage_node::node::Node;
+use peerage_node::replica::Views;
+use peerage_types::id::NodeId;
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+
+use self::template_syntax::check_templates;
+use super::failure::{bad_name_error, require_membership, write_error_to_api};
+use super::writes::commit::{commit_and_wait, commit_boxed, single_write_outcome};
+use super::writes::network_records::with_network_records;
+use super::writes::write_options::{RevertScope, WriteOptions};
+use super::writes::{secrets, validation};
+use super::{Agent, Lazy, List, Serve, VisibilityFilter};
+
+/// Estimated size of one field's metadata (author and time), in bytes.
+const META_BYTES: usize = 160;
+
+impl Serve<ListDocuments> for Agent {
+    async fn serve(&self, _: &Caller, request: ListDocuments) -> ApiResult<List<Document>> {
+        list_documents(&self.node, request).await
+    }
+}
+
+async fn list_documents(node: &Node, request: ListDocuments) -> ApiResult<List<Document>> {
+    let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
+    if request.prefix.starts_with('@') {
+        return Err(bad_name_error(&replica::NameError::Reserved));
+    }
+    if let Some(at) = request.at {
+        let now_ms = node.now().wall_ms;
+        let roster = membership.roster();
+        let at_ms = at.ms(now_ms);
+        let read_documents =
+            move |replica: &Replica| documents_at(replica, &roster, &request.prefix, at_ms, now_ms);
+        return Ok(List::from_vec(
+            membership.replica.read(read_documents).await.map_err(write_error_to_api)?,
+        ));
+    }
+    let snapshot =
+        membership.replica.read(move |replica| snapshot_documents(replica, &request.prefix));
+    let snapshot = snapshot.await.map_err(write_error_to_api)?;
+    Ok(snapshot_to_list(snapshot, membership.roster(), request.full))
+}
+
+/// Returns the documents as of `at_ms`. Omits documents whose history has been discarded.
+pub(super) fn documents_at(
+    replica: &Replica,
+    roster: &Roster,
+    prefix: &str,
+    at_ms: u64,
+    now_ms: u64,
+) -> Vec<Document> {
+    let document = |(path, document): (&Path, &replica::Document)| {
+        let (fields, lost) = document.at_time(at_ms, now_ms, TrialMode::AsThen);
+        let lost: Vec<String> = lost.into_iter().map(Field::to_string).collect();
+        let fields = fields_to_api(path, &fields, roster);
+        let was_there = !fields.is_empty() || !lost.is_empty();
+        let path = path.to_string();
+        let meta = None;
+        let faults = Vec::new();
+        was_there.then_some(Document { path, fields, meta, faults, lost })
+    };
+    replica.stored_documents(prefix).filter_map(document).collect()
+}
+
+/// Takes a snapshot of the documents below `prefix`.
+pub(super) fn snapshot_documents(replica: &Replica, prefix: &str) -> Vec<DocumentFragment> {
+    let mut snapshot = Vec::new();
+    replica
+        .documents(prefix)
+        .for_each(|(_, document)| snapshot.extend(snapshot_document(document)));
+    snapshot
+}
+
+/// Converts a snapshot to a lazy list of documents. `full` adds the author of each field.
+pub(super) fn snapshot_to_list(
+    snapshot: Vec<DocumentFragment>,
+    roster: Arc<Roster>,
+    full: bool,
+) -> List<Document> {
+    let held_bytes =
+        size_of_val(&*snapshot) + snapshot.iter().map(DocumentFragment::names_bytes).sum::<usize>();
+    let mut snapshot = snapshot.into_iter().peekable();
+    let documents = std::iter::from_fn(move || {
+        let mut document = vec![snapshot.next()?];
+        while let Some(more) = snapshot.next_if(|more| more.change.path == document[0].change.path)
+        {
+            document.push(more);
+        }
+        let roster = roster.clone();
+        let bytes = json_size_estimate(&document) + if full { meta_bytes(&document) } else { 0 };
+        Some(Lazy::new(bytes, move || {
+            let path = document[0].change.path.to_string();
+            let fields = snapshot_to_fields(&document, &roster);
+            let meta = full.then(|| field_metadata(&document, &roster));
+            let faults = validation::violation_messages(&path, &fields);
+            let lost = Vec::new();
+            Document { faults, path, fields, meta, lost }
+        }))
+    });
+    List::new(held_bytes, documents)
+}
+
+impl Serve<GetDocument> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: GetDocument,
+    ) -> ApiResult<Lazy<StampedDocument>> {
+        if request.reveal {
+            let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
+            self.authorize_reveal(caller, path.as_str())?;
+        }
+        get_document(&self.node, request).await
+    }
+}
+
+async fn get_document(node: &Node, request: GetDocument) -> ApiResult<Lazy<StampedDocument>> {
+    let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
+    let membership = require_membership(node)?;
+    let roster = membership.roster();
+    let document =
+        membership.replica.read(move |replica| document_to_api(replica, roster, path, request));
+    document.await.map_err(write_error_to_api)?
+}
+
+/// Returns a document's current state, or its state right after an earlier change.
+pub(super) fn document_to_api(
+    replica: &Replica,
+    roster: Arc<Roster>,
+    path: Path,
+    request: GetDocument,
+) -> ApiResult<Lazy<StampedDocument>> {
+    if let Some(stamp) = request.at {
+        return document_as_of(replica, &roster, &path, &request.path, stamp, request.reveal);
+    }
+    let document = replica.document(&path).filter(|document| document.exists());
+    let found = document.and_then(|document| {
+        let stamp = document.stamp()?.to_string();
+        let in_force = peerage_settings::last_valid_state(&path, document);
+        let mut wrong = validation::dangling_references(replica, &path, document);
+        wrong.extend(
+            peerage_settings::validate_by_custom_schema(replica, &path, document)
+                .iter()
+                .map(ToString::to_string),
+        );
+        wrong.extend(validation::stored_problems(&path, document, &roster));
+        let also = (unconfirmed_changes(document, &roster), wrong);
+        Some((stamp, document.tag(), snapshot_document(document), in_force, also))
+    });
+    let (stamp, etag, snapshot, in_force, (tried, dangling)) =
+        found.ok_or_else(|| no_document_error(&request.path))?;
+    let full = request.full;
+    let bytes = json_size_estimate(&snapshot) + if full { meta_bytes(&snapshot) } else { 0 };
+    let mut opened = Fields::new();
+    let mut unopened = BTreeMap::new();
+    if request.reveal {
+        opened = snapshot_to_fields(&snapshot, &roster);
+        opened.retain(|_, value| is_sealed(value));
+        unopened = secrets::decrypt_fields(replica, &roster, &path, &mut opened);
+    }
+    Ok(Lazy::new(bytes, move || {
+        let mut fields = snapshot_to_fields(&snapshot, &roster);
+        fields.extend(opened);
+        StampedDocument {
+            stamp,
+            etag,
+            meta: full.then(|| field_metadata(&snapshot, &roster)),
+            faults: [validation::violation_messages(path.as_str(), &fields), dangling].concat(),
+            in_force: in_force.map(|fields| fields_to_api(&path, &fields, &roster)),
+            tried,
+            unopened,
+            path: path.to_string(),
+            fields,
+        }
+    }))
+}
+
+/// Returns a document as it was after an earlier change. Per-field authors are omitted; the
+/// document's history lists them.
+fn document_as_of(
+    replica: &Replica,
+    roster: &Roster,
+    at: &Path,
+    path: &str,
+    stamp: String,
+    reveal: bool,
+) -> ApiResult<Lazy<StampedDocument>> {
+    let document = replica.document(at);
+    let then = fields_as_of(document, path, &stamp, TrialMode::AsThen)?;
+    let etag = document.map(replica::Document::tag).unwrap_or_default();
+    let mut fields = fields_to_api(at, &then, roster);
+    let unopened = match reveal {
+        true => secrets::decrypt_fields(replica, roster, at, &mut fields),
+        false => BTreeMap::new(),
+    };
+    let path = at.to_string();
+    let faults = validation::violation_messages(at.as_str(), &fields);
+    let meta = None;
+    let in_force = None;
+    let tried = Vec::new();
+    let document =
+        StampedDocument { path, stamp, etag, fields, meta, faults, in_force, tried, unopened };
+    Ok(Lazy::from_value(document))
+}
+
+impl Serve<SetFields> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetFields) -> ApiResult<WriteOutcome> {
+        set_fields(&self.node, &self.visibility_filter(caller), request).await
+    }
+}
+
+async fn set_fields(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    request: SetFields,
+) -> ApiResult<WriteOutcome> {
+    let wait = request.wait;
+    let timeout = request.timeout;
+    let secret = request.secret;
+    let edit = parse_edit(node, request).await?;
+    let underlay = HostUnderlay(require_membership(node)?);
+    let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
+        let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
+        let edits = validation::prepare_edits(replica, vec![edit], options)?;
+        Ok(with_network_records(edits, replica, views, &underlay))
+    };
+    let outcome = commit_boxed(node, visibility, wait, timeout, Box::new(decide)).await?;
+    single_write_outcome(outcome)
+}
+
+impl Agent {
+    /// Authorizes and validates a write, without committing it.
+    ///
+    /// # Errors
+    /// The write would be rejected.
+    pub async fn validate_write(&self, caller: &Caller, request: SetFields) -> ApiResult<()> {
+        super::rights::authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
+        let visibility = self.visibility_filter(caller);
+        let secret = request.secret;
+        let edit = parse_edit(&self.node, request).await?;
+        let validate = move |replica: &Replica| {
+            let options = WriteOptions {
+                all_secret: secret,
+                dry_run: true,
+                ..WriteOptions::new(&visibility)
+            };
+            validation::prepare_edits(replica, vec![edit], options).map(drop)
+        };
+        require_membership(&self.node)?.replica.read(validate).await.map_err(write_error_to_api)?
+    }
+}
+
+async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica::Edit)> {
+    let SetFields { path, set, unset, if_match, try_for, .. } = request;
+    if set.is_empty() && unset.is_empty() {
+        return Err(ApiError::new(
+            ErrorCode::BadRequest,
+            "specify at least one field to set or unset",
+        ));
+    }
+    let until_ms = try_for
+        .map(parse_trial_duration)
+        .transpose()?
+        .map(|lasts| node.now().wall_ms + lasts.as_millis() as u64);
+    let mut edit = replica::Edit { if_tag: if_match, until_ms, ..replica::Edit::default() };
+    edit.set = parse_fields(set)?;
+    for name in unset {
+        let field = Field::named(&name).map_err(|e| bad_name_error(&e))?;
+        if edit.set.contains_key(&field) {
+            let message = format!("{field} cannot be both set and unset");
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
+        }
+        edit.unset.insert(field);
+    }
+    let path = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
+    check_templates(node, [(&path, &edit)]).await?;
+    Ok((path, edit))
+}
+
+/// Validates the requested duration of a trial.
+pub(super) fn parse_trial_duration(span: Span) -> ApiResult<Duration> {
+    let lasts = span.duration();
+    if lasts.is_zero() || lasts > TRIAL_MAX {
+        let message = format!("a trial must last from one second to one day, not {span}");
+        return Err(ApiError::new(ErrorCode::BadRequest, message));
+    }
+    Ok(lasts)
+}
+
+/// Returns a document's unconfirmed (trial) changes.
+fn unconfirmed_changes(document: &replica::Document, roster: &Roster) -> Vec<UnconfirmedChange> {
+    let tried = |tried: replica::ActiveTrial| {
+        let change = tried.change;
+        let fields = tried.fields;
+        let trial = change.trial.as_ref()?;
+        let before = trial.before.iter().filter(|(field, _)| fields.contains(field));
+        Some(UnconfirmedChange {
+            until: rfc3339(trial.until_ms),
+            before: fields_to_api(&change.path, before, roster),
+            fields: fields.into_iter().map(Field::to_string).collect(),
+            writer: roster.name_of(&change.dot.writer.node),
+            actor: change.actor.who.clone(),
+        })
+    };
+    document.trials().into_iter().filter_map(tried).collect()
+}
+
+/// Parses the field names and converts them to their canonical form.
+pub(super) fn parse_fields(fields: Fields) -> ApiResult<BTreeMap<Field, Value>> {
+    let mut named = BTreeMap::new();
+    for (name, value) in fields {
+        let field = Field::named(&name).map_err(|e| bad_name_error(&e))?;
+        if named.insert(field, value).is_some() {
+            // Two different strings can normalize to one name, such as a combining accent and the
+            // precomposed letter.
+            let message = format!("the field {name:?} is set twice, with different spellings");
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
+        }
+    }
+    Ok(named)
+}
+
+impl Serve<RemoveDocument> for Agent {
+    async fn serve(&self, caller: &Caller, request: RemoveDocument) -> ApiResult<WriteOutcome> {
+        remove_document(&self.node, &self.visibility_filter(caller), request).await
+    }
+}
+
+async fn remove_document(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    request: RemoveDocument,
+) -> ApiResult<WriteOutcome> {
+    let RemoveDocument { path, force, if_match, wait, timeout } = request;
+    let path = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
+    let named = path.clone();
+    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+        let removal = replica::Edit { remove: true, ..replica::Edit::default() };
+        let referring =
+            if force { validation::transitive_referrers(replica, &path) } else { BTreeSet::new() };
+        referring.iter().try_for_each(|path| visibility.authorize_indirect_write(path))?;
+        let also = referring.into_iter().map(|path| (path, removal.clone())).collect::<Vec<_>>();
+        let first = (path, replica::Edit { if_tag: if_match, ..removal });
+        validation::prepare_edits(
+            replica,
+            [vec![first], also].concat(),
+            WriteOptions::new(visibility),
+        )
+    };
+    let mut committed = commit_and_wait(node, visibility, wait, timeout, decide).await?;
+    committed.written.retain(|written| written.path == named);
+    single_write_outcome(committed)
+}
+
+impl Serve<Revert> for Agent {
+    async fn serve(&self, caller: &Caller, request: Revert) -> ApiResult<WriteOutcome> {
+        revert_document(&self.node, &self.visibility_filter(caller), request).await
+    }
+}
+
+async fn revert_document(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    request: Revert,
+) -> ApiResult<WriteOutcome> {
+    let Revert { path, stamp, if_match, wait, timeout } = request;
+    let at = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
+    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+        let edit = revert_edit(replica.document(&at), &path, &stamp)?;
+        let edits = vec![(at, replica::Edit { if_tag: if_match, ..edit })];
+        validation::prepare_edits(replica, edits, WriteOptions::for_revert(visibility))
+    };
+    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
+}
+
+impl Serve<SettleConflict> for Agent {
+    async fn serve(&self, caller: &Caller, request: SettleConflict) -> ApiResult<WriteOutcome> {
+        resolve_conflict(&self.node, &self.visibility_filter(caller), request).await
+    }
+}
+
+async fn resolve_conflict(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    request: SettleConflict,
+) -> ApiResult<WriteOutcome> {
+    let SettleConflict { path, field, take, value, wait, timeout } = request;
+    let at = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
+    let field = Field::named(&field).map_err(|e| bad_name_error(&e))?;
+    let me = node.id();
+    let given = replica::Edit {
+        set: value.iter().map(|value| (field.clone(), value.clone())).collect(),
+        ..replica::Edit::default()
+    };
+    check_templates(node, [(&at, &given)]).await?;
+    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+        let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
+        let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);
+        let conflict = conflict.ok_or_else(|| {
+            ApiError::new(ErrorCode::NotFound, format!("{field} of {path} has no conflict"))
+                .hint("`peerage settings conflicts` lists the unresolved conflicts")
+        })?;
+        let value = match (take, value) {
+            (Some(take), None) => chosen_conflict_value(&conflict, &take, me)?,
+            (None, Some(value)) => Some(value),
+            _ => {
+                let message = "specify either `take` or `value` to choose the field's value";
+                return Err(ApiError::new(ErrorCode::BadRequest, message));
+            }
+        };
+        let mut edit = replica::Edit::default();
+        match value {
+            Some(value) => drop(edit.set.insert(field, value)),
+            None => drop(edit.unset.insert(field)),
+        }
+        let options =
+            WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(visibility) };
+        validation::prepare_edits(replica, vec![(at, edit)], options)
+    };
+    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
+}
+
+/// Returns the value of the conflicting edit that `take` selects (`mine`, `theirs` or a change's
+/// stamp), or `None` if that edit unset the field.
+fn chosen_conflict_value(
+    conflict: &replica::Conflict,
+    take: &str,
+    me: NodeId,
+) -> ApiResult<Option<Value>> {
+    let sides = || std::iter::once(&conflict.winner).chain(&conflict.losers);
+    let is_meant = |side: &&replica::ConflictSide| match take {
+        "mine" => side.change.dot.writer.node == me,
+        "theirs" => side.change.dot.writer.node != me,
+        stamp => side.change.stamp().to_string() == stamp,
+    };
+    let mut meant = sides().filter(is_meant);
+    match (meant.next(), meant.next()) {
+        (Some(side), None) => Ok(side.value.clone()),
+        (first, _) => {
+            let message = match (take, first) {
+                ("mine", None) => {
+                    "none of the conflicting values was written on this node".to_owned()
+                }
+                ("theirs", None) => "all conflicting values were written on this node".to_owned(),
+                (_, None) => format!("none of the conflicting changes has the stamp {take:?}"),
+                (_, Some(_)) => "this matches more than one of the conflicting values".to_owned(),
+            };
+            let stamps: Vec<_> = sides().map(|side| side.change.stamp().to_string()).collect();
+            Err(ApiError::new(ErrorCode::Refused, message)
+                .hint(format!("specify the value, or one of these stamps: {}", stamps.join(", "))))
+        }
+    }
+}
+
+/// Returns the edit that restores a document to its state after an earlier change.
+fn revert_edit(
+    document: Option<&replica::Document>,
+    path: &str,
+    stamp: &str,
+) -> ApiResult<replica::Edit> {
+    let then = fields_as_of(document, path, stamp, TrialMode::Over)?;
+    let now = document.into_iter().flat_map(replica::Document::fields).map(|(field, _, _)| field);
+    let unset = now.filter(|field| !then.contains_key(*field)).cloned().collect();
+    Ok(replica::Edit { set: then, unset, ..replica::Edit::default() })
+}
+
+/// Returns the fields that a document had right after an earlier change.
+fn fields_as_of(
+    document: Option<&replica::Document>,
+    path: &str,
+    stamp: &str,
+    trials: TrialMode,
+) -> ApiResult<BTreeMap<Field, Value>> {
+    let document = document.ok_or_else(|| no_document_error(path))?;
+    let then = document.as_of(stamp, trials).ok_or_else(|| {
+        let message = format!("{path} has no stored change {stamp:?}");
+        ApiError::new(ErrorCode::NotFound, message)
+            .hint(format!("`peerage settings history {path}` shows the stamp of each change"))
+    })?;
+    if let Some(field) = document.forgotten_as_of(stamp) {
+        let message = format!(
+            "the value of {field} in {path} at that time is no longer kept, so it cannot be \
+             restored: history is discarded when space runs low, and by `peerage settings compact`"
+        );
+        return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
+            "`peerage settings history {path}` shows the stored changes; set the fields by hand"
+        )));
+    }
+    Ok(then)
+}
+
+impl Serve<GetHistory> for Agent {
+    async fn serve(&self, _: &Caller, request: GetHistory) -> ApiResult<List<HistoryEntry>> {
+        get_document_history(&self.node, request).await
+    }
+}
+
+async fn get_document_history(node: &Node, request: GetHistory) -> ApiResult<List<HistoryEntry>> {
+    let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
+    let membership = require_membership(node)?;
+    let roster = membership.roster();
+    let history = membership
+        .replica
+        .read(move |replica| document_history(replica, roster, &path, &request.path));
+    history.await.map_err(write_error_to_api)?
+}
+
+/// Returns a document's history, newest first.
+pub(super) fn document_history(
+    replica: &Replica,
+    roster: Arc<Roster>,
+    path: &Path,
+    requested_path: &str,
+) -> ApiResult<List<HistoryEntry>> {
+    let document = replica.document(path).ok_or_else(|| no_document_error(requested_path))?;
+    let shows = |change: &SignedChange, current| current && !document.is_expired_trial(change);
+    let history = document.history();
+    let mut snapshot: Vec<_> =
+        history.map(|(change, current)| (change.clone(), shows(change, current))).collect();
+    snapshot.reverse();
+    let entry = move |(change, current): (SignedChange, bool)| {
+        let roster = roster.clone();
+        Lazy::new(change.size_bytes(), move || {
+            let WrittenChange { set, unset, removed } = written_change_to_api(&change, &roster);
+            HistoryEntry {
+                stamp: change.stamp().to_string(),
+                at: rfc3339(change.at.wall_ms()),
+                writer: roster.name_of(&change.dot.writer.node),
+                actor: change.actor.who.clone(),
+                set,
+                unset,
+                left_out: change.omitted_fields().map(Field::to_string).collect(),
+                removed,
+                current,
+                tried_until: change.trial.as_ref().map(|trial| rfc3339(trial.until_ms)),
+                new: change.based_on.is_empty(),
+            }
+        })
+    };
+    Ok(List::new(size_of_val(&*snapshot), snapshot.into_iter().map(entry)))
+}
+
+/// A snapshot of a conflict: the field and the competing changes, winner first.
+type ConflictSnapshot = (Field, Vec<SignedChange>);
+
+impl Serve<ListConflicts> for Agent {
+    async fn serve(&self, _: &Caller, _: ListConflicts) -> ApiResult<List<Conflict>> {
+        list_conflicts(&self.node).await
+    }
+}
+
+async fn list_conflicts(node: &Node) -> ApiResult<List<Conflict>> {
+    let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
+    let roster = membership.roster();
+    let snapshot = membership.replica.read(move |replica| {
+        let contested = |conflict: replica::Conflict| {
+            let sides = std::iter::once(conflict.winner).chain(conflict.losers);
+            (conflict.field, sides.map(|side| side.change).collect())
+        };
+        let mut snapshot: Vec<ConflictSnapshot> = Vec::new();
+        replica.conflicts().for_each(|(_, list)| snapshot.extend(list.into_iter().map(contested)));
+        snapshot
+    });
+    let snapshot = snapshot.await.map_err(write_error_to_api)?;
+    let sides: usize = snapshot.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
+    let conflict = move |(field, sides): ConflictSnapshot| {
+        let roster = roster.clone();
+        let bytes = sides.iter().map(|change| 2 * change.size_bytes()).sum();
+        Lazy::new(bytes, move || Conflict {
+            path: sides[0].path.to_string(),
+            winner: edit_to_api(&sides[0], &field, &roster),
+            losers: sides[1..]
+                .iter()
+                .map(|change| LosingEdit {
+                    edit: edit_to_api(change, &field, &roster),
+                    change: written_change_to_api(change, &roster),
+                })
+                .collect(),
+            field: field.to_string(),
+        })
+    };
+    Ok(List::new(size_of_val(&*snapshot) + sides, snapshot.into_iter().map(conflict)))
+}
+
+/// Describes how a change sets a field. The value is `None` if the change unsets it.
+fn edit_to_api(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
+    Edit {
+        stamp: change.stamp().to_string(),
+        value: change
+            .set
+            .get(field)
+            .map(|v| peerage_settings::display_value(&change.path, field, v, roster)),
+        writer: roster.name_of(&change.dot.writer.node),
+        actor: change.actor.who.clone(),
+        at: rfc3339(change.at.wall_ms()),
+    }
+}
+
+/// Converts a change to its API representation.
+pub(super) fn written_change_to_api(change: &SignedChange, roster: &Roster) -> WrittenChange {
+    WrittenChange {
+        set: fields_to_api(&change.path, &change.set, roster),
+        unset: change.unset.iter().map(Field::to_string).collect(),
+        removed: change.remove,
+    }
+}
+
+/// The fields of a document that come from one change. The change is shared, so a snapshot of many
+/// documents uses little memory.
+pub(super) struct DocumentFragment {
+    change: SignedChange,
+    /// Whether the change was a trial that expired unconfirmed. If so, the fields have the values
+    /// from before the trial.
+    is_expired_trial: bool,
+    /// The fields that the change contributes, sorted. `None` means all fields that it sets.
+    field_subset: Option<Box<[Field]>>,
+}
+
+impl DocumentFragment {
+    /// Returns the document's fields that come from this change, with their values.
+    fn fields(&self) -> impl Iterator<Item = (&Field, &Value)> {
+        let is_included = |field: &Field| {
+            self.field_subset.as_ref().is_none_or(|only| only.binary_search(field).is_ok())
+        };
+        let all = match self.change.trial.as_ref().filter(|_| self.is_expired_trial) {
+            Some(trial) => &trial.before,
+            None => &self.change.set,
+        };
+        all.iter().filter(move |(field, _)| is_included(field))
+    }
+
+    /// Returns the memory used by the field names, in bytes.
+    fn names_bytes(&self) -> usize {
+        let only = self.field_subset.as_deref().unwrap_or_default();
+        only.iter().map(|field| size_of::<Field>() + field.as_str().len()).sum()
+    }
+}
+
+/// Takes a snapshot of a document. Returns one fragment for each change that provides current field
+/// values. In a snapshot of several documents, the fragments of each document are adjacent.
+pub(super) fn snapshot_document(document: &replica::Document) -> Vec<DocumentFragment> {
+    let mut by_change: BTreeMap<Dot, (SignedChange, Vec<Field>)> = BTreeMap::new();
+    for (field, _, change) in document.fields() {
+        let fragment = by_change.entry(change.dot).or_insert_with(|| (change.clone(), Vec::new()));
+        fragment.1.push(field.clone());
+    }
+    let fragment = |(change, fields): (SignedChange, Vec<Field>)| {
+        let is_over = document.is_expired_trial(&change);
+        let says_all = !is_over && fields.len() == change.set.len();
+        DocumentFragment {
+            field_subset: (!says_all).then(|| fields.into()),
+            is_expired_trial: is_over,
+            change,
+        }
+    };
+    by_change.into_values().map(fragment).collect()
+}
+
+/// Estimates the JSON size of these fields, in bytes.
+pub(super) fn json_size_estimate(snapshot: &[DocumentFragment]) -> usize {
+    let bytes = |(fragment, field): (&DocumentFragment, &Field)| {
+        field.as_str().len() + fragment.change.omittable_bytes(field).max(INLINE_BYTES_MAX)
+    };
+    let all = snapshot
+        .iter()
+        .flat_map(|fragment| fragment.fields().map(move |(field, _)| (fragment, field)));
+    all.map(bytes).sum()
+}
+
+/// Estimates the size of the per-field metadata, in bytes.
+fn meta_bytes(snapshot: &[DocumentFragment]) -> usize {
+    snapshot.iter().map(|fragment| fragment.fields().count() * META_BYTES).sum()
+}
+
+/// Converts a document's snapshot to API fields.
+pub(super) fn snapshot_to_fields(snapshot: &[DocumentFragment], roster: &Roster) -> Fields {
+    snapshot
+        .iter()
+        .flat_map(|fragment| fields_to_api(&fragment.change.path, fragment.fields(), roster))
+        .collect()
+}
+
+/// Converts stored fields to their API representation.
+pub(super) fn fields_to_api<'f>(
+    path: &Path,
+    fields: impl IntoIterator<Item = (&'f Field, &'f Value)>,
+    roster: &Roster,
+) -> Fields {
+    let fields = fields.into_iter();
+    fields
+        .map(|(field, value)| {
+            (field.to_string(), peerage_settings::display_value(path, field, value, roster))
+        })
+        .collect()
+}
+
+fn field_metadata(snapshot: &[DocumentFragment], roster: &Roster) -> BTreeMap<String, FieldMeta> {
+    let meta = |change: &SignedChange| FieldMeta {
+        stamp: change.stamp().to_string(),
+        writer: roster.name_of(&change.dot.writer.node),
+        actor: change.actor.who.clone(),
+    };
+    let all = snapshot
+        .iter()
+        .flat_map(|fragment| fragment.fields().map(|(field, _)| (field, &fragment.change)));
+    all.map(|(field, change)| (field.to_string(), meta(change))).collect()
+}
+
+pub(super) fn no_document_error(path: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("there is no document {path}"))
+        .hint("`peerage settings list` lists the documents")
+}

@@ -1,0 +1,290 @@
+//! Handlers that merge the task logs of all nodes.
+
+mod jobs;
+mod recording;
+mod visibility;
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use peerage_access_proto::{Caller, Privilege, Resource, decide};
+use peerage_api::cluster::members::{Member, MemberState};
+use peerage_api::monitor::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
+use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Since};
+use peerage_host::clock::rfc3339;
+use peerage_monitor_proto::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
+use peerage_types::id::NodeId;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::calls::RemoteOperation;
+use super::fan_out::{FanOut, MemberError};
+use super::members::list_members;
+use super::{Agent, Serve, Target, VisibilityFilter};
+
+const DEFAULT_LIMIT: u32 = 50;
+
+/// How long one node is waited for, and all together.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A node that is asked alone gets more time, since a narrow filter makes it read its whole log.
+const SINGLE_NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How many nodes are asked at once.
+const CONCURRENCY: usize = 64;
+
+impl Serve<ListTasks> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListTasks) -> ApiResult<TaskPage> {
+        let limit =
+            request.limit.map_or(DEFAULT_LIMIT, NonZeroU32::get).min(ListTasks::LIMIT_MAX) as usize;
+        let filter = self.task_filter(&request)?;
+        let visibility = self.visibility_filter(caller);
+        let only = request.node.as_deref().map(|node| self.resolve_node_id(node)).transpose()?;
+        let only = if matches!(caller, Caller::Forwarded(_)) {
+            only.filter(|id| *id != self.node.id())
+                .map_or(Ok(Some(self.node.id())), |_| Err(forwarded_error()))?
+        } else {
+            only
+        };
+        // Each node gets absolute times, since its clock may differ.
+        let since = (filter.since_ms > 0).then_some(Since::At(filter.since_ms));
+        let request =
+            ListTasks { node: None, since, until: None, before: filter.before.clone(), ..request };
+        let deadline = Instant::now() + TOTAL_TIMEOUT;
+        let node_timeout = if only.is_some() { SINGLE_NODE_TIMEOUT } else { NODE_TIMEOUT };
+        let limits = FanOut { node_timeout, ..FanOut::new(CONCURRENCY, TOTAL_TIMEOUT) };
+        let filter = &filter;
+        let visibility = &visibility;
+        let read = |(member, answer): (Member, Result<TaskPage, MemberError>)| async move {
+            let id: NodeId = member.id.parse().ok()?;
+            let mut has_more = false;
+            let mut missing = None;
+            let records = if member.is_self {
+                self.search_own(filter.clone(), limit + 1, visibility).await
+            } else if let Ok(page) = answer {
+                has_more = page.next.is_some();
+                page.tasks.into_iter().map(to_entry).collect()
+            } else {
+                let copy = timeout_at(deadline, self.copied_tasks(id)).await.ok().flatten();
+                missing = may_see_node(visibility, &member)
+                    .then(|| missing_node(&member, copy.is_some()));
+                copy.unwrap_or_default()
+            };
+            let tasks = records
+                .into_iter()
+                .filter(|task| filter.matches(task) && visibility.can_see_task(task, &member.id))
+                .filter_map(|task| to_task(task, &member, visibility));
+            let tasks = tasks.map(without_output);
+            Some((
+                Vec::from_iter(tasks.take(limit + 1 + ListTasks::LIMIT_MAX as usize)),
+                has_more,
+                missing,
+            ))
+        };
+        let mut members = list_members(&self.node);
+        members.retain(|member| {
+            only.map_or(!member.state.is_gone(), |id| id.to_string() == member.id)
+        });
+        let answers = self.fan_out(caller, members, limits, |_| request.clone());
+        let mut answers = answers.map(read).buffer_unordered(CONCURRENCY);
+        let mut page = TaskPage::default();
+        let mut has_more = false;
+        while let Some(answer) = answers.next().await {
+            let (tasks, node_has_more, missing) = answer.unwrap_or_default();
+            page.tasks.extend(tasks);
+            page.tasks.sort_by(|a, b| b.record.id.cmp(&a.record.id));
+            has_more |= node_has_more || page.tasks.len() > limit;
+            page.tasks.truncate(limit);
+            page.missing.extend(missing);
+        }
+        page.missing.sort_by(|a, b| a.node.cmp(&b.node));
+        page.next = page.tasks.last().filter(|_| has_more).map(|details| details.record.id.clone());
+        Ok(page)
+    }
+}
+
+impl Serve<GetTask> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetTask) -> ApiResult<Task> {
+        let id = &request.id;
+        let visibility = self.visibility_filter(caller);
+        let member = self.node_of_task(id)?;
+        let task = if member.is_self {
+            self.node.tasks().find(id).await.map(|task| self.with_live_state(task, &visibility))
+        } else {
+            let response = self.ask_for_task(caller, &member, &request).await;
+            self.reported_or_copied(&member, id, response).await?
+        };
+        task.filter(|task| visibility.can_see_task(task, &member.id))
+            .and_then(|task| to_task(task, &member, &visibility))
+            .ok_or_else(|| no_task_error(id))
+    }
+}
+
+impl Agent {
+    /// Returns the member that a task's ID names.
+    pub(super) fn node_of_task(&self, id: &str) -> ApiResult<Member> {
+        let (_, node) = TaskRecord::parse_id(id).ok_or_else(|| no_task_error(id))?;
+        let is_named =
+            |member: &Member| member.id.parse::<NodeId>().is_ok_and(|id| id.short() == node);
+        list_members(&self.node).into_iter().find(is_named).ok_or_else(|| no_task_error(id))
+    }
+
+    /// Returns the task in a member's response, or its copy if the member has not answered.
+    pub(super) async fn reported_or_copied(
+        &self,
+        member: &Member,
+        id: &str,
+        response: Option<ApiResult<Task>>,
+    ) -> ApiResult<Option<TaskEntry>> {
+        match response {
+            Some(Ok(task)) => Ok(Some(to_entry(task)).filter(|task| task.id == id)),
+            Some(Err(error)) if error.code == ErrorCode::NotFound => Ok(None),
+            _ => {
+                let copy =
+                    self.copied_tasks(member.id.parse().map_err(|_| no_task_error(id))?).await;
+                let task = copy.into_iter().flatten().find(|task| task.id == id);
+                task.map(Some).ok_or_else(|| {
+                    let message = format!(
+                        "{} does not answer, and no other node has a copy of this task",
+                        member.name
+                    );
+                    ApiError::new(ErrorCode::NodeUnreachable, message)
+                })
+            }
+        }
+    }
+
+    /// Adds to one of this node's tasks what only its running job knows.
+    pub(super) fn with_live_state(
+        &self,
+        mut task: TaskEntry,
+        visibility: &VisibilityFilter,
+    ) -> TaskEntry {
+        if let Some(job) = self.jobs().running(&task.id) {
+            let may_cancel = job.is_owned_by(&visibility.caller)
+                || visibility.can_control_task(&task, &self.id());
+            let state = task.job.get_or_insert_default();
+            (state.progress, state.can_cancel) =
+                (job.progress(), may_cancel && job.is_cancellable());
+        }
+        task
+    }
+
+    fn task_filter(&self, request: &ListTasks) -> ApiResult<TaskFilter> {
+        let ListTasks { user, action, subject, status, since, until, before, .. } = request.clone();
+        if before.as_ref().is_some_and(|cursor| {
+            cursor.is_empty()
+                || cursor.len() > 40
+                || !cursor.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+        }) {
+            return Err(ApiError::new(ErrorCode::BadRequest, "`before` must be the ID of a task"));
+        }
+        let until = until
+            .filter(|until| *until != Since::Ever)
+            .map(|until| format!("{:011x}", until.ms(self.now_ms()).min((1 << 44) - 1)));
+        let since_ms = since.map_or(0, |since| since.ms(self.now_ms()));
+        Ok(TaskFilter {
+            user,
+            action,
+            subject,
+            status,
+            since_ms,
+            before: before.into_iter().chain(until).min(),
+        })
+    }
+
+    async fn search_own(
+        &self,
+        filter: TaskFilter,
+        limit: usize,
+        visibility: &VisibilityFilter,
+    ) -> Vec<TaskEntry> {
+        let reader = visibility.clone();
+        let id = self.id();
+        let tasks =
+            self.node.tasks().search(filter, limit, move |task| reader.can_see_task(task, &id));
+        tasks.await.into_iter().map(|task| self.with_live_state(task, visibility)).collect()
+    }
+
+    /// Asks the node of a task. Returns `None` if it is offline, or does not answer in time.
+    pub(super) async fn ask_for_task<O: RemoteOperation>(
+        &self,
+        caller: &Caller,
+        member: &Member,
+        request: &O,
+    ) -> Option<ApiResult<Output<O>>> {
+        let (MemberState::Alive | MemberState::Suspect, Ok(Target::There(other))) =
+            (&member.state, self.resolve_target(&member.id))
+        else {
+            return None;
+        };
+        timeout(SINGLE_NODE_TIMEOUT, self.ask(caller, other, request)).await.ok()
+    }
+
+    async fn copied_tasks(&self, node: NodeId) -> Option<Vec<TaskEntry>> {
+        let mut tasks = self.task_copies.as_ref()?.recall(node).await?;
+        tasks
+            .iter_mut()
+            .filter(|task| task.status == TaskStatus::Running)
+            .for_each(|task| task.status = TaskStatus::Unknown);
+        Some(tasks)
+    }
+}
+
+/// Converts a task that the caller may see. Drops it if its ID is not one of `member`.
+pub(super) fn to_task(
+    entry: TaskEntry,
+    member: &Member,
+    visibility: &VisibilityFilter,
+) -> Option<Task> {
+    let (time_ms, _) = TaskRecord::parse_id(&entry.id)
+        .filter(|(_, node)| !node.is_empty() && member.id.starts_with(node))?;
+    let TaskEntry { record, job, .. } = visibility.redact_task(entry, &member.id);
+    let node = member.name.clone();
+    let node_id = member.id.clone();
+    Some(Task { time: rfc3339(time_ms), node, node_id, record, job })
+}
+
+fn to_entry(task: Task) -> TaskEntry {
+    TaskEntry { job: task.job, ..task.record.into() }
+}
+
+fn without_output(mut details: Task) -> Task {
+    details.record.output = String::new();
+    if let Some(job) = &mut details.job {
+        (job.result, job.error) = (None, None);
+    }
+    details
+}
+
+pub(super) fn no_task_error(id: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("there is no task {id:.60?}"))
+        .hint("`peerage task list` lists the tasks")
+}
+
+fn may_see_node(visibility: &VisibilityFilter, member: &Member) -> bool {
+    let may = |privilege: Privilege| {
+        decide(&visibility.policy, &visibility.caller, privilege.on(Resource::Node(&member.id)))
+            .allows()
+    };
+    may(Privilege::MemberAudit) || may(Privilege::EventsAudit)
+}
+
+fn missing_node(member: &Member, has_copy: bool) -> MissingNode {
+    let name = &member.name;
+    let message = match has_copy {
+        true => format!(
+            "{name} does not answer: only its recent tasks are shown, from a copy on another node"
+        ),
+        false => format!("{name} does not answer, and no other node has a copy of its tasks"),
+    };
+    MissingNode { node: name.clone(), message }
+}
+
+fn forwarded_error() -> ApiError {
+    ApiError::new(
+        ErrorCode::BadRequest,
+        "a request that is forwarded to a node returns only that node's tasks",
+    )
+}

@@ -1,0 +1,208 @@
+//! Commits writes to the settings, and waits until they have reached as many nodes as requested.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerage_access_proto::Policy;
+use peerage_api::settings::WriteOutcome;
+use peerage_api::{ApiError, ApiResult, ErrorCode, Span, Wait, WaitOutcome};
+use peerage_cluster::roster::{Member, Roster};
+use peerage_crdt::{EditOutcome, Replica};
+use peerage_node::membership::{Members, describe_black_hole};
+use peerage_node::node::Node;
+use peerage_node::replica::{AcknowledgedWrite, Edits, TransactionError, Views};
+use tokio::time::Instant;
+
+use crate::api::VisibilityFilter;
+use crate::api::failure::require_membership;
+use crate::api::members::replication_lag;
+
+/// Default timeout of `--wait`.
+const WAIT_DEFAULT: Duration = Duration::from_secs(10);
+
+/// Maximum number of commits per call, enough for a million documents.
+const COMMITS_MAX: usize = 64;
+
+/// Maximum timeout of `--wait`.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+
+/// The result of a commit.
+pub(crate) struct CommitOutcome {
+    /// The outcome of each edit. Edits of internal records (reserved paths) are omitted.
+    pub(crate) written: Vec<EditOutcome>,
+    /// Whether any document changed, including internal records (reserved paths).
+    pub(crate) has_changes: bool,
+    pub(crate) wait: WaitOutcome,
+}
+
+/// Writes the edits that `decide` returns as one commit, then waits for replication as `wait`
+/// specifies. `decide` receives the permissions as of the transaction.
+pub(crate) async fn commit_and_wait(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    wait: Wait,
+    timeout: Option<Span>,
+    decide: impl FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
+) -> ApiResult<CommitOutcome> {
+    commit_boxed(node, visibility, wait, timeout, Box::new(decide)).await
+}
+
+type Decision = Box<dyn FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send>;
+
+/// Like [`commit_and_wait`], but not generic, so it is compiled only once.
+pub(crate) async fn commit_boxed(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    wait: Wait,
+    timeout: Option<Span>,
+    decide: Decision,
+) -> ApiResult<CommitOutcome> {
+    let membership = require_membership(node)?;
+    let member_count = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
+    if wait.needed(member_count) > member_count.max(1) {
+        let message =
+            format!("the cluster has {member_count} nodes, so a write cannot wait for {wait}");
+        return Err(ApiError::new(ErrorCode::BadRequest, message));
+    }
+    let actor = visibility.caller.actor();
+    let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
+    let deadline = Instant::now() + deadline;
+    let needs_receipts = wait != Wait::Local;
+    let VisibilityFilter { policy, caller } = visibility.clone();
+    let decide = move |replica: &Replica, views: &Views| {
+        let policy =
+            Policy { roster: views.roster.clone(), access: views.access.clone(), ..policy };
+        Ok(((), decide(replica, views, &VisibilityFilter::new(policy, caller))?))
+    };
+    let transacted = membership.replica.transact(actor, needs_receipts, decide).await;
+    let ((), AcknowledgedWrite { mut written, receipts }) =
+        transacted.map_err(|error| match error {
+            TransactionError::Decided(error) => error,
+            TransactionError::Failed(failure) => visibility.redacted_write_error(failure),
+        })?;
+    let has_changes = written.iter().any(|written| written.change.is_some());
+    written.retain(|written| !written.path.is_reserved());
+    let reached = match &receipts {
+        // The write changed nothing, so there is nothing to replicate. Report it as present on all
+        // nodes.
+        Some(receipts) if receipts.is_empty() => all_nodes_wait_outcome(&membership.roster(), wait),
+        Some(receipts) => {
+            wait_for_replication(&membership.members, node, visibility, wait, deadline, receipts)
+                .await
+        }
+        None => local_only_wait_outcome(&membership.roster(), wait),
+    };
+    Ok(CommitOutcome { written, has_changes, wait: reached })
+}
+
+/// Commits repeatedly until the closure from `next` changes nothing. Returns the number of commits
+/// and the replication status of the last one. With nothing to write, there is nothing to wait for.
+pub(crate) async fn commit_until_unchanged<D>(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    wait: Wait,
+    timeout: Option<Span>,
+    next: impl Fn() -> D,
+) -> ApiResult<(usize, WaitOutcome)>
+where
+    D: FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
+{
+    let first = commit_and_wait(node, visibility, wait, timeout, next()).await?;
+    if !first.has_changes {
+        return Ok((0, first.wait));
+    }
+    let mut done = (1, first.wait);
+    for commits in 2..=COMMITS_MAX {
+        let committed = commit_and_wait(node, visibility, wait, timeout, next()).await?;
+        if !committed.has_changes {
+            break;
+        }
+        done = (commits, committed.wait);
+    }
+    Ok(done)
+}
+
+pub(crate) fn single_write_outcome(
+    CommitOutcome { mut written, wait, .. }: CommitOutcome,
+) -> ApiResult<WriteOutcome> {
+    let written = written.pop();
+    let written =
+        written.ok_or_else(|| ApiError::new(ErrorCode::Internal, "nothing was written"))?;
+    Ok(WriteOutcome {
+        path: written.path.to_string(),
+        stamp: written.stamp.map(|stamp| stamp.to_string()).unwrap_or_default(),
+        etag: written.tag,
+        changed: written.change.is_some(),
+        wait,
+    })
+}
+
+fn all_nodes_wait_outcome(roster: &Roster, wait: Wait) -> WaitOutcome {
+    let member_count = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    WaitOutcome {
+        wanted: wait,
+        reached: member_count,
+        of: member_count,
+        met: true,
+        missing: Vec::new(),
+        reasons: Vec::new(),
+    }
+}
+
+/// Returns the replication status of a write that did not wait for acknowledgements from other
+/// nodes.
+pub(crate) fn local_only_wait_outcome(roster: &Roster, wait: Wait) -> WaitOutcome {
+    let member_count = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    let met = wait.needed(member_count) <= 1;
+    WaitOutcome {
+        wanted: wait,
+        reached: 1,
+        of: member_count,
+        met,
+        missing: Vec::new(),
+        reasons: Vec::new(),
+    }
+}
+
+/// Waits until a write has reached the requested number of nodes, or until the deadline.
+async fn wait_for_replication(
+    members: &Members,
+    node: &Node,
+    visibility: &VisibilityFilter,
+    wait: Wait,
+    deadline: Instant,
+    receipts: &peerage_node::replica::receipts::PendingReceipts,
+) -> WaitOutcome {
+    let me = members.me;
+    let roster = members.roster();
+    let member_count = u32::try_from(roster.count()).unwrap_or(u32::MAX);
+    let count = |nodes: &BTreeSet<_>| {
+        let members = nodes.iter().filter(|id| roster.is_current(id) && **id != me);
+        1 + u32::try_from(members.count()).unwrap_or(u32::MAX - 1)
+    };
+    let needed = wait.needed(member_count);
+    let nodes = receipts.wait_for_confirmations(deadline, |nodes| count(nodes) >= needed).await;
+    let reached = count(&nodes);
+    let absent = roster.current().filter(|m| m.id != me && !nodes.contains(&m.id));
+    let absent: Vec<_> = absent.collect();
+    let lag = if reached < needed {
+        replication_lag(node, visibility.notice_filter())
+    } else {
+        Vec::new()
+    };
+    let reason = |member: &&Member| {
+        if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(describe_black_hole) {
+            return Some(format!("{} is {why}", member.name));
+        }
+        let why = lag.iter().find(|one| one.name == member.name)?.message.as_ref()?;
+        Some(format!("{} reports: {why}", member.name))
+    };
+    WaitOutcome {
+        wanted: wait,
+        reached,
+        of: member_count,
+        met: reached >= needed,
+        reasons: absent.iter().filter_map(reason).collect(),
+        missing: absent.iter().map(|member| member.name.clone()).collect(),
+    }
+}

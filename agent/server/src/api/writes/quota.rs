@@ -1,0 +1,56 @@
+//! Quota usage of the settings on this node, and compaction.
+
+use peerage_access_proto::Caller;
+use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_crdt::Replica;
+use peerage_node::node::Node;
+use peerage_node::replica::ReplicaHandle;
+
+use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::{Agent, Serve};
+
+/// Returns a replica's quota usage, including the size of its journal.
+pub(crate) fn settings_usage(replica: &Replica, journal_bytes: u64) -> SettingsUsage {
+    let room = replica.usage();
+    SettingsUsage {
+        live_bytes: room.settings.live as u64,
+        limit_bytes: room.limit as u64,
+        history_bytes: (room.settings.history + room.records.history) as u64,
+        marker_bytes: (room.settings.markers + room.records.markers) as u64,
+        record_bytes: room.records.live as u64,
+        reserve_bytes: room.reserve as u64,
+        writers: replica.durable_vector().len() as u64,
+        agreements: replica.stored_gc_watermark().version().cuts,
+        journal_bytes,
+    }
+}
+
+impl Serve<CompactSettings> for Agent {
+    async fn serve(&self, _: &Caller, _: CompactSettings) -> ApiResult<Compacted> {
+        let membership = require_membership(&self.node)?;
+        let before = current_usage(&self.node, &membership.replica).await?;
+        let forgotten = membership.replica.compact().await.map_err(write_error_to_api)?;
+        membership.forgetting.request_full_gc();
+        self.node.compact_journal().await.map_err(|error| {
+            let message = format!(
+                "the history was discarded, but the journal could not be compacted: {error}"
+            );
+            ApiError::new(ErrorCode::Failed, message)
+                .hint("compaction temporarily needs disk space for a second copy of the journal")
+        })?;
+        Ok(Compacted {
+            forgotten,
+            before,
+            after: current_usage(&self.node, &membership.replica).await?,
+        })
+    }
+}
+
+async fn current_usage(node: &Node, replica: &ReplicaHandle) -> ApiResult<SettingsUsage> {
+    let journal_bytes = node.journal_bytes();
+    replica
+        .read(move |replica| settings_usage(replica, journal_bytes))
+        .await
+        .map_err(write_error_to_api)
+}

@@ -1,0 +1,6 @@
+//! The web UI.
+
+mod form_input;
+mod forms;
+mod navigation;
+mod pages;

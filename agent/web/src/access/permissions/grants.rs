@@ -1,0 +1,212 @@
+//! Grants: the table, the form that adds one, and the confirmation for removing one.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use peerage_access_proto::{POOLS_PATH, Privilege, Resource};
+use peerage_api::access::{Grant, ListGrants, ListRoles};
+
+use super::choices::{PATHS, list_grantees};
+use super::confirm::AccessConfirmation;
+use super::draft::{FormRenderer, RejectedForm, TextInput};
+use super::return_to::PermissionsPage;
+use super::roles::describe_role;
+use crate::page::render_checkbox;
+use crate::view::View;
+use crate::widgets::table::{Column, SortKey};
+
+/// Renders the panel for these grants. On the page of a user or group, the form grants to that user
+/// or group.
+pub(super) async fn render_grants_panel(
+    view: &View,
+    current_page: &PermissionsPage,
+    grants: &[Grant],
+    rejected: Option<&RejectedForm>,
+) -> Markup {
+    render_grants_on(view, current_page, grants, rejected, "").await
+}
+
+/// Renders the panel, with `path` as the default for a new permission.
+pub(super) async fn render_grants_on(
+    view: &View,
+    current_page: &PermissionsPage,
+    grants: &[Grant],
+    rejected: Option<&RejectedForm>,
+    path: &str,
+) -> Markup {
+    let labels = &view.messages().permissions;
+    let may_not = view.render_denied_notice(Privilege::AccessModify.on(Resource::Anywhere));
+    html! {
+        section.panel {
+            header { h2 { (labels.grants_panel) } span.soft { (labels.add_up) } }
+            @if grants.is_empty() { div.body { p.soft { (labels.no_grants) } } }
+            @else { (render_grants_table(view, current_page, grants, path).await) div.body { p.small.soft { (labels.apart) } } }
+            @match may_not {
+                Some(why) => { div.foot { (why) } }
+                None => (render_add_grant_form(view, current_page, rejected, path).await),
+            }
+        }
+    }
+}
+
+/// Renders the table. On the page of one `path`, a grant from elsewhere cannot be removed, because
+/// that would also affect other objects.
+async fn render_grants_table(
+    view: &View,
+    current_page: &PermissionsPage,
+    grants: &[Grant],
+    path: &str,
+) -> Markup {
+    let checked = view.visible_items(ListGrants {}).await.into_iter();
+    let warnings = BTreeMap::from_iter(
+        checked.filter_map(|checked| Some((checked.grant.id, checked.warning?))),
+    );
+    let labels = &view.messages().permissions;
+    let may = |id| view.denial_reason(Privilege::AccessModify.on(Resource::Grant(id))).is_none();
+    let mut grants = Vec::from_iter(grants);
+    view.sort_rows(&mut grants, |grant, column| {
+        Some(SortKey::text(match column {
+            "to" => &grant.to,
+            "role" => &grant.role,
+            "path" => &grant.path,
+            "until" => grant.until.as_ref()?,
+            _ => return None,
+        }))
+    });
+    html! {
+        table.cards.rows {
+            thead {
+                tr {
+                    (view.render_headings(&[Column::new("to", labels.to), Column::new("role", labels.role), Column::new("path", labels.on), Column::new("until", labels.until), Column::new("", labels.because), Column::actions(view)]))
+                }
+            }
+            tbody {
+                @for grant in grants {
+                    tr data-key=(grant.id) {
+                        td.lead-c data-th=(labels.to) {
+                            b { (grant.to) }
+                            @match grant.to.as_str() {
+                                "local:root" => { span.sub2 { (labels.all_roots) } }
+                                "local:group" => { span.sub2 { (labels.all_groups) } }
+                                "local:others" => { span.sub2 { (labels.all_others) } }
+                                _ => {}
+                            }
+                        }
+                        td data-th=(labels.role) {
+                            @if grant.forbid { span.s.refuses { (labels.forbidden) " " (grant.role) } }
+                            @else { (grant.role) }
+                        }
+                        td data-th=(labels.on) {
+                            code { (grant.path) } @if grant.propagate { " " span.soft { (labels.and_below) } }
+                            @if let Some(warning) = warnings.get(&grant.id) {
+                                @let label = if grant.path.starts_with(POOLS_PATH) { view.messages().pools.warning } else { labels.unmatched };
+                                span.sub2 { span.s.paused { (label) } " " (view.render_phrase(warning)) }
+                            }
+                        }
+                        td data-th=(labels.until) {
+                            @if let Some(until) = &grant.rests_until {
+                                span.s.paused { (labels.rests) " " (view.render_relative_time(until)) }
+                            } @else { @match &grant.until {
+                                _ if grant.expired => span.s.expired { (labels.ended) },
+                                Some(until) => (view.render_relative_time(until)),
+                                None => span.soft { (labels.no_end) },
+                            } }
+                        }
+                        td data-th=(labels.because) {
+                            @let reason = grant.reason.as_deref().unwrap_or_default();
+                            @if grant.id.starts_with("default:") { (view.render_phrase(reason)) } @else { (reason) }
+                            @if let Some(by) = &grant.by { span.sub2 { ((labels.granted_by)(&view.translate(by))) } }
+                        }
+                        td.num {
+                            @if !path.is_empty() && grant.path != path {
+                                span.soft { (labels.inherited) }
+                            } @else if may(&grant.id) {
+                                (current_page.render_confirmation_link("end", &grant.id, view.messages().lists.remove))
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+async fn render_add_grant_form(
+    view: &View,
+    current_page: &PermissionsPage,
+    rejected: Option<&RejectedForm>,
+    path: &str,
+) -> Markup {
+    let labels = &view.messages().permissions;
+    let draft = FormRenderer::new(view, "grant", current_page, rejected);
+    let roles = Vec::from_iter(view.visible_items(ListRoles {}).await.into_iter().map(|role| {
+        let description = Some(describe_role(view, &role)).filter(|text| !text.is_empty());
+        (role.id, description.map_or(role.name.clone(), |text| format!("{} – {text}", role.name)))
+    }));
+    let grantees = list_grantees(view).await;
+    let path = TextInput {
+        initial_value: path,
+        help: labels.path_help,
+        list: Some(PATHS),
+        is_required: true,
+        ..TextInput::default()
+    };
+    let required =
+        |example, help| TextInput { example, help, is_required: true, ..TextInput::default() };
+    // A user who manages the permissions of one path may be unable to list users and roles.
+    let can_list = view.denial_reason(Privilege::AccessAudit.on(Resource::Access)).is_none();
+    let fields = html! {
+        @match current_page {
+            PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(current_page.to_form_value()); }
+            _ if can_list => (draft.render_select("to", labels.to, labels.choose, grantees.iter().map(|(value, label)| (&**value, &**label)))),
+            _ => (draft.render_text_input("to", labels.to, &required("user:ada", labels.to_help))),
+        }
+        @if roles.is_empty() { (draft.render_text_input("role", labels.role, &required("Auditor", ""))) }
+        @else { (draft.render_select("role", labels.role, labels.choose, roles.iter().map(|(id, label)| (&**id, &**label)))) }
+        div.path-field { (draft.render_text_input("path", labels.on, &path)) (super::choices::render_path_picker(view, &draft.field_id("path")).await) }
+        (draft.render_text_input("until", labels.until, &TextInput { help: labels.until_help, ..TextInput::default() }))
+        (draft.render_text_input("reason", labels.because, &TextInput::default()))
+        div.field { (render_checkbox("forbid", labels.forbid, labels.forbid_help, draft.is_selected("forbid", "true", false))) }
+    };
+    draft.render_collapsible_form(labels.grant, &fields, labels.grant_it)
+}
+
+/// Builds the confirmation for removing a grant: who loses which role on which path.
+pub(super) fn build_removal_confirmation(view: &View, grant: &Grant) -> AccessConfirmation {
+    let labels = &view.messages().permissions;
+    let (kind, name) = grant.to.split_once(':').unwrap_or(("", &grant.to));
+    let (rank, host) = match name.split_once('@') {
+        Some((rank, host)) if kind == "local" => (rank, Some(host)),
+        _ => (name, None),
+    };
+    let who = match (kind, rank) {
+        ("user", _) => name.to_owned(),
+        ("group", _) => (labels.whole_group)(name),
+        ("token", _) => (labels.program)(name),
+        (_, "root") => labels.all_roots.to_owned(),
+        (_, "group") => labels.all_groups.to_owned(),
+        (_, "others") => labels.all_others.to_owned(),
+        _ => grant.to.clone(),
+    };
+    let means = html! {
+        dl.kv {
+            dt { (labels.who) }
+            dd {
+                b { (who) }
+                @if let Some(host) = host { " " span.soft { "(" ((labels.only_on)(host)) ")" } }
+            }
+            dt { (if grant.forbid { labels.regains } else { labels.loses }) }
+            dd { (labels.the_role) " " b { (grant.role) } }
+            dt { (labels.on) }
+            dd { code { (grant.path) } @if grant.propagate { " " (labels.and_below) } }
+        }
+        @if kind == "local" && rank == "root" && !grant.forbid { p { (labels.root_keeps) } }
+        p.soft { (if grant.forbid { labels.grants_hold } else { labels.others_hold }) }
+    };
+    let title = labels.end_title.to_owned();
+    let button = labels.end_grant.to_owned();
+    // Offer a temporary (trial) removal only for explicit grants. The API does not support it for
+    // built-in default grants.
+    let trial = (!grant.id.starts_with("default:")).then_some(labels.end_trial);
+    AccessConfirmation { title, explanation: means, button, trial }
+}

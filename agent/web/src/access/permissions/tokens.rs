@@ -1,0 +1,190 @@
+//! API tokens, which let programs act on behalf of a user: the table, the form that creates one,
+//! and the page that shows a new token once.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_api::ApiResult;
+use peerage_api::access::{CreateToken, Token};
+
+use super::choices::USERS;
+use super::confirm::AccessConfirmation;
+use super::draft::{FormRenderer, RejectedForm, SubmittedFields, TextInput};
+use super::return_to::PermissionsPage;
+use crate::page::{render_checkbox, render_panel as panel_of, with_error_status};
+use crate::view::View;
+use crate::widgets::table::{Column, SortKey};
+
+/// Renders the signed-in user's tokens for the account page.
+pub(crate) fn render_own_tokens_panel(view: &View, tokens: &[Token], user: &str) -> Markup {
+    render_tokens_panel(view, &PermissionsPage::Own, tokens, Some(user), None)
+}
+
+/// Renders the checkbox with which a password change also revokes the user's API tokens. Empty if
+/// `tokens` is empty.
+pub(crate) fn render_revoke_tokens_checkbox(view: &View, tokens: &[Token], is_on: bool) -> Markup {
+    let labels = &view.messages().account;
+    let names = Vec::from_iter(tokens.iter().map(|token| token.name.as_str())).join(", ");
+    let help = (labels.revoke_tokens_help)(&names);
+    html! { @if !tokens.is_empty() { (render_checkbox("revoke_tokens", labels.revoke_tokens, &help, is_on)) } }
+}
+
+/// Renders the panel for these tokens. The form creates a token for the user id `user`, or asks for
+/// the user if that is `None`.
+pub(super) fn render_tokens_panel(
+    view: &View,
+    current_page: &PermissionsPage,
+    tokens: &[Token],
+    user: Option<&str>,
+    rejected: Option<&RejectedForm>,
+) -> Markup {
+    let labels = &view.messages().permissions;
+    let may_make = match user {
+        Some(user) => view.denial_reason(Privilege::AccessKeys.on(Resource::Account(user))),
+        None => view.denial_reason(Privilege::AccessKeys.on(Resource::Access)),
+    };
+    html! {
+        section.panel #tokens {
+            header { h2 { (labels.tokens) } }
+            @if tokens.is_empty() { div.body { p.soft { (labels.no_tokens) } } }
+            @else { (render_tokens_table(view, current_page, tokens)) }
+            @if may_make.is_none() {
+                (FormRenderer::new(view, "token", current_page, rejected)
+                    .render_collapsible_form(labels.make_token, &render_token_fields(view, current_page, user, rejected), labels.make_it))
+            }
+        }
+    }
+}
+
+fn render_tokens_table(view: &View, current_page: &PermissionsPage, tokens: &[Token]) -> Markup {
+    let labels = &view.messages().permissions;
+    let may = |id| view.denial_reason(Privilege::AccessKeys.on(Resource::Token(id))).is_none();
+    let mut tokens = Vec::from_iter(tokens);
+    view.sort_rows(&mut tokens, |token, column| match column {
+        "token" => Some(SortKey::text(&token.name)),
+        "token-used" => token.used.as_deref().map(SortKey::text),
+        "token-until" => token.expires.as_deref().map(SortKey::text),
+        _ => None,
+    });
+    html! {
+        table.cards {
+            thead {
+                tr {
+                    (view.render_headings(&[Column::new("token", labels.token), Column::new("", labels.may), Column::new("token-used", labels.used), Column::new("token-until", labels.until), Column::actions(view)]))
+                }
+            }
+            tbody {
+                @for token in tokens {
+                    tr data-key=(token.id) {
+                        td.lead-c data-th=(labels.token) {
+                            b { (token.name) }
+                            @if *current_page == PermissionsPage::All { span.sub2 { (labels.of) " " (token.user) } }
+                        }
+                        td data-th=(labels.may) { (token.scopes.join(", ")) }
+                        td data-th=(labels.used) {
+                            @match &token.used { Some(used) => (view.render_relative_time(used)), None => (labels.never) }
+                        }
+                        td data-th=(labels.until) {
+                            @match &token.expires { Some(ends) => (view.render_relative_time(ends)), None => (labels.no_end) }
+                        }
+                        td.num { @if may(&token.id) { (current_page.render_confirmation_link("revoke", &token.id, labels.revoke_ask)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_token_fields(
+    view: &View,
+    current_page: &PermissionsPage,
+    user: Option<&str>,
+    rejected: Option<&RejectedForm>,
+) -> Markup {
+    let labels = &view.messages().permissions;
+    let draft = FormRenderer::new(view, "token", current_page, rejected);
+    let line = |example, help| TextInput { example, help, ..TextInput::default() };
+    html! {
+        (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line("ci", "") }))
+        @match user {
+            Some(user) => { input type="hidden" name="user" value=(user); }
+            None => {
+                (draft.render_text_input("user", labels.who, &TextInput {
+                    is_required: true, list: Some(USERS), ..line("ada", "")
+                }))
+            }
+        }
+        (draft.render_text_input("scope", labels.may, &line("read", labels.scope_help)))
+        (draft.render_text_input("until", labels.until, &line("90d", labels.ttl_help)))
+        @if needs_password(view, user) {
+            (draft.render_password_input("current", labels.current, labels.current_help, "current-password"))
+        }
+    }
+}
+
+/// Returns whether the token form must ask for the caller's password, which is the case if the
+/// token could be for the caller's own account. Local Unix users and those of OpenID Connect have no
+/// password here and are not asked.
+fn needs_password(view: &View, user: Option<&str>) -> bool {
+    let own = view.request_context.who.as_ref().ok().and_then(|caller| caller.user());
+    view.own_realm_type().is_none_or(|kind| kind.is_directory())
+        && own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))
+}
+
+/// Creates a token and returns its secret.
+pub(super) async fn create_token(view: &View, submitted: &SubmittedFields) -> ApiResult<String> {
+    let user = submitted.non_empty_value("user").unwrap_or_default();
+    let request = CreateToken {
+        name: submitted.non_empty_value("name").unwrap_or_default(),
+        user: user.strip_prefix("user:").unwrap_or(&user).to_owned(),
+        scopes: submitted.field_value("scope").split_whitespace().map(str::to_owned).collect(),
+        ttl: submitted.parse_duration_field("until")?,
+        current: Some(submitted.field_value("current").to_owned())
+            .filter(|current| !current.is_empty()),
+    };
+    Ok(view.call(request).await?.token)
+}
+
+/// Renders the page that shows a new token. It cannot be displayed again.
+pub(super) fn render_new_token_page(
+    view: &View,
+    current_page: &PermissionsPage,
+    token: &str,
+) -> Response {
+    let labels = &view.messages().permissions;
+    let content = html! {
+        header.head { h1 { (labels.made_token) } }
+        div.stack.page-narrow {
+            (panel_of(labels.shown_once, &html! {
+                output.token #token { (token) }
+                div.acts { (view.render_copy_button("token")) a.btn href=(current_page.path()) { (labels.have_it) } }
+            }))
+        }
+    };
+    view.page_with_sidebar(labels.made_token, "permissions", None, &content)
+}
+
+/// Renders a page with only the form, after a user's request for their own token was rejected.
+pub(super) fn render_rejected_token_form(view: &View, rejected: &RejectedForm) -> Response {
+    let labels = &view.messages().permissions;
+    let user = rejected.submitted.field_value("user");
+    let fields = render_token_fields(view, &PermissionsPage::Own, Some(user), Some(rejected));
+    let form = FormRenderer::new(view, "token", &PermissionsPage::Own, Some(rejected))
+        .render_form(&fields, labels.make_it);
+    let content = html! {
+        header.head { h1 { (labels.make_token) } }
+        div.stack.page-narrow { section.panel { (form) } }
+    };
+    with_error_status(
+        Some(&rejected.error),
+        view.page_with_sidebar(labels.make_token, "permissions", None, &content),
+    )
+}
+
+/// Builds the confirmation for revoking a token.
+pub(super) fn build_revocation_confirmation(view: &View, token: &Token) -> AccessConfirmation {
+    let labels = &view.messages().permissions;
+    let title = (labels.revoke_title)(&token.name);
+    let means = html! { p { ((labels.revoke_means)(&token.user)) } };
+    AccessConfirmation { explanation: means, button: title.clone(), title, trial: None }
+}

@@ -1,0 +1,390 @@
+//! The Join Cluster page: shows the Join Information, this node's options, the pre-join checks, and
+//! then the progress.
+
+use std::time::Duration;
+
+use axum::extract::Form;
+use axum::response::{Html, IntoResponse, Response};
+use maud::{Markup, html};
+use peerage_api::cluster::invites::{Inspect, Inspection};
+use peerage_api::cluster::links::{GetLinks, Links};
+use peerage_api::cluster::node::{CheckJoin, GetStatus, Join, JoinCheck, JoinChecks, JoinStep};
+use peerage_api::{ApiError, ApiResult};
+use tokio::time::timeout;
+
+use super::own_addresses::OwnAddresses;
+use super::start::{self, StartPageInput};
+use super::token_input;
+use crate::page::{
+    Width, render_checkbox, render_field, render_panel, render_validation_error, short_id,
+    with_error_status, with_inline_code,
+};
+use crate::view::View;
+
+/// Timeout for the pre-join checks.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The form for joining a cluster. The first submission has only the pasted invitation string;
+/// later ones also have this node's options.
+#[derive(Debug, Clone, Default)]
+struct JoinForm {
+    token: String,
+    name: Option<String>,
+    password: Option<String>,
+    replace: bool,
+    /// The addresses that this node will advertise.
+    addresses: OwnAddresses,
+    /// Whether the user has reviewed the invitation and pressed Join.
+    is_confirmed: bool,
+    /// Whether the script submitted a paste. It asks for the checks itself, which can take seconds.
+    is_pasted: bool,
+}
+
+/// The outcome of the pre-join checks.
+enum JoinCheckOutcome {
+    /// The checks were not run, because the form is incomplete.
+    NotYet,
+    /// The script is about to ask for the checks.
+    Deferred,
+    /// The checks timed out.
+    TimedOut,
+    Done(ApiResult<JoinChecks>),
+}
+
+/// Why joining failed.
+struct JoinFailure {
+    error: ApiError,
+    /// Whether the addresses chosen in the form were saved on this node although the join failed.
+    has_addresses: bool,
+}
+
+impl JoinForm {
+    fn parse(fields: Vec<(String, String)>) -> Self {
+        let mut join_form = Self::default();
+        for (name, text) in fields {
+            let given = Some(text.trim().to_owned()).filter(|text| !text.is_empty());
+            match (name.as_str(), given) {
+                ("token", Some(pasted)) => join_form.token = token_input::extract_token(&pasted),
+                ("name", given) => join_form.name = given,
+                ("password", given) => join_form.password = given,
+                ("link", Some(address)) => join_form.addresses.add_chosen_address(address),
+                ("shown", Some(address)) => join_form.addresses.record_shown_address(address),
+                ("replace", Some(_)) => join_form.replace = true,
+                ("join", Some(_)) => join_form.is_confirmed = true,
+                ("pasted", Some(_)) => join_form.is_pasted = true,
+                _ => {}
+            }
+        }
+        join_form
+    }
+
+    /// Returns a localized validation error for the form, if there is one.
+    fn validation_error(&self, view: &View, inspection: &Inspection) -> Option<&'static str> {
+        let labels = &view.messages().join;
+        match &self.password {
+            Some(password)
+                if !inspection.secret && !token_input::password_matches(&self.token, password) =>
+            {
+                Some(labels.wrong_password)
+            }
+            _ => self.addresses.are_all_unchecked().then_some(labels.no_address),
+        }
+    }
+}
+
+pub(crate) async fn handle_join_form(
+    view: View,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Response {
+    let join_form = JoinForm::parse(fields);
+    let inspection = match view.call(Inspect { token: join_form.token.clone() }).await {
+        Ok(inspection) => inspection,
+        Err(error) => {
+            let input_error = token_input::validation_error(&join_form.token, view.messages());
+            let typed = StartPageInput {
+                token: &join_form.token,
+                mistake: input_error,
+                ..StartPageInput::default()
+            };
+            return start::render_start_page(&view, typed, Some(&error)).await;
+        }
+    };
+    let links = view.call(GetLinks {}).await.ok();
+    let input_error = join_form.validation_error(&view, &inspection);
+    let mut failure = None;
+    if join_form.is_confirmed && input_error.is_none() {
+        match set_addresses_and_join(&view, &join_form, links.as_ref()).await {
+            Ok(warnings) => return view.continue_after_warnings(&warnings, "/"),
+            Err(why) => failure = Some(why),
+        }
+    }
+    let is_ready = inspection.valid
+        && input_error.is_none()
+        && (inspection.secret || join_form.password.is_some());
+    let checks = match (is_ready, join_form.is_pasted) {
+        (true, false) => run_pre_join_checks(&view, &join_form).await,
+        (true, true) => JoinCheckOutcome::Deferred,
+        (false, _) => JoinCheckOutcome::NotYet,
+    };
+    render_join_page(
+        &view,
+        &join_form,
+        &inspection,
+        links.as_ref(),
+        &checks,
+        input_error,
+        failure.as_ref(),
+    )
+}
+
+/// Applies the chosen addresses, then joins. Returns the warnings about this node's VMs.
+async fn set_addresses_and_join(
+    view: &View,
+    join_form: &JoinForm,
+    links: Option<&Links>,
+) -> Result<Vec<String>, JoinFailure> {
+    let request = links.and_then(|known| {
+        join_form.addresses.to_set_links_request(&known.links, known.tried_until.is_some())
+    });
+    let has_addresses = request.is_some();
+    if let Some(request) = request {
+        let set = view.call(request).await;
+        // Drop the API's hint, which names a CLI command. Here the user corrects the address in the
+        // form.
+        set.map_err(|error| JoinFailure {
+            error: ApiError { hint: None, ..error },
+            has_addresses: false,
+        })?;
+    }
+    let JoinForm { token, name, password, replace, .. } = join_form.clone();
+    let joined = view.call(Join { token, name, password, replace }).await;
+    joined.map(|joined| joined.vm_warnings).map_err(|error| JoinFailure { error, has_addresses })
+}
+
+async fn run_pre_join_checks(view: &View, join_form: &JoinForm) -> JoinCheckOutcome {
+    let JoinForm { token, name, password, replace, addresses, .. } = join_form.clone();
+    let addresses = addresses.chosen;
+    let checking = view.call(CheckJoin { token, name, password, replace, addresses });
+    timeout(CHECK_TIMEOUT, checking)
+        .await
+        .map_or(JoinCheckOutcome::TimedOut, JoinCheckOutcome::Done)
+}
+
+fn render_join_page(
+    view: &View,
+    join_form: &JoinForm,
+    inspection: &Inspection,
+    links: Option<&Links>,
+    checks: &JoinCheckOutcome,
+    input_error: Option<&str>,
+    failure: Option<&JoinFailure>,
+) -> Response {
+    let labels = &view.messages().join;
+    let title = (labels.title)(&inspection.datacenter.name);
+    let content = html! {
+        p.crumb { a href="/" { (view.messages().start.title) } }
+        header.head { div { h1 { (title) } } }
+        ol.stages {
+            li.did data-n="1" { (labels.paste) }
+            li data-n="2" aria-current="step" { (labels.check_step) }
+            li data-n="3" { (labels.join_it) }
+        }
+        div.stack {
+            @if let Some(input_error) = input_error { (render_validation_error(input_error)) }
+            @if let Some(failure) = failure { (render_failure_notice(view, failure, checks)) }
+            form.grid method="post" action="/join" data-steps="steps" {
+                div.w7.stack {
+                    (render_invitation_panel(view, inspection))
+                    (render_panel(labels.this_node, &render_node_fields(view, join_form, inspection, links)))
+                }
+                section.panel.w5 {
+                    header { h2 { (labels.checks) } }
+                    div #checks aria-live="polite" { (render_checklist(view, join_form, checks)) }
+                    @if let Some(message) = inspection.message.as_ref().filter(|_| !inspection.valid) {
+                        div.body {
+                            div.notice.warned {
+                                i.g.warn aria-hidden="true" {}
+                                div {
+                                    p { b { (labels.unusable) } }
+                                    p { (view.render_message(message)) }
+                                    p { (with_inline_code(labels.invitation_hint)) }
+                                }
+                            }
+                        }
+                    }
+                    div #steps aria-live="polite" {}
+                    div.foot {
+                        button.btn.primary name="join" value="true" { (labels.join_it) }
+                        button.btn { (labels.check_again) }
+                        span.why { (labels.takes) }
+                    }
+                }
+            }
+        }
+    };
+    let error = failure.map(|failure| &failure.error);
+    with_error_status(error, view.render_page(&title, Width::Wide, &content))
+}
+
+/// Renders why joining failed. If a check fails, the hint appears next to that check instead.
+fn render_failure_notice(view: &View, failure: &JoinFailure, checks: &JoinCheckOutcome) -> Markup {
+    let labels = &view.messages().join;
+    let is_shown_at_check = match checks {
+        JoinCheckOutcome::Done(Ok(checks)) => !checks.passes,
+        JoinCheckOutcome::Done(Err(_)) => true,
+        JoinCheckOutcome::NotYet | JoinCheckOutcome::Deferred | JoinCheckOutcome::TimedOut => false,
+    };
+    html! {
+        div.notice.bad role="alert" {
+            i.g.fail aria-hidden="true" {}
+            div {
+                p { b { (labels.not_joined) } }
+                p { (view.render_message(&failure.error.message)) }
+                @if is_shown_at_check { p { (labels.see_checks) } }
+                @else if let Some(hint) = &failure.error.hint { p { (view.render_message(hint)) } }
+                @if failure.has_addresses { p { (labels.has_addresses) } }
+            }
+        }
+    }
+}
+
+fn render_invitation_panel(view: &View, inspection: &Inspection) -> Markup {
+    let labels = &view.messages().join;
+    html! {
+        section.panel {
+            header { h2 { (labels.says) } a href="/" { (labels.another) } }
+            div.body {
+                dl.kv {
+                    dt { (labels.datacenter) }
+                    dd { b { (inspection.datacenter.name) } " " code.soft { (short_id(&inspection.datacenter.id)) } }
+                    dt { (labels.made_by) } dd { (inspection.issuer) }
+                    dt { (labels.ends) } dd { (view.render_relative_time(&inspection.expires)) }
+                    dt { (labels.admits) } dd { ((labels.nodes)(inspection.uses, inspection.node_name.as_deref())) }
+                    dt { (labels.secret) }
+                    dd { (if inspection.secret { labels.secret_inside } else { labels.secret_apart }) }
+                }
+            }
+            table.cards {
+                thead { tr { th { (labels.seed) } th { (labels.addresses) } } }
+                tbody {
+                    @for seed in &inspection.seeds {
+                        tr {
+                            td.lead-c { span title=(seed.id) { b { (short_id(&seed.id)) } } }
+                            td data-th=(labels.addresses) {
+                                @for address in &seed.addresses { code { (address) } " " }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_node_fields(
+    view: &View,
+    join_form: &JoinForm,
+    inspection: &Inspection,
+    links: Option<&Links>,
+) -> Markup {
+    let labels = &view.messages().join;
+    let name = join_form.name.clone().unwrap_or_else(|| view.agent.names().0);
+    let name =
+        html! { input #name name="name" value=(name) autocomplete="off" spellcheck="false"; };
+    let password = html! {
+        input #password name="password" type="password" required autocomplete="off"
+            value=(join_form.password.as_deref().unwrap_or_default());
+    };
+    html! {
+        input type="hidden" name="token" value=(join_form.token);
+        (render_field("name", labels.name, "", &name))
+        @if !inspection.secret { (render_field("password", labels.password, labels.password_help, &password)) }
+        @if let Some(links) = links { (join_form.addresses.render_address_fields(view, links)) }
+        (render_checkbox("replace", labels.replace, labels.replace_help, join_form.replace))
+    }
+}
+
+fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome) -> Markup {
+    let labels = &view.messages().join;
+    let checks = match checks {
+        JoinCheckOutcome::NotYet => return html! { div.body { p.soft { (labels.not_checked) } } },
+        JoinCheckOutcome::Deferred => {
+            return html! { div.body data-deferred { p { span.s.turning { (labels.checking) } } } };
+        }
+        JoinCheckOutcome::TimedOut => return html! { div.body { p.soft { (labels.slow) } } },
+        JoinCheckOutcome::Done(Err(error)) => {
+            return html! { div.body { (view.render_error(error)) } };
+        }
+        JoinCheckOutcome::Done(Ok(checks)) => checks,
+    };
+    // The API's hints name CLI commands, so use hints that refer to the web UI.
+    let to_do = |check: &JoinCheck| match &*check.check {
+        "seed" => Some(labels.seed_hint),
+        "clock" => Some(labels.clock_hint),
+        "invitation" => Some(labels.invitation_hint),
+        "name" if join_form.replace => Some(labels.replace_hint),
+        "name" => Some(labels.name_hint),
+        "way_back" => Some(labels.way_back_hint),
+        _ => None,
+    };
+    let name = |check: &'_ JoinCheck| match &*check.check {
+        "seed" => labels.seed_answers.to_owned(),
+        "proof" => labels.proof.to_owned(),
+        "clock" => labels.clock.to_owned(),
+        "invitation" => labels.invitation.to_owned(),
+        "name" => labels.name_free.to_owned(),
+        "way_back" => labels.way_back.to_owned(),
+        newer => newer.to_owned(),
+    };
+    html! {
+        ul.checks {
+            @for check in &checks.checks {
+                @let (row, glyph) = match check.passes {
+                    Some(true) => ("", "pass"),
+                    Some(false) => ("failing", "fail"),
+                    None => ("waiting", "left"),
+                };
+                li class=(row) {
+                    i.g.(glyph) aria-hidden="true" {}
+                    div {
+                        b { (name(check)) }
+                        @if let Some(message) = &check.message {
+                            p { (view.render_message(message)) }
+                            @if let Some(to_do) = to_do(check) { p { (with_inline_code(to_do)) } }
+                            @else if let Some(hint) = &check.hint {
+                                p { (view.render_message(hint)) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the completed steps of a running join as HTML. The page's script polls this, because the
+/// join form's response arrives only when the join has finished.
+pub(crate) async fn show_join_progress(view: View) -> Response {
+    let taken = view.call(GetStatus {}).await.ok().and_then(|status| status.joining);
+    let labels = &view.messages().join;
+    let name = |step: &JoinStep| match &*step.step {
+        "reached" => labels.reached.to_owned(),
+        "welcome" => labels.welcome.to_owned(),
+        "settings" => labels.settings.to_owned(),
+        "admitted" => labels.admitted.to_owned(),
+        newer => newer.to_owned(),
+    };
+    let list = html! {
+        ol.checks {
+            @for step in taken.iter().flatten() {
+                li {
+                    i.g.pass aria-hidden="true" {}
+                    div { b { (name(step)) } " " (view.render_phrase(&step.detail)) }
+                    small { (step.after_ms) "\u{a0}ms" }
+                }
+            }
+            li { i.g.turning aria-hidden="true" {} div { (labels.going_on) } }
+        }
+    };
+    Html(list.into_string()).into_response()
+}

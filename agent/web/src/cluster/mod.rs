@@ -1,0 +1,113 @@
+//! The Cluster page: its identity, Join Information, the nodes and their connectivity.
+
+pub(crate) mod audit;
+pub(crate) mod invitations;
+pub(crate) mod join;
+pub(crate) mod membership;
+pub(crate) mod node;
+pub(crate) mod nodes;
+mod own_addresses;
+pub(crate) mod own_links;
+pub(crate) mod reachability;
+pub(crate) mod start;
+mod token_input;
+
+use axum::extract::Query;
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_api::Operation;
+use peerage_api::cluster::invites::ListInvites;
+use peerage_api::cluster::members::{ListMembers, MemberState};
+use peerage_api::cluster::node::RenameDataCenter;
+
+use self::nodes::{NodeListQuery, render_node_list};
+use super::menu::{JOIN_INFORMATION, Page};
+use super::page::short_id;
+use super::state::member_state_class;
+use super::view::View;
+
+/// Maximum number of nodes for which the page asks all nodes for their connectivity.
+const MATRIX_NODES_MAX: usize = 8;
+
+pub(super) async fn show_cluster(view: View, Query(query): Query<NodeListQuery>) -> Response {
+    if view.members().is_empty()
+        && let Err(error) = view.call(ListMembers {}).await
+    {
+        return view.render_error_page(&error);
+    }
+    let has_matrix = view.can_open(Page::Reachability)
+        && (2..=MATRIX_NODES_MAX).contains(&view.current_members().count());
+    let content = html! {
+        div.stack {
+            (render_information_panel(&view).await)
+            (render_node_list(&view, &query))
+            @if has_matrix { (reachability::render_first_page(&view).await) }
+        }
+    };
+    let buttons = html! {
+        @if view.can_open(Page::Reachability) && !has_matrix { a.btn href=(Page::Reachability.path()) { (Page::Reachability.label(view.language)) } }
+    };
+    view.render_section_page(Page::Cluster, &Markup::default(), &buttons, &content)
+}
+
+async fn render_information_panel(view: &View) -> Markup {
+    let labels = &view.messages().cluster;
+    let may_invite = view.denial_reason(Privilege::MemberInvite.on(Resource::Root)).is_none();
+    let invites = view.call(ListInvites {}).await.ok();
+    let active =
+        invites.map(|invites| invites.all().iter().filter(|invite| invite.state == "open").count());
+    let (in_sync, all) = view.sync_counts();
+    html! {
+        section.panel {
+            header.ruled { h2 { (labels.information) } }
+            div.body.halves {
+                dl.kv {
+                    dt { (labels.name) }
+                    dd {
+                        b { (view.cluster_name()) }
+                        @if view.denial_reason(RenameDataCenter::PRIVILEGE.on(Resource::Root)).is_none() { " " a.aside href="/rename" { (view.messages().nodes.rename) } }
+                    }
+                    @if let Some(datacenter) = view.status().and_then(|status| status.datacenter.as_ref()) {
+                        dt { (labels.id) } dd { code { (short_id(&datacenter.id)) } }
+                    }
+                    @if let Some(active) = active {
+                        dt { (view.messages().shell.invite) } dd { a.aside href=(JOIN_INFORMATION) { ((labels.active)(active)) } }
+                    }
+                }
+                dl.kv {
+                    dt { (view.messages().shell.nodes) } dd { (render_state_counts(view)) }
+                    @if all > 0 { dt { (labels.settings) } dd { ((labels.in_sync_on)(in_sync, all)) } }
+                }
+            }
+            @if may_invite {
+                div.foot {
+                    button.btn.primary popovertarget=(invitations::DIALOG) { (view.messages().shell.invite) }
+                    @for label in [view.messages().start.create, view.messages().start.join] {
+                        button.btn disabled aria-disabled="true" aria-describedby="is-member" { (label) }
+                    }
+                    span.why #is-member { (labels.is_member) }
+                }
+                (invitations::render_dialog(view))
+            }
+        }
+    }
+}
+
+/// Renders how many nodes are in each state, as links to their list.
+pub(super) fn render_state_counts(view: &View) -> Markup {
+    html! {
+        ul.count {
+            @for state in [MemberState::Alive, MemberState::Suspect, MemberState::Down] {
+                @let count = view.current_members().filter(|member| member.state == state).count();
+                @if count > 0 {
+                    li {
+                        a href={ (Page::Cluster.path()) "?q=state:" (state.as_str()) } {
+                            span.s.(member_state_class(&state)) { (count) " " (view.state_label(&state).to_lowercase()) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

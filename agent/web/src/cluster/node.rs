@@ -1,0 +1,255 @@
+//! The page of one cluster member: its status, the age of that information, and its events.
+
+use axum::extract::Path;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_api::cluster::links::SetLinks;
+use peerage_api::cluster::members::{Member, MemberState};
+use peerage_api::{ByteSize, HumanDuration, Operation as _};
+
+use super::own_links;
+use crate::guests;
+use crate::icons::Icon;
+use crate::menu::Page;
+use crate::monitor::events::render_event_row;
+use crate::monitor::resources::{load_host, render_host_panel, render_node_graphs};
+use crate::page::short_id;
+use crate::view::View;
+use crate::widgets::layout::Confirmation;
+
+/// Number of recent events shown.
+const EVENTS_MAX: usize = 12;
+
+/// Clock offset below which a clock counts as in sync, in milliseconds.
+const CLOCK_TOLERANCE_MS: u64 = 100;
+
+pub(crate) async fn show_node(view: View, Path(name): Path<String>) -> Response {
+    let member = match view.find_member(&name) {
+        Ok(member) => member,
+        // A user who may only see the node's guests gets those.
+        Err(error) => {
+            return match view.find_node(&name) {
+                Ok(node) if view.can_open(Page::Guests) => {
+                    Redirect::to(&format!("/nodes/{}/guests", node.id)).into_response()
+                }
+                Ok(node) => {
+                    let content = html! { header.head { h1 { (node.name) " " (view.render_member_state(&node.state)) } } };
+                    view.page_with_sidebar(&node.name, "nodes", Some(&node.id), &content)
+                }
+                Err(_) => view.render_error_page(&error),
+            };
+        }
+    };
+    let (guests, host, graphs) = tokio::join!(
+        guests::render_guest_and_tag_panels(&view, member),
+        load_host(&view, &member.id),
+        render_node_graphs(&view, &member.id)
+    );
+    let content = html! {
+        (render_member_header(&view, member, &render_action_buttons(&view, member)))
+        div.stack {
+            @if let Some(message) = &member.message {
+                @let is_down = member.state == MemberState::Down;
+                div.notice.(if is_down { "bad" } else { "warned" }) {
+                    i.g.(if is_down { "down" } else { "warn" }) aria-hidden="true" {}
+                    div { p { (view.render_message(message)) } }
+                }
+            }
+            @if let Some(host) = &host { (render_host_panel(&view, host)) }
+            (graphs)
+            div.grid.even {
+                (render_status_panel(&view, member, host.is_none()))
+                (guests)
+                (render_addresses_panel(&view, member))
+                (render_sync_panel(&view, member))
+                (render_events_panel(&view, member))
+            }
+        }
+    };
+    view.page_with_sidebar(&member.name, "nodes", Some(&member.id), &content)
+}
+
+/// Renders the header of a page about a member.
+pub(crate) fn render_member_header(
+    view: &View,
+    member: &Member,
+    action_buttons: &Markup,
+) -> Markup {
+    let labels = &view.messages().nodes;
+    html! {
+        header.head {
+                div {
+                    h1 { (member.name) " " (view.render_member_state(&member.state)) }
+                    ul.facts {
+                        @let path = view.describe_network_path(member);
+                        @if !path.is_empty() {
+                            li {
+                                (path)
+                                @if let Some(rtt) = member.rtt_ms {
+                                    (view.messages().shell.comma) (format!("{rtt:.1}\u{a0}ms"))
+                                }
+                            }
+                        }
+                        @if let Some(version) = &member.version { li { (version) } }
+                        li { (labels.id) " " code { (short_id(&member.id)) } }
+                        @if let Some(joined) = &member.joined { li { (labels.joined) " " (view.render_relative_time(joined)) } }
+                    }
+                }
+                div.acts { (action_buttons) }
+        }
+    }
+}
+
+fn render_action_buttons(view: &View, member: &Member) -> Markup {
+    let labels = &view.messages().nodes;
+    let to = |what: &str| format!("/nodes/{}/{what}", member.id);
+    let modifies = Privilege::MemberModify.on(Resource::Node(&member.name));
+    let may_modify = view.denial_reason(modifies).is_none() && member.state != MemberState::Removed;
+    let may_leave = member.is_self
+        && view.denial_reason(Privilege::NodeModify.on(Resource::ThisNode)).is_none();
+    html! {
+        @if let Some(web) = member.web.as_ref().filter(|_| !member.is_self && member.state == MemberState::Alive) {
+            a.btn href=(web) { (Icon::OUT) ((labels.open_on)(&member.name)) }
+        }
+        (guests::render_container_button(view, Some(&member.id)))
+        (guests::render_create_button(view, Some(&member.id)))
+        (guests::render_maintenance_buttons(view, member))
+        (crate::rollout::render_power_buttons(view, member))
+        @if may_modify && !member.accepted {
+            form method="post" action=(to("accept")) { button.btn { ((labels.accept)(&member.name)) } }
+        }
+        @if may_modify && member.unconfirmed.is_some() {
+            @let title = (labels.confirm)(&member.name);
+            button.btn.danger popovertarget="confirm-removal" { (title) }
+            (Confirmation { id: "confirm-removal", title: &title, action: &to("confirm"), body: html! { p { (labels.stays_out) } }, button: view.messages().lists.remove, is_destructive: true }.render(view))
+        }
+        @if may_modify || may_leave {
+            details.pop {
+                summary.btn.caret { (view.messages().shell.more) }
+                div {
+                    @if may_modify && !member.state.is_gone() { a href=(to("rename")) { (labels.rename) } }
+                    @if may_modify && !member.is_self { a href={ "/remove?node=" (member.id) } { ((labels.remove_ask)(&member.name)) } }
+                    @if may_leave { a href="/leave" { (labels.leave) } }
+                }
+            }
+        }
+    }
+}
+
+/// `with_usage` adds the load and memory from the node metadata.
+fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup {
+    let labels = &view.messages().nodes;
+    let is_old = member.state != MemberState::Alive;
+    let vital = |name: &str, value: Markup| {
+        html! { div.vital.old[is_old] { span { (name) } span {} span.big-n { (value) } } }
+    };
+    html! {
+        section.panel {
+            header {
+                h2 { (labels.vitals) }
+                @if let Some(age_s) = member.vitals_age_s {
+                    span.age { ((labels.says_itself)(&member.name)) (view.render_age(age_s)) (labels.ago) }
+                }
+            }
+            div.vitals {
+                @if let Some(load) = member.load.filter(|_| with_usage) {
+                    (vital(labels.load, html! {
+                        (format!("{load:.1} "))
+                        @if let Some(cpus) = member.cpus { small { ((labels.processors)(cpus)) } }
+                    }))
+                }
+                @if let (Some(used), Some(all)) = (member.memory_used_bytes.filter(|_| with_usage), member.memory_bytes) {
+                    (vital(labels.memory, html! { (ByteSize(used).to_binary_units()) " " small { ((labels.of_memory)(&ByteSize(all).to_binary_units())) } }))
+                }
+
+                @if let Some(ahead_ms) = member.clock_ahead_ms {
+                    (vital(labels.clock, html! { small { (clock_offset_text(view, ahead_ms)) } }))
+                }
+            }
+            @let off_ms = member.clock_ahead_ms.map_or(0, i64::unsigned_abs);
+            @if off_ms >= CLOCK_TOLERANCE_MS { div.body { p.small.soft { (labels.clock_bounds) } } }
+        }
+    }
+}
+
+fn clock_offset_text(view: &View, ahead_ms: i64) -> String {
+    let labels = &view.messages().nodes;
+    let off_ms = ahead_ms.unsigned_abs();
+    let off = HumanDuration::ms(off_ms).to_string();
+    match ahead_ms {
+        _ if off_ms < CLOCK_TOLERANCE_MS => labels.clock_fits.to_owned(),
+        0.. => (labels.ahead)(&off),
+        _ => (labels.behind)(&off),
+    }
+}
+
+fn render_addresses_panel(view: &View, member: &Member) -> Markup {
+    let labels = &view.messages().nodes;
+    let advertised = member.addresses.iter().map(|address| (address, ""));
+    let seen = member.seen_at.iter().map(|address| (address, labels.seen_when_joining));
+    html! {
+        section.panel.w7 {
+            header {
+                h2 { (labels.links) }
+                @if member.is_self && view.denial_reason(SetLinks::PRIVILEGE.on(Resource::ThisNode)).is_none() {
+                    a.btn.s-btn href=(own_links::PATH) { (labels.set_links) }
+                }
+            }
+            table.cards {
+                thead { tr { th { (labels.address) } th.num { (labels.turn) } th {} } }
+                tbody {
+                    @for (rank, (address, note)) in advertised.chain(seen).enumerate() {
+                        tr {
+                            td.lead-c { code { (address) } }
+                            td.num data-th=(labels.turn) { (rank + 1) }
+                            td {
+                                @if member.link.as_ref() == Some(address) {
+                                    span.s.pass { (labels.in_use) }
+                                } @else { span.soft { (note) } }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_sync_panel(view: &View, member: &Member) -> Markup {
+    let labels = &view.messages().nodes;
+
+    html! {
+        section.panel.w5 {
+            header { h2 { (labels.held) } }
+            div.body {
+                p { (view.render_sync_state(member)) }
+                @if let Some(digest) = &member.digest { p.small.soft { code { (short_id(digest)) } } }
+            }
+        }
+    }
+}
+
+fn render_events_panel(view: &View, member: &Member) -> Markup {
+    let labels = &view.messages().nodes;
+    let is_its = |event: &peerage_server::api::FeedEvent| {
+        event.data["id"] == member.id.as_str() || event.node.as_ref() == Some(&member.name)
+    };
+    let caller = view.request_context.who.as_ref().ok();
+    let latest =
+        caller.and_then(|caller| view.agent.latest_events(caller, EVENTS_MAX, is_its).ok());
+    let Some(latest) = latest else { return Markup::default() };
+    html! {
+        section.panel {
+            header {
+                h2 { (labels.events) }
+                a href={ (Page::Events.path()) "?q=node:" (member.name) } { (view.messages().summary.all_events) }
+            }
+            @if latest.is_empty() {
+                div.body { p.soft { (labels.no_events) } }
+            } @else {
+                ul.ev { @for event in &latest { (render_event_row(view, event)) } }
+            }
+        }
+    }
+}

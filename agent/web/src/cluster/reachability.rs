@@ -1,0 +1,284 @@
+//! The reachability page: a list of connectivity problems, followed by the full node-to-node
+//! matrix.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use axum::extract::Query;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::ApiResult;
+use peerage_api::cluster::links::{ListReach, Reach, Reached};
+use peerage_api::cluster::members::{Member, MemberState, relay_in};
+use peerage_api::text::url_encoded;
+use peerage_server::api::List;
+use serde::Deserialize;
+
+use crate::menu::Page;
+use crate::view::View;
+
+/// Number of nodes per page.
+const PAGE_SIZE: u32 = 16;
+
+/// Maximum number of findings shown per kind.
+const FINDINGS_MAX: usize = 4;
+
+/// Latency thresholds at which a cell gets darker, in milliseconds.
+const SLOW_MS: f64 = 1.0;
+const SLOWER_MS: f64 = 5.0;
+
+/// The query parameters of the page.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReachabilityQuery {
+    /// Pagination cursor: the page starts after this node.
+    after: Option<String>,
+    /// Whether the nodes connect to each other first, to measure every pair.
+    measure: bool,
+}
+
+/// The connectivity from one node to another.
+#[derive(Debug, Clone, PartialEq)]
+enum ReachabilityCell {
+    /// Reached directly, with the round-trip time in milliseconds.
+    Direct(Option<f64>),
+    /// Relayed through the named node.
+    Via(String),
+    /// The two nodes have no connection to measure, but the target is alive according to gossip.
+    Unmeasured,
+    /// The source node cannot reach the target node.
+    Unreachable,
+    /// The source node could not be queried.
+    Unknown,
+}
+
+impl ReachabilityCell {
+    fn from_report(to: &Reached) -> Self {
+        match (&to.state, relay_in(&to.path)) {
+            (MemberState::Down, _) => Self::Unreachable,
+            (_, Some(other)) => Self::Via(other.to_owned()),
+            _ if to.path == "direct" => Self::Direct(to.rtt_ms),
+            (MemberState::Alive, _) => Self::Unmeasured,
+            _ => Self::Unreachable,
+        }
+    }
+}
+
+/// The connectivity between the nodes on the page.
+struct ReachabilityMatrix<'m> {
+    nodes: Vec<&'m Member>,
+    /// Keyed by the ids of the reporting node and the target node.
+    cells: BTreeMap<(String, String), ReachabilityCell>,
+}
+
+impl ReachabilityMatrix<'_> {
+    fn cell_between(&self, from: &Member, to: &Member) -> ReachabilityCell {
+        let cell = self.cells.get(&(from.id.clone(), to.id.clone()));
+        cell.cloned().unwrap_or(ReachabilityCell::Unknown)
+    }
+
+    fn is_partly_unmeasured(&self) -> bool {
+        self.cells.values().any(|cell| *cell == ReachabilityCell::Unmeasured)
+    }
+
+    fn has_responded(&self, node: &Member) -> bool {
+        self.cells.keys().any(|(from, _)| *from == node.id)
+    }
+}
+
+pub(crate) async fn show_reachability(
+    view: View,
+    Query(query): Query<ReachabilityQuery>,
+) -> Response {
+    let after = query.after.clone().unwrap_or_default();
+    let limit = NonZeroU32::new(PAGE_SIZE);
+    let asked =
+        view.call(ListReach { after: query.after.clone(), limit, measure: query.measure }).await;
+    if query.measure && asked.is_ok() {
+        // Redirect to the URL without `measure` now that the connections exist. An open page
+        // reloads its URL periodically, and would otherwise measure every time.
+        let page = format!("{}?after={}", Page::Reachability.path(), url_encoded(&after, false));
+        return Redirect::to(&page).into_response();
+    }
+    match render_connectivity(&view, &after, asked) {
+        Ok(content) => view.render_section_page(
+            Page::Reachability,
+            &html! { li { (view.messages().reachability.fact) } },
+            &Markup::default(),
+            &content,
+        ),
+        Err(error) => view.render_error_page(&error),
+    }
+}
+
+/// Renders the connectivity of the first nodes, or nothing if the user may not see it.
+pub(crate) async fn render_first_page(view: &View) -> Markup {
+    let asked = view
+        .call(ListReach { after: None, limit: NonZeroU32::new(PAGE_SIZE), measure: false })
+        .await;
+    render_connectivity(view, "", asked).unwrap_or_default()
+}
+
+fn render_connectivity(
+    view: &View,
+    after: &str,
+    asked: ApiResult<List<Reach>>,
+) -> ApiResult<Markup> {
+    let visibility = view.visibility_filter()?;
+    let rows = Vec::from_iter(asked?.all().into_iter().filter(|row| visibility.is_visible(row)));
+    let nodes = view.current_members().filter(|member| *member.name > *after);
+    let nodes: Vec<&Member> = nodes.take(PAGE_SIZE as usize).collect();
+    let cells = rows.iter().flat_map(|Reach { id, to, .. }| {
+        to.iter().map(|to| ((id.clone(), to.id.clone()), ReachabilityCell::from_report(to)))
+    });
+    let map = ReachabilityMatrix { cells: cells.collect(), nodes };
+    let labels = &view.messages().reachability;
+    let is_more =
+        view.current_members().filter(|member| *member.name > *after).count() > map.nodes.len();
+    Ok(html! {
+        div.stack {
+            (render_connectivity_problems(view, &map))
+            section.panel {
+                header {
+                    h2 { (labels.matrix) }
+                    span.acts {
+                        @if map.is_partly_unmeasured() {
+                            a.btn.s-btn href={ (Page::Reachability.path()) "?measure=true&after=" (url_encoded(after, false)) } {
+                                (labels.measure)
+                            }
+                        }
+                        @if !after.is_empty() {
+                            a.btn.s-btn href=(Page::Reachability.path()) { (labels.first) }
+                        }
+                        @if let Some(last) = map.nodes.last().filter(|_| is_more) {
+                            a.btn.s-btn href={ (Page::Reachability.path()) "?after=" (url_encoded(&last.name, false)) } {
+                                (labels.next)
+                            }
+                        }
+                    }
+                }
+                div.body { (render_matrix(view, &map)) }
+            }
+        }
+    })
+}
+
+/// Renders the connectivity problems. Nodes that are offline for everyone are reported on other
+/// pages.
+fn render_connectivity_problems(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
+    let labels = &view.messages().reachability;
+    let is_there = |node: &&&Member| node.state != MemberState::Down;
+    let there: Vec<&Member> = map.nodes.iter().filter(is_there).copied().collect();
+    let mut one_way = Vec::new();
+    let mut apart = Vec::new();
+    let mut relayed = Vec::new();
+    for (index, one) in there.iter().enumerate() {
+        for other in &there[index + 1..] {
+            let named = |from: &Member, to: &Member| {
+                ((labels.one_way)(&from.name, &to.name), (labels.one_way_how)(&to.name))
+            };
+            match (map.cell_between(one, other), map.cell_between(other, one)) {
+                (ReachabilityCell::Unreachable, ReachabilityCell::Unreachable) => {
+                    let found = (labels.apart)(&one.name, &other.name);
+                    apart.push((found, labels.apart_how.to_owned()));
+                }
+                (
+                    ReachabilityCell::Unreachable,
+                    ReachabilityCell::Direct(_) | ReachabilityCell::Via(_),
+                ) => one_way.push(named(one, other)),
+                (
+                    ReachabilityCell::Direct(_) | ReachabilityCell::Via(_),
+                    ReachabilityCell::Unreachable,
+                ) => one_way.push(named(other, one)),
+                (ReachabilityCell::Via(via), _) | (_, ReachabilityCell::Via(via)) => {
+                    let found = (labels.relayed)(&one.name, &other.name, &via);
+                    relayed.push((found, (labels.relayed_how)(&via)));
+                }
+                _ => {}
+            }
+        }
+    }
+    let silent: Vec<&str> = there
+        .iter()
+        .filter(|node| !map.has_responded(node))
+        .map(|node| node.name.as_str())
+        .collect();
+    let silent = (!silent.is_empty() && there.len() > 1)
+        .then(|| ((labels.silent)(&silent.join(", ")), labels.silent_how.to_owned()));
+    let kinds =
+        [("fail", one_way), ("down", apart), ("warn", relayed), ("stale", Vec::from_iter(silent))];
+    let count: usize = kinds.iter().map(|(_, found)| found.len()).sum();
+    html! {
+        section.panel {
+            header { h2 { (labels.found) } @if count > 0 { span.n.bad { (count) } } }
+            @if count == 0 { div.body { p { span.s.pass { (labels.all_well) } } } }
+            @else {
+                ul.todo {
+                    @for (glyph, found) in &kinds {
+                        @for (what, how) in found.iter().take(FINDINGS_MAX) {
+                            li { i.g.(glyph) aria-hidden="true" {} div { p.say { (what) } p { (how) } } }
+                        }
+                        @if found.len() > FINDINGS_MAX {
+                            li { i.g.(glyph) aria-hidden="true" {} div { p { ((labels.more)(found.len() - FINDINGS_MAX)) } } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
+    let labels = &view.messages().reachability;
+    html! {
+        div.stack {
+            div.scroll tabindex="0" role="region" aria-label=(labels.caption) {
+                table.matrix {
+                    caption.vh { (labels.caption) }
+                    thead {
+                        tr {
+                            td.soft { (labels.from) }
+                            @for to in &map.nodes { th scope="col" { (to.name) } }
+                        }
+                    }
+                    tbody {
+                        @for from in &map.nodes {
+                            tr data-key=(from.id) {
+                                th scope="row" { (from.name) }
+                                @for to in &map.nodes { (render_matrix_cell(map, from, to)) }
+                            }
+                        }
+                    }
+                }
+            }
+            ul.key {
+                li { i.r1 { "0.4" } (labels.fast) } li { i.r2 { "2.1" } (labels.slow) }
+                li { i.r3 { "7.5" } (labels.slower) } li { i.via { "via" } (labels.through) }
+                li { i.no { "×" } (labels.unreached) } li { i.old { "?" } (labels.unknown) }
+                @if map.is_partly_unmeasured() {
+                    li { i { "–" } (view.messages().state.unmeasured) }
+                }
+            }
+        }
+    }
+}
+
+fn render_matrix_cell(map: &ReachabilityMatrix<'_>, from: &Member, to: &Member) -> Markup {
+    if from.id == to.id {
+        return html! { td.me { "·" } };
+    }
+    match map.cell_between(from, to) {
+        ReachabilityCell::Direct(Some(rtt)) if rtt >= SLOWER_MS => {
+            html! { td.r3 { (format!("{rtt:.1}")) } }
+        }
+        ReachabilityCell::Direct(Some(rtt)) if rtt >= SLOW_MS => {
+            html! { td.r2 { (format!("{rtt:.1}")) } }
+        }
+        ReachabilityCell::Direct(Some(rtt)) => html! { td { (format!("{rtt:.1}")) } },
+        ReachabilityCell::Direct(None) => html! { td { "✓" } },
+        ReachabilityCell::Via(other) => html! { td.via title=(other) { "via" } },
+        ReachabilityCell::Unmeasured => html! { td.soft { "–" } },
+        ReachabilityCell::Unreachable => html! { td.no { "×" } },
+        ReachabilityCell::Unknown => html! { td.old { "?" } },
+    }
+}

@@ -1,0 +1,180 @@
+//! The panels that show and edit the schedule of backups.
+
+use maud::{Markup, html};
+use peerage_api::cluster_backups::check_passphrase_strength;
+use peerage_api::cluster_backups::schedule::{
+    GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule,
+};
+use peerage_api::settings::ListDocuments;
+use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _, Span};
+use serde::Deserialize;
+
+use crate::page::render_field;
+use crate::view::View;
+
+pub(super) const PATH: &str = "/backup-schedule";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ScheduleForm {
+    storage: String,
+    every: String,
+    at: String,
+    keep: String,
+    keep_within: String,
+    passphrase: String,
+    repeated: String,
+    remove: bool,
+}
+
+pub(super) async fn save_or_remove(view: &View, form: &ScheduleForm) -> ApiResult<()> {
+    match form.remove {
+        true => view.call(RemoveBackupSchedule {}).await.map(drop),
+        false => save_and_back_up(view, form).await,
+    }
+}
+
+async fn save_and_back_up(view: &View, form: &ScheduleForm) -> ApiResult<()> {
+    if !view.call(form.to_request()?).await?.due {
+        view.call(SetBackupSchedule::default()).await?;
+    }
+    Ok(())
+}
+
+impl ScheduleForm {
+    fn of(scheduled: Option<&ScheduledBackups>) -> Self {
+        let Some(scheduled @ ScheduledBackups { keep_within_s, .. }) = scheduled else {
+            return Self {
+                every: "1d".into(),
+                at: "02:00".into(),
+                keep: "14".into(),
+                ..Self::default()
+            };
+        };
+        Self {
+            storage: scheduled.storage.clone(),
+            every: Span::seconds(scheduled.every_s).to_string(),
+            at: scheduled.at.clone(),
+            keep: scheduled.keep.to_string(),
+            keep_within: match *keep_within_s
+                == scheduled.every_s.saturating_mul(scheduled.keep.into())
+            {
+                true => String::new(),
+                false => Span::seconds(*keep_within_s).to_string(),
+            },
+            ..Self::default()
+        }
+    }
+
+    fn to_request(&self) -> ApiResult<SetBackupSchedule> {
+        let invalid = |why: String| ApiError::new(ErrorCode::BadRequest, why);
+        if self.passphrase != self.repeated {
+            return Err(invalid("the two passphrases differ".to_owned()));
+        }
+        if !self.passphrase.is_empty() {
+            check_passphrase_strength(&self.passphrase)?;
+        }
+        Ok(SetBackupSchedule {
+            storage: Some(self.storage.clone()),
+            every: Some(
+                self.every.trim().parse::<Span>().map_err(|error| invalid(error.to_string()))?,
+            ),
+            at: Some(self.at.trim().to_owned()),
+            // The agent explains the valid range.
+            keep: Some(self.keep.trim().parse().unwrap_or(0)),
+            keep_within: Some(match self.keep_within.trim() {
+                "" => Span::seconds(0),
+                text => text.parse::<Span>().map_err(|error| invalid(error.to_string()))?,
+            }),
+            passphrase: Some(self.passphrase.clone()).filter(|text| !text.is_empty()),
+        })
+    }
+}
+
+/// Renders the status and the form, with the form as it was sent if that was rejected.
+pub(super) async fn render_panels(
+    view: &View,
+    rejected: Option<(ScheduleForm, &ApiError)>,
+) -> Markup {
+    let scheduled = match view.call(GetBackupSchedule {}).await {
+        Ok(scheduled) => scheduled,
+        // The page also serves those who only back up VMs.
+        Err(error) if error.code == peerage_api::ErrorCode::Forbidden && rejected.is_none() => {
+            return Markup::default();
+        }
+        Err(error) => return view.render_error(&error),
+    };
+    let (form, error) = rejected.unzip();
+    let form = form.unwrap_or_else(|| ScheduleForm::of(scheduled.as_ref()));
+    html! {
+        @if let Some(error) = error { (view.render_error(error)) }
+        (render_status(view, scheduled.as_ref(), error.is_none()))
+        @match view.render_denied_notice(SetBackupSchedule::default().requirement()) {
+            Some(denied) => (denied),
+            None => (render_form(view, &form, scheduled.is_some()).await),
+        }
+    }
+}
+
+fn render_status(view: &View, scheduled: Option<&ScheduledBackups>, is_live: bool) -> Markup {
+    let labels = &view.messages().backup_schedule;
+    html! {
+        section.panel #backup-status aria-label=(labels.last) data-live[is_live && scheduled.is_some_and(|details| details.due && details.problem.is_none())] {
+            div.body {
+                @match scheduled {
+                    None => p.soft { (labels.none) },
+                    Some(scheduled @ ScheduledBackups { missing, .. }) => {
+                        @if let Some(problem) = &scheduled.problem {
+                            div.notice.warned { i.g.warn aria-hidden="true" {} p { (view.render_message(problem)) } }
+                        }
+                        p {
+                            b { (labels.last) } " "
+                            @match &scheduled.last {
+                                Some(last) => { (view.render_time(&last.time)) " · " (last.node) " · " code.break { (last.file) } },
+                                None => (labels.not_yet),
+                            }
+                        }
+                        @if !missing.is_empty() {
+                            div.notice.warned #missing {
+                                i.g.warn aria-hidden="true" {}
+                                div { p { (labels.lacks) } ul { @for secret in missing { li { (view.render_message(secret)) } } } }
+                            }
+                        }
+                        p { b { (labels.next) } " " @if scheduled.due { (labels.now) } @else { (view.render_time(&scheduled.next)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
+    let labels = &view.messages().backup_schedule;
+    let storages = view
+        .visible_items(ListDocuments { prefix: "storage/".to_owned(), ..ListDocuments::default() })
+        .await;
+    let select = html! {
+        select #storage name="storage" {
+            @for id in storages.iter().filter_map(|storage| storage.path.strip_prefix("storage/")) { option selected[id == form.storage] { (id) } }
+        }
+    };
+    let secret = |name: &str| html! { input id=(name) name=(name) type="password" autocomplete="new-password" required[!exists]; };
+    html! {
+        form.panel #schedule method="post" action=(PATH) {
+            header { h2 { (labels.title) } }
+            div.body.fields.two {
+                (render_field("storage", labels.storage, labels.storage_help, &select))
+                (render_field("every", labels.every, labels.every_help, &html! { input #every name="every" value=(form.every) required; }))
+                (render_field("at", labels.at, "", &html! { input #at name="at" value=(form.at) required; }))
+                (render_field("keep", labels.keep, "", &html! { input #keep name="keep" type="number" min="1" value=(form.keep) required; }))
+                (render_field("keep_within", labels.keep_within, labels.keep_within_help, &html! { input #keep_within name="keep_within" value=(form.keep_within); }))
+                (render_field("passphrase", labels.passphrase, labels.passphrase_help, &secret("passphrase")))
+                (render_field("repeated", labels.repeat, "", &secret("repeated")))
+            }
+            div.foot {
+                button.btn.primary { (labels.save) }
+                @if exists { button.btn name="remove" value="true" formnovalidate { (labels.remove) } }
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The Backups page of a VM: its backups, and the form that makes one.
+
+pub(crate) mod job;
+mod job_schedule;
+mod job_selection;
+mod layout;
+pub(crate) mod list;
+pub(crate) mod list_url;
+pub(crate) mod overview;
+mod readiness;
+pub(crate) mod restore;
+pub(crate) mod restore_disk;
+pub(crate) mod table;
+
+use axum::extract::Form;
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_access_proto::Privilege;
+use peerage_api::ApiResult;
+use peerage_api::guests::backups::{BackUpVm, ListVmBackups, VmBackupList};
+
+use self::readiness::render_no_storage_warning;
+use self::table::render_list;
+use super::job::follow_job;
+use super::target::VmView;
+use super::widgets::Widgets;
+use super::widgets::choices::Choices;
+use super::widgets::entries::{Entries, EntryError};
+use crate::page::with_error_status;
+use crate::widgets::setup::{Need, notice_for_node};
+
+pub(super) async fn show_vm_backups(page: VmView) -> Response {
+    load_page(&page.without_live_updates(), &Entries::default(), None).await
+}
+
+pub(super) async fn back_up(page: VmView, Form(entries): Form<Entries>) -> Response {
+    match start_backup(&page, &entries).await {
+        Ok(next) => next,
+        Err(error) => load_page(&page, &entries, Some(&error.into())).await,
+    }
+}
+
+/// Starts a backup on the VM's node, and returns to this page, which shows its progress.
+async fn start_backup(page: &VmView, entries: &Entries) -> ApiResult<Response> {
+    let request = BackUpVm {
+        node: page.guest.node_id.clone(),
+        uuid: page.vm.id.clone(),
+        storage: entries.text("storage"),
+        full: entries.is_on("full"),
+        no_freeze: entries.is_on("no_freeze"),
+    };
+    let accepted = page.view.call(request).await?;
+    follow_job(&page.view, &accepted.task).await
+}
+
+/// Fetches the VM's backups and renders the page. After a rejected submission, the form shows the
+/// user's `entries` again, with the `error`.
+async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
+    let VmView { view, guest, vm } = page;
+    let request = ListVmBackups {
+        node: Some(guest.node_id.clone()),
+        storage: None,
+        vm: Some(vm.id.to_string()),
+        all_nodes: true,
+    };
+    let mut list = view.call(request).await;
+    let mut entries = entries.clone();
+    if let Ok(VmBackupList { backups, .. }) = &mut list {
+        // The node sorts by name first, and the VM may have had several.
+        backups.sort_by(|a, b| b.id.backup.cmp(&a.id.backup));
+        if let Some(newest) = backups.first().filter(|_| !entries.has("storage")) {
+            entries.set("storage", &newest.id.storage);
+        }
+    }
+
+    let not_set_up = notice_for_node(view, Need::Backups, &guest.node_id).await;
+    // Other nodes can have backups of this VM.
+    let has_backups = list.as_ref().is_ok_and(|list| !list.backups.is_empty());
+
+    let panels = Widgets::render_form(view, &entries, error, |widgets| {
+        html! {
+            @if let Some(notice) = &not_set_up {
+                (notice)
+            } @else if let Ok(list) = &list {
+                @if !list.storages.is_empty() {
+                    (render_backup_form(widgets, list))
+                } @else if view.can_modify_setting("storage") {
+                    (render_no_storage_warning(view))
+                }
+            }
+            @if not_set_up.is_none() || has_backups { (render_list(view, &list)) }
+        }
+    });
+    let content = html! { div.stack { (page.if_permitted(Privilege::GuestBackup, panels)) } };
+    with_error_status(
+        error.map(|rejection| &rejection.error),
+        view.render_guest_layout(guest, &content),
+    )
+}
+
+fn render_backup_form(widgets: &Widgets<'_>, list: &VmBackupList) -> Markup {
+    let view = widgets.view;
+    let labels = &view.messages().vm_backups;
+    let storages = Choices::from_names(&list.storages);
+    html! {
+        form.panel.form #back-up method="post" action=(view.current_path()) {
+            div.body.fields.two {
+                (widgets.field("storage", labels.storage)
+                    .help(labels.not_encrypted)
+                    .select(&storages))
+                div.wide {
+                    (widgets.field("full", labels.force_full)
+                        .help(labels.force_full_help)
+                        .checkbox())
+                }
+                div.wide {
+                    (widgets.field("no_freeze", labels.no_freeze)
+                        .help(labels.no_freeze_help)
+                        .checkbox())
+                }
+            }
+            div.foot { button.btn.primary { (labels.back_up) } }
+        }
+    }
+}

@@ -1,0 +1,371 @@
+//! The Hardware page of a VM.
+//!
+//! Each row shows a part of the VM, with links to the forms that change it. A change is *pending*
+//! if it takes effect only once the VM has been stopped and started.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_access_proto::Privilege;
+use peerage_api::guests::Guest;
+use peerage_api::guests::devices::DeviceKind;
+use peerage_api::guests::vms::fields::fields_in_row;
+use peerage_api::guests::vms::hardware::NEWEST_REVISION;
+use peerage_api::guests::vms::{HardwareItem, PendingChange, VmDetails};
+use peerage_api::text::url_encoded;
+
+use super::kind::from_template_label;
+use crate::guests::vms::details::{
+    Row, VmStage, cloud_init_rows, cloud_init_title, find_mount, hardware_rows, option_rows,
+    rare_rows, render_warnings,
+};
+use crate::guests::vms::fields::item_label;
+use crate::guests::vms::job::fetch_job_warnings;
+use crate::guests::vms::passthrough::may_pass_devices;
+use crate::guests::vms::target::VmView;
+use crate::guests::vms::{failover, startup};
+use crate::icons::Icon;
+use crate::state::guest_url;
+use crate::view::View;
+
+pub(crate) async fn show_hardware(mut page: VmView) -> Response {
+    // After a change, the browser is redirected here with the job's ID in the URL. The warnings of
+    // that job are added to the VM's own, without duplicates.
+    let mut job_warnings = fetch_job_warnings(&page.view).await.unwrap_or_default();
+    job_warnings.retain(|warning| !page.vm.warnings.contains(warning));
+    page.vm.warnings.extend(job_warnings);
+
+    let VmView { view, guest, vm } = &page;
+    let labels = &view.messages().vms;
+    let denied = view.render_denied_notice(Privilege::GuestModify.on(guest.resource()));
+    let may_modify = denied.is_none();
+    let buttons = render_header_buttons(&page, may_modify);
+
+    let table = |rows: Vec<Row>| render_table(&page, &rows, may_modify);
+    let rare = rare_rows(view, vm);
+    let content = html! {
+        div.stack {
+            (render_warnings(view, vm))
+            @if !vm.pending.is_empty() { (render_pending(&page, may_modify)) }
+            section.panel #hardware aria-label=(labels.hardware) {
+                (table(hardware_rows(view, vm, VmStage::Existing)))
+                @if !rare.is_empty() {
+                    details.advanced #more-hardware {
+                        summary { b { (labels.more_hardware) } }
+                        (table(rare))
+                    }
+                }
+            }
+            section.panel #options {
+                header { h2 { (labels.options) } }
+                (table(all_option_rows(view, vm)))
+            }
+            (render_cloud_init(&page, may_modify))
+            (render_notes(&page, may_modify))
+            @if let Some(why) = &denied { (why) }
+        }
+    };
+    page.render_page_with_header(labels.hardware, &buttons, &content)
+}
+
+/// Returns the options, with those that only an existing VM has.
+fn all_option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
+    let mut rows = option_rows(view, vm);
+    let row = |name: &str, label: &str, value: Markup| Row {
+        item: HardwareItem::Named(name.to_owned()),
+        label: label.to_owned(),
+        value,
+    };
+    let messages = view.messages();
+    let onboot = rows.iter().position(|row| row.item == HardwareItem::Onboot);
+    let order = startup::render_value(view, &vm.startup);
+    rows.insert(
+        onboot.map_or(rows.len(), |position| position + 1),
+        row("startup", messages.vm_changes.startup, order),
+    );
+    if !vm.template && !vm.id.is_container() {
+        rows.push(row("failover", messages.failover.title, failover::render_value(view, vm)));
+    }
+    rows.insert(0, row("name", messages.vms.name, html! { (vm.name) }));
+    rows
+}
+
+fn render_notes(page: &VmView, may_modify: bool) -> Markup {
+    let messages = page.view.messages();
+    let title = messages.vm_import.notes;
+    html! {
+        section.panel #notes {
+            header {
+                h2 { (title) }
+                @if may_modify {
+                    a.btn href={ (page.hardware_url()) "/notes" }
+                        aria-label={ (messages.lists.edit) " " (title) }
+                    {
+                        (messages.lists.edit)
+                    }
+                }
+            }
+            @match &page.vm.notes {
+                Some(notes) => div.body.lines.break { (notes) },
+                None => div.body { p.soft { (messages.vm_changes.no_notes) } },
+            }
+        }
+    }
+}
+
+fn render_cloud_init(page: &VmView, may_modify: bool) -> Markup {
+    let VmView { view, vm, .. } = page;
+    let messages = view.messages();
+    let title = cloud_init_title(view, vm);
+    html! {
+        section.panel #cloud-init {
+            header {
+                h2 { (title) }
+                @if is_pending(&vm.pending, &HardwareItem::CloudInit) {
+                    span.s.warn { (messages.vms.pending_badge) }
+                }
+                @if may_modify {
+                    a.btn href={ (page.hardware_url()) "/cloud-init" }
+                        aria-label={ (messages.lists.edit) " " (title) }
+                    {
+                        (messages.lists.edit)
+                    }
+                }
+            }
+            @match &vm.cloud_init {
+                Some(_) => (render_table(page, &cloud_init_rows(view, vm), may_modify)),
+                None => div.body { p.soft { (messages.vms.no_cloud_init) } },
+            }
+        }
+    }
+}
+
+fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
+    let VmView { view, vm, .. } = page;
+    let labels = &view.messages().vms;
+    let url = page.hardware_url();
+    html! {
+        div.acts {
+            @if vm.template { span.tag #is-template { (labels.template) } }
+            @if may_modify && vm.id.is_container() {
+                a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
+                @if may_pass_devices(page) {
+                    a.btn href={ (url) "/add-mount" } {
+                        (Icon::PLUS) (view.messages().containers.add_directory)
+                    }
+                }
+            } @else if may_modify {
+                @if !vm.template {
+                    a.btn href={ (url) "/add-disk" } { (Icon::PLUS) (labels.add_disk) }
+                }
+                a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
+                a.btn href={ (url) "/add-cd" } { (Icon::PLUS) (labels.add_cd) }
+                @if may_pass_devices(page) {
+                    a.btn href={ (url) "/add-device" } {
+                        (Icon::PLUS) (view.messages().passthrough.add_device)
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders the More menu of a VM or a container, with the actions that the user may take.
+pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> Markup {
+    let labels = &view.messages().vms;
+    let url = guest_url(guest);
+    let may = |privilege: Privilege, resource| view.denial_reason(privilege.on(resource)).is_none();
+    let may_modify = may(Privilege::GuestModify, guest.resource());
+    let may_clone =
+        may(Privilege::GuestClone, guest.resource()) && view.can_create_vm_on(&guest.node_id);
+    html! {
+        @if guest.is_manageable() && (may_clone || may_modify) {
+            details.pop #vm-menu {
+                summary.btn.caret { (view.messages().shell.more) }
+                div {
+                    @if may_clone { a href={ (url) "/clone" } { (labels.clone) } }
+                    @if may_modify {
+                        a href={ (url) "/hardware/name" } { (view.messages().vm_changes.rename) }
+                        a href={ (url) "/hardware/notes" } { (view.messages().vm_changes.edit_notes) }
+                        a href={ (url) "/hardware/template" } {
+                            (if is_template { from_template_label(view, guest.kind) } else { labels.to_template })
+                        }
+                        a href={ (url) "/remove" } { (view.messages().lists.remove) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_table(page: &VmView, rows: &[Row], may_modify: bool) -> Markup {
+    html! {
+        table.list.cards.hardware { tbody {
+            @for Row { item, label, value } in rows {
+                tr data-key=(item.as_str()) {
+                    th scope="row" { (label) }
+                    td.break {
+                        @if is_pending(&page.vm.pending, item) {
+                            span.s.warn { (page.view.messages().vms.pending_badge) }
+                            " "
+                        }
+                        (value)
+                    }
+                    td.do { @if may_modify { (render_row_buttons(page, item, label)) } }
+                }
+            }
+        } }
+    }
+}
+
+/// Returns whether a row, or any field that it shows, has a pending change.
+fn is_pending(changes: &[PendingChange], row: &HardwareItem) -> bool {
+    let has_change = |item: &HardwareItem| changes.iter().any(|change| change.item == *item);
+    has_change(row) || fields_in_row(row).iter().any(|field| has_change(&field.item))
+}
+
+fn render_row_buttons(page: &VmView, item: &HardwareItem, label: &str) -> Markup {
+    html! {
+        @for RowButton { form_path, action } in row_buttons(page, item) {
+            " "
+            a.btn.s-btn href={ (page.hardware_url()) "/" (form_path) }
+                aria-label={ (action) " " (label) }
+            {
+                (action)
+            }
+        }
+    }
+}
+
+/// A link from a row to a form that changes it.
+struct RowButton {
+    /// The address of the form, relative to the Hardware page.
+    form_path: String,
+    /// The text of the button.
+    action: &'static str,
+}
+
+fn row_buttons(page: &VmView, item: &HardwareItem) -> Vec<RowButton> {
+    let name = item.as_str();
+    if *item == HardwareItem::HardwareRevision {
+        let action = page.view.messages().vms.upgrade;
+        let is_old = page.vm.hardware_revision.is_some_and(|revision| revision < NEWEST_REVISION);
+        return Vec::from_iter(
+            is_old.then(|| RowButton { form_path: "upgrade".to_owned(), action }),
+        );
+    }
+    if has_edit_form(item) {
+        let action = page.view.messages().lists.edit;
+        return vec![RowButton { form_path: name.to_owned(), action }];
+    }
+    device_buttons(page, name)
+}
+
+fn has_edit_form(item: &HardwareItem) -> bool {
+    match item {
+        HardwareItem::Cdrom
+        | HardwareItem::Boot
+        | HardwareItem::Onboot
+        | HardwareItem::Protection
+        | HardwareItem::Secrets
+        | HardwareItem::Firmware
+        | HardwareItem::Machine => true,
+        HardwareItem::Named(name) => {
+            ["name", "startup", "failover", "nesting"].contains(&name.as_str())
+        }
+        // A row can show several fields. Those without `change` are fixed when the VM is created.
+        row => fields_in_row(row).iter().any(|field| field.change.is_some()),
+    }
+}
+
+/// Returns the buttons of the device with this name. Any other row has none.
+fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
+    let VmView { view, vm, .. } = page;
+    let labels = &view.messages().vms;
+    let lists = &view.messages().lists;
+    let device = url_encoded(name, false);
+    let button = |edit: &str, action: &'static str| RowButton {
+        form_path: format!("{edit}?device={device}"),
+        action,
+    };
+
+    if find_mount(vm, name).is_some() {
+        return vec![button("remove-mount", lists.remove)];
+    }
+    if let Some(disk) = vm.disks.iter().find(|disk| disk.name == name) {
+        if vm.id.is_container() {
+            let move_disk = button("move-disk", view.messages().vm_changes.move_disk);
+            return vec![move_disk, button("grow-disk", labels.grow)];
+        }
+        let mut buttons = vec![
+            button("set-disk", lists.edit),
+            button("move-disk", view.messages().vm_changes.move_disk),
+        ];
+        if vm.template {
+            return buttons;
+        }
+        let attach_or_grow = if disk.detached {
+            button("attach-disk", labels.attach)
+        } else {
+            button("grow-disk", labels.grow)
+        };
+        buttons.extend([attach_or_grow, button("remove-disk", lists.remove)]);
+        return buttons;
+    }
+    if vm.cds.iter().any(|cd| cd.name == name) {
+        return vec![button("set-cd", lists.edit), button("remove-cd", lists.remove)];
+    }
+    if let Some(of_host) = vm.devices.iter().find(|other| other.name.item() == name) {
+        let has_form = of_host.kind == DeviceKind::Pci && may_pass_devices(page);
+        let mut buttons = Vec::from_iter(has_form.then(|| button("set-device", lists.edit)));
+        buttons.push(button("remove-device", lists.remove));
+        return buttons;
+    }
+    if vm.nets.iter().any(|card| card.name == name) {
+        return vec![button("set-net", lists.edit), button("remove-net", lists.remove)];
+    }
+    Vec::new()
+}
+
+fn render_pending(page: &VmView, may_modify: bool) -> Markup {
+    let VmView { view, vm, .. } = page;
+    let labels = &view.messages().vms;
+    html! {
+        section.panel.pending #pending {
+            header {
+                i.g.warn aria-hidden="true" {}
+                h2 { (labels.pending) }
+                div.acts {
+                    (view.render_restart_button(&page.guest))
+                    @if may_modify && !vm.id.is_container() {
+                        a.btn href={ (page.hardware_url()) "/revert" } {
+                            (view.messages().vm_changes.revert)
+                        }
+                    }
+                }
+            }
+            div.body {
+                (render_changes(view, &vm.pending))
+                p.soft { (labels.pending_help) }
+            }
+        }
+    }
+}
+
+pub(crate) fn render_changes(view: &View, changes: &[PendingChange]) -> Markup {
+    // Only cloud-init has words in place of its values.
+    let render_value = |item: &HardwareItem, value: &str| match item {
+        HardwareItem::CloudInit => view.render_phrase(value),
+        _ => html! { (value) },
+    };
+    html! {
+        dl.diff.labelled {
+            @for PendingChange { item, current, next } in changes {
+                dt { (item_label(view, item)) }
+                dd {
+                    @if let Some(current) = current { del { (render_value(item, current)) } }
+                    ins { (render_value(item, next.as_deref().unwrap_or(view.messages().vms.is_removed))) }
+                }
+            }
+        }
+    }
+}

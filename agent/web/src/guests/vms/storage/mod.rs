@@ -1,0 +1,4 @@
+//! Storages, their contents, and their moves.
+
+mod content;
+pub(crate) mod relocation;

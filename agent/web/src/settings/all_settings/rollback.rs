@@ -1,0 +1,144 @@
+//! The rollback page: previews the differences to an earlier time, then reverts all settings to it.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{Form, Query};
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::settings::audit::RevertedDocument;
+use peerage_api::settings::impact::ListImpact;
+use peerage_api::settings::rollback::{RevertSettings, RollbackOutcome};
+use peerage_api::settings::{Document, Fields, ListDocuments};
+use peerage_api::since::SinceError;
+use peerage_api::{ApiError, ApiResult, ErrorCode, Since, Wait};
+use serde::Deserialize;
+
+use super::{
+    Difference, PREVIEW_DOCUMENTS_MAX, render_all_settings_page, render_result_page,
+    render_write_preview,
+};
+use crate::page::render_field;
+use crate::settings::impact::{read_states, render_impact};
+use crate::view::View;
+
+/// URL path of the page.
+pub(crate) const PATH: &str = "/earlier";
+
+/// The fields of the rollback form.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RollbackForm {
+    at: String,
+    /// Whether the user has seen the preview.
+    seen: bool,
+}
+
+pub(crate) async fn show_rollback_form(
+    view: View,
+    Query(submitted): Query<RollbackForm>,
+) -> Response {
+    render_rollback_page(&view, &submitted.at, &Markup::default(), None)
+}
+
+pub(crate) async fn preview_or_roll_back(
+    view: View,
+    Form(submitted): Form<RollbackForm>,
+) -> Response {
+    let going = async {
+        let wrong = |error: SinceError| ApiError::new(ErrorCode::BadRequest, error.to_string());
+        let at = submitted.at.trim().parse::<Since>().map_err(wrong)?;
+        // Convert a relative time to an absolute one, which the preview form submits. The rollback
+        // then matches what the preview showed.
+        let at = Since::At(at.ms(view.agent.now_ms()));
+        let request = RevertSettings {
+            at,
+            path: None,
+            dry_run: !submitted.seen,
+            wait: Wait::Local,
+            timeout: None,
+        };
+        ApiResult::Ok((at, view.call(request).await?))
+    };
+    match going.await {
+        Ok((_, went)) if submitted.seen => {
+            render_result_page(&view, view.messages().all_settings.earlier, went.documents.len())
+        }
+        Ok((at, dry_run_outcome)) => render_rollback_page(
+            &view,
+            &submitted.at,
+            &render_rollback_preview(&view, at, &dry_run_outcome).await,
+            None,
+        ),
+        Err(error) => render_rollback_page(&view, &submitted.at, &Markup::default(), Some(&error)),
+    }
+}
+
+fn render_rollback_page(
+    view: &View,
+    at: &str,
+    differences: &Markup,
+    error: Option<&ApiError>,
+) -> Response {
+    let labels = &view.messages().all_settings;
+    let time =
+        html! { input.mono #at name="at" value=(at) required placeholder="2h" autocomplete="off"; };
+    let panels = html! {
+        form.panel method="post" action=(PATH) {
+            div.body { (render_field("at", labels.time, labels.time_help, &time)) }
+            div.foot { button.btn { (view.messages().settings.preview) } }
+        }
+        (differences)
+    };
+    render_all_settings_page(view, labels.earlier, error, &panels)
+}
+
+async fn render_rollback_preview(
+    view: &View,
+    at: Since,
+    dry_run_outcome: &RollbackOutcome,
+) -> Markup {
+    let first =
+        &dry_run_outcome.documents[..dry_run_outcome.documents.len().min(PREVIEW_DOCUMENTS_MAX)];
+    let mut now = fetch_reverted_field_values(view, None, first).await;
+    let mut then = fetch_reverted_field_values(view, Some(at), first).await;
+    let difference = |RevertedDocument { path, .. }: &RevertedDocument| Difference {
+        path: path.clone(),
+        before: now.remove(path).unwrap_or_default(),
+        after: then.remove(path).unwrap_or_default(),
+    };
+    let first = Vec::from_iter(first.iter().map(difference));
+    let button = html! { button.btn.danger.primary name="seen" value="true" { (view.messages().all_settings.go_back) } };
+    let request =
+        ListImpact::between(&read_states(view, None).await, &read_states(view, Some(at)).await);
+    let impact = render_impact(view, request).await;
+    html! {
+        (impact)
+        @for lost in dry_run_outcome.lost.iter().take(PREVIEW_DOCUMENTS_MAX) {
+            p { span.s.wrap.stale { span { ((view.messages().audit.lost)(&lost.path, &lost.field)) } } }
+        }
+        form.panel method="post" action=(PATH) {
+            input type="hidden" name="at" value=(at);
+            (render_write_preview(view, &first, dry_run_outcome.documents.len(), &button))
+        }
+    }
+}
+
+/// Fetches the values of the reverted fields at `at`, or their current values if it is `None`.
+async fn fetch_reverted_field_values(
+    view: &View,
+    at: Option<Since>,
+    reverted: &[RevertedDocument],
+) -> BTreeMap<String, Fields> {
+    let reverted: BTreeMap<_, _> =
+        reverted.iter().map(|document| (&document.path, document)).collect();
+    let changed = |Document { path, mut fields, .. }| {
+        let RevertedDocument { set, unset, .. } = reverted.get(&path)?;
+        fields.retain(|field, _| set.contains(field) || unset.contains(field));
+        Some((path, fields))
+    };
+    view.visible_items(ListDocuments { at, ..ListDocuments::default() })
+        .await
+        .into_iter()
+        .filter_map(changed)
+        .collect()
+}

@@ -1,0 +1,389 @@
+//! Web UI actions on a whole settings document: show the result of a write with an undo button,
+//! remove the document, revert it, and confirm a trial change.
+
+use axum::extract::{Form, Path};
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::settings::apply::ApplyDocuments;
+use peerage_api::settings::commit_confirm::{ConfirmTrial, UnconfirmedChange};
+use peerage_api::settings::impact::ListImpact;
+use peerage_api::settings::{
+    Fields, GetDocument, GetHistory, HistoryEntry, RemoveDocument, Revert, SetFields,
+    StampedDocument, WriteOutcome,
+};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_server::api::Lazy;
+use peerage_settings::{Section, TYPE};
+use peerage_types::sealing::is_sealed;
+use serde::Deserialize;
+
+use super::impact::{render_impact, render_impact_of_change};
+use super::network::render_attached_guests;
+use super::{document_url, render_document_breadcrumbs};
+use crate::menu::Page;
+use crate::view::View;
+use crate::widgets::form::{describe_value, field_label};
+
+/// Duration of a trial started from the web UI, in seconds.
+pub(crate) const TRY_SECONDS: u64 = 60;
+
+/// A document's page starts polling when a trial change has at most this many seconds left, so that
+/// it shows the rollback.
+const POLL_WINDOW_SECONDS: u64 = 90;
+
+/// Fetches a document. Returns `None` if it does not exist.
+pub(crate) async fn fetch_document(view: &View, path: &str) -> ApiResult<Option<StampedDocument>> {
+    match view
+        .call(GetDocument { path: path.to_owned(), full: true, ..GetDocument::default() })
+        .await
+    {
+        Ok(document) => Ok(Some(document.make())),
+        Err(error) if error.code == ErrorCode::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the URL of the list with the document at `path`, or else that of its own page.
+pub(crate) fn home_url(view: &View, path: &str) -> String {
+    let list = Page::listing(path).filter(|page| view.can_open(*page));
+    list.map_or_else(|| document_url(path), |page| page.path().to_owned())
+}
+
+/// Redirects to the document's list or page, with the confirmation of the write.
+pub(crate) fn redirect_after_write(view: &View, path: &str, written: &WriteOutcome) -> Response {
+    // Show no confirmation if the write changed nothing, because the returned stamp then identifies
+    // an older change.
+    match written.changed {
+        true => Redirect::to(&receipt_url(view, path, written)).into_response(),
+        false => Redirect::to(&home_url(view, path)).into_response(),
+    }
+}
+
+fn receipt_url(view: &View, path: &str, written: &WriteOutcome) -> String {
+    let stamp = url_encoded(&written.stamp, false);
+    let open = url_encoded(path, false);
+    format!("{}?saved={stamp}&open={open}", home_url(view, path))
+}
+
+/// How to undo a change.
+enum Undo {
+    /// Revert the document to its state after the change with this stamp.
+    Revert(String),
+    /// Remove the document, which the change created.
+    Remove,
+}
+
+/// Looks up the change with this stamp, provided that the current user made it. Also returns how to
+/// undo it, or `None` for that part if an undo would affect other changes.
+async fn find_own_change(
+    view: &View,
+    path: &str,
+    stamp: &str,
+) -> Option<(HistoryEntry, Option<Undo>)> {
+    let history = view.call(GetHistory { path: path.to_owned() }).await.ok()?;
+    let mut changes = history.into_iter().map(Lazy::make);
+    let latest = changes.next()?;
+    let is_latest = latest.stamp == stamp;
+    let change = if is_latest { latest } else { changes.find(|change| change.stamp == stamp)? };
+    if change.actor != view.request_context.who.as_ref().ok()?.actor().who {
+        return None;
+    }
+    if !is_latest {
+        return Some((change, None));
+    }
+    let before = changes.next();
+    let undo = match before {
+        Some(before) if !before.removed => Some(Undo::Revert(before.stamp)),
+        // No earlier state is stored. If this change did not create the document, offer no undo. If
+        // it did, undo by removing the document, but only if no field came from another change.
+        None if !change.new => None,
+        _ => {
+            let fields = fetch_document(view, path).await.ok()?.map(|document| document.fields);
+            let wrote = |fields: &Fields| fields.keys().all(|field| change.set.contains_key(field));
+            fields.filter(wrote).map(|_| Undo::Remove)
+        }
+    };
+    Some((change, undo))
+}
+
+/// Renders the confirmation of the user's write, with its replication status.
+pub(crate) async fn render_write_confirmation(view: &View, path: &str) -> Option<Markup> {
+    let stamp = &view.query_value("saved")?;
+    let (change, undo) = find_own_change(view, path, stamp).await?;
+    let labels = &view.messages().settings;
+    let impact = render_impact_of_change(view, path, &change).await;
+    // The panel of the trial says more.
+    if change.tried_until.is_some() && Page::listing(path).is_some() {
+        return Some(impact);
+    }
+    let title = match (view.query_value("undone"), change.removed) {
+        (Some(_), _) => (labels.undone)(path),
+        (None, true) => (labels.is_removed)(path),
+        (None, false) if change.tried_until.is_some() => (labels.is_tried)(path),
+        (None, false) => (labels.saved)(path),
+    };
+    let stored_only = stored_only_names(view, path, &change.set).await;
+    Some(html! {
+        (impact)
+        section.panel.receipt aria-live="polite" {
+            header {
+                h2 { i.g.pass aria-hidden="true" {} " " (title) }
+                @if undo.is_some() {
+                    form method="post" action={ "/undo/" (url_encoded(path, true)) } {
+                        input type="hidden" name="stamp" value=(stamp);
+                        button.btn.s-btn { (labels.undo) }
+                    }
+                } @else {
+                    // Offer the history instead of an undo, which could also revert other changes.
+                    a.btn.s-btn href={ "/history/" (url_encoded(path, true)) } { (labels.history) }
+                }
+            }
+            div.body {
+                @if let Some(names) = stored_only { p { b { ((labels.saved_without_effect)(&names)) } } }
+                // A list shows the state on each node in the document's row.
+                @if Page::listing(path).is_some() && !change.removed { p.soft { (labels.see_status) } }
+                @else { (view.render_replication_status()) }
+            }
+        }
+    })
+}
+
+/// Lists the written fields that are stored only, or names the type if the whole document is.
+async fn stored_only_names(view: &View, path: &str, written: &Fields) -> Option<String> {
+    let section = Section::of(path)?;
+    let document = fetch_document(view, path).await.ok()??;
+    let of_type = document.fields.get(TYPE).and_then(|name| name.as_str());
+    if let Some(name) = of_type.filter(|name| section.is_type_stored_only(name)) {
+        return Some(format!("{TYPE} {name}"));
+    }
+    let fields = written.keys().map(String::as_str);
+    let fields =
+        Vec::from_iter(fields.filter(|field| section.is_field_stored_only(of_type, field)));
+    (!fields.is_empty()).then(|| fields.join(", "))
+}
+
+/// The form of an undo or a revert.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct StampForm {
+    stamp: String,
+}
+
+/// The form that makes a trial change permanent. Carries the ETag of the document version that the
+/// page showed.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct KeepTrialForm {
+    etag: String,
+    roll_back: bool,
+}
+
+/// Undoes a change if it is still the latest.
+pub(crate) async fn undo_change(
+    view: View,
+    Path(path): Path<String>,
+    Form(StampForm { stamp }): Form<StampForm>,
+) -> Response {
+    // Read the ETag first, so that the undo fails instead of overwriting a concurrent change.
+    let if_match = match fetch_document(&view, &path).await {
+        Ok(document) => document.map(|document| document.etag),
+        Err(error) => return view.render_error_page(&error),
+    };
+    let Some((_, Some(undo))) = find_own_change(&view, &path, &stamp).await else {
+        let message = "this change cannot be undone, because the document was changed again since";
+        let hint = "the document's history shows each change, and lets you roll back to it";
+        return view.render_error_page(&ApiError::new(ErrorCode::Changed, message).hint(hint));
+    };
+    let undone = match undo {
+        Undo::Revert(stamp) => revert_document(&view, &path, stamp, if_match).await,
+        Undo::Remove => remove_document(&view, &path, if_match).await,
+    };
+    match undone {
+        Ok(written) => {
+            Redirect::to(&format!("{}&undone=true", receipt_url(&view, &path, &written)))
+                .into_response()
+        }
+        Err(error) => view.render_error_page(&error),
+    }
+}
+
+/// Makes a document's trial permanent, or ends it early.
+pub(crate) async fn confirm_trial(
+    view: View,
+    Path(path): Path<String>,
+    Form(KeepTrialForm { etag, roll_back }): Form<KeepTrialForm>,
+) -> Response {
+    let written = match roll_back {
+        true => roll_back_trial(&view, &path, etag).await,
+        false => {
+            view.call(ConfirmTrial {
+                path: path.clone(),
+                if_match: Some(etag),
+                ..ConfirmTrial::default()
+            })
+            .await
+        }
+    };
+    match written {
+        Ok(written) => redirect_after_write(&view, &path, &written),
+        Err(error) => view.render_error_page(&error),
+    }
+}
+
+/// Renders a document's unconfirmed changes, with the time that is left. If they have failed on any
+/// of the nodes, the primary button rolls them back.
+pub(crate) fn render_trial_notice(
+    view: &View,
+    document: &StampedDocument,
+    failing_nodes: &[String],
+) -> Markup {
+    let labels = &view.messages().settings;
+    let path = &document.path;
+    let seconds_left = |tried: &UnconfirmedChange| view.seconds_until(&tried.until);
+    let Some(left) = document.tried.iter().filter_map(seconds_left).min() else {
+        return Markup::default();
+    };
+    let type_name = document.fields.get(TYPE).and_then(|name| name.as_str());
+    // The previous value of a secret is not known here. It returns when the trial ends.
+    let can_roll_back = document.tried.iter().all(|tried| !tried.before.values().any(is_sealed));
+    let failing_nodes = Vec::from_iter(failing_nodes.iter().map(String::as_str));
+    let has_failed = !failing_nodes.is_empty();
+    html! {
+        // The page polls, so that it shows the restored values when the trial expires.
+        form.panel.pending data-key={ "trial-" (path) } data-again[left <= POLL_WINDOW_SECONDS] method="post" action={ "/confirm/" (url_encoded(path, true)) } {
+            header {
+                h2 {
+                    i.g.due aria-hidden="true" {} " " ((labels.reverts_in)(path))
+                    span role="timer" data-left=(left) { (view.format_duration(left)) } (labels.unless_confirmed)
+                }
+                @if view.can_modify_setting(path) {
+                    div.acts {
+                        input type="hidden" name="etag" value=(document.etag);
+                        button.btn.primary[!has_failed] { (labels.keep) }
+                        @if can_roll_back { button.btn.primary[has_failed] name="roll_back" value="true" { (labels.roll_back) } }
+                    }
+                }
+            }
+            @if has_failed {
+                p.body role="status" { span.s.fail.wrap { ((view.messages().setup.trial_failed)(&view.list_names(&failing_nodes))) } }
+            }
+            dl.body.diff.labelled {
+                @for (tried, field) in document.tried.iter().flat_map(|tried| tried.fields.iter().map(move |field| (tried, field))) {
+                    @let describe = |value| describe_value(view, Section::of(path), field, value);
+                    dt { (field_label(view, Section::of(path), type_name, field)) }
+                    dd {
+                        @if let Some(before) = tried.before.get(field) { del { (describe(before)) } }
+                        @if let Some(now) = document.fields.get(field) { ins { (describe(now)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Writes back the values that a document had before its unconfirmed changes.
+async fn roll_back_trial(view: &View, path: &str, etag: String) -> ApiResult<WriteOutcome> {
+    let trials =
+        fetch_document(view, path).await?.map(|document| document.tried).unwrap_or_default();
+    if trials.is_empty() {
+        return Err(ApiError::new(
+            ErrorCode::Changed,
+            "this change was already confirmed or reverted",
+        ));
+    }
+    let mut set = Fields::new();
+    let mut unset = Vec::new();
+    for tried in trials {
+        unset.extend(tried.fields.into_iter().filter(|field| !tried.before.contains_key(field)));
+        set.extend(tried.before);
+    }
+    view.call(SetFields {
+        path: path.to_owned(),
+        set,
+        unset,
+        if_match: Some(etag),
+        ..SetFields::default()
+    })
+    .await
+}
+
+/// Reverts a document to its state after an earlier change.
+pub(crate) async fn handle_revert_form(
+    view: View,
+    Path(path): Path<String>,
+    Form(StampForm { stamp }): Form<StampForm>,
+) -> Response {
+    match revert_document(&view, &path, stamp, None).await {
+        Ok(written) => redirect_after_write(&view, &path, &written),
+        Err(error) => view.render_error_page(&error),
+    }
+}
+
+async fn revert_document(
+    view: &View,
+    path: &str,
+    stamp: String,
+    if_match: Option<String>,
+) -> ApiResult<WriteOutcome> {
+    let (wait, timeout) = Default::default();
+    view.call(Revert { path: path.to_owned(), stamp, if_match, wait, timeout }).await
+}
+
+async fn remove_document(
+    view: &View,
+    path: &str,
+    if_match: Option<String>,
+) -> ApiResult<WriteOutcome> {
+    let path = path.to_owned();
+    view.call(RemoveDocument { path, if_match, ..RemoveDocument::default() }).await
+}
+
+/// Shows a confirmation page on GET, and removes the document on POST.
+pub(crate) async fn confirm_or_remove_document(view: View, Path(path): Path<String>) -> Response {
+    let force = view.query_value("force").is_some();
+    if view.is_form_response {
+        return match view
+            .call(RemoveDocument { path: path.clone(), force, ..RemoveDocument::default() })
+            .await
+        {
+            Ok(written) => redirect_after_write(&view, &path, &written),
+            Err(error) => view.render_error_page(&error),
+        };
+    }
+    let labels = &view.messages().settings;
+    let title = (labels.remove_title)(&path);
+    let rehearsal =
+        ApplyDocuments { prune: Some(path.clone()), dry_run: true, ..ApplyDocuments::default() };
+    let in_use = match Section::of(&path) {
+        Some(_) => {
+            view.call(rehearsal).await.err().filter(|error| error.code == ErrorCode::NeedsForce)
+        }
+        None => None,
+    };
+    let content = html! {
+        (render_document_breadcrumbs(&view, &path))
+        header.head { h1 { (title) } }
+        div.stack.page-narrow {
+            form.panel method="post" action={ "/remove-document/" (url_encoded(&path, true)) @if in_use.is_some() { "?force" } } {
+                div.body {
+                    @if let Some(error) = &in_use {
+                        div.notice.warned { i.g.warn aria-hidden="true" {} div { p { b { (view.render_message(&error.message)) } } p { (labels.in_use_means) } } }
+                    }
+                    p { (labels.remove_means) }
+                    (render_impact(&view, ListImpact::of_write(&path, Fields::new())).await)
+                    @match Page::listing(&path) {
+                        Some(Page::Storage) => p { (labels.remove_storage_means) },
+                        Some(Page::Network) => { p { (labels.remove_network_means) } (render_attached_guests(&view, &path).await) },
+                        _ => {}
+                    }
+                }
+                div.foot {
+                    button.btn.danger.primary { @if in_use.is_some() { (labels.remove_all) } @else { (title) } }
+                    a.btn href=(home_url(&view, &path)) autofocus { (view.messages().shell.cancel) }
+                }
+            }
+        }
+    };
+    view.page_with_sidebar(&title, "settings", None, &content)
+}

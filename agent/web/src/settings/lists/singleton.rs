@@ -1,0 +1,72 @@
+//! The panel of a section that has only one document, such as `options`.
+
+use maud::{Markup, html};
+use peerage_api::settings::Document;
+use peerage_settings::{FieldGroup, Section};
+use serde_json::Value;
+
+use super::status::{self, Statuses};
+use crate::settings::{document_url, render_row_buttons};
+use crate::view::View;
+use crate::widgets::form::{describe_value, field_label};
+use crate::widgets::value::truncate;
+
+/// Maximum number of characters shown of a value.
+const VALUE_CHARS_MAX: usize = 120;
+
+/// Renders the essential fields, and the others that are set.
+pub(super) fn render_singleton(
+    view: &View,
+    section: &'static Section,
+    document: Option<&Document>,
+    statuses: &Statuses,
+) -> Markup {
+    let labels = &view.messages().forms;
+    let path = section.name;
+    let value_of = |name: &str| document.and_then(|document| document.fields.get(name));
+    let mut rules = section.form_fields(None);
+    // Without a document, `hosts` and `time` change nothing, so their defaults do not apply.
+    let is_active = document.is_some() || path == "options";
+    rules.retain(|rule| {
+        is_active
+            && (value_of(rule.name).is_some()
+                || section.field_group(None, rule) == FieldGroup::Essential
+                    && !super::thresholds::is_alert_field(rule.name))
+    });
+    html! {
+        header.ruled {
+            h2 { (view.language.pick(section.label())) }
+            small { (view.language.pick(section.help)) }
+            div.acts {
+                @if document.is_some() {
+                    @if path != "options" { div { (status::render_status(view, path, statuses.of(path))) } }
+                    (render_row_buttons(view, path))
+                } @else if view.can_modify_setting(path) {
+                    a.btn.s-btn href=(document_url(path)) { (if is_active { view.messages().lists.edit } else { labels.add }) }
+                }
+            }
+        }
+        @if document.is_some() && status::is_open(view, path) && path != "options" { div.body { (status::render_details(view, statuses.of(path))) } }
+        @if rules.is_empty() { div.body { p.soft { (labels.not_set) } } } @else {
+            table.list.values {
+                tbody {
+                    @for rule in rules {
+                        @let label = field_label(view, Some(section), None, rule.name);
+                        @let describe = |value: &Value| truncate(describe_value(view, Some(section), rule.name, value).lines().next().unwrap_or_default(), VALUE_CHARS_MAX);
+                        tr data-key=(rule.name) {
+                            th scope="row" { @if view.can_modify_setting(path) { a href={ (document_url(path)) "?field=" (rule.name) } { (label) } } @else { (label) } }
+                            td.break {
+                                @match (value_of(rule.name), rule.default) {
+                                    (Some(value), _) => (describe(value)),
+                                    (None, Some(default)) => span.soft { ((labels.default)(&describe(&default.parse::<bool>().map_or(default.into(), Value::from)))) },
+                                    (None, None) => span.soft { (labels.not_set) },
+                                }
+                                @if section.is_field_stored_only(None, rule.name) { span.soft { (view.messages().settings.stored_only) } }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! The panel of alert thresholds, which are fields of `options`, on the Notifications page.
+
+use maud::{Markup, html};
+use peerage_monitor_proto::resources::alerts::Threshold;
+use peerage_settings::Section;
+use serde_json::Value;
+
+use super::load_documents;
+use crate::settings::document_url;
+use crate::view::View;
+use crate::widgets::form::{describe_value, field_label};
+
+/// Returns whether a field of `options` belongs on this panel.
+pub(super) fn is_alert_field(name: &str) -> bool {
+    name.starts_with("alert-")
+}
+
+/// Renders what is in effect, whether it was set or is the default.
+pub(super) async fn render_thresholds(view: &View) -> Markup {
+    let Some(section) =
+        Section::of("options").filter(|section| view.can_read_setting(section.name))
+    else {
+        return Markup::default();
+    };
+    let labels = &view.messages().resources;
+    let forms = &view.messages().forms;
+    let fields = load_documents(view, section)
+        .await
+        .pop()
+        .map(|document| document.fields)
+        .unwrap_or_default();
+    let describe = |name: &str, value: Option<&Value>| match Threshold::of_field(name, value)
+        .filter(|_| Threshold::FIELDS.contains(&name))
+    {
+        Some(threshold) => (labels.threshold)(
+            threshold.above,
+            &view.format_duration(threshold.duration.as_secs()),
+            threshold.clear,
+        ),
+        None if Threshold::FIELDS.contains(&name) => labels.no_alert.to_owned(),
+        None => {
+            let default = section.rule(name).and_then(|rule| rule.default?.parse::<bool>().ok());
+            let value = value.cloned().or(default.map(Value::from));
+            value.map_or(forms.not_set.to_owned(), |value| {
+                describe_value(view, Some(section), name, &value)
+            })
+        }
+    };
+    html! {
+        section.panel #thresholds {
+            header.ruled { h2 { (labels.thresholds) } }
+            table.list.values { tbody {
+                @for rule in section.form_fields(None).into_iter().filter(|rule| is_alert_field(rule.name)) {
+                    @let label = field_label(view, Some(section), None, rule.name);
+                    @let value = fields.get(rule.name);
+                    tr data-key=(rule.name) {
+                        th scope="row" { @if view.can_modify_setting(section.name) { a href={ (document_url(section.name)) "?field=" (rule.name) } { (label) } } @else { (label) } }
+                        td.break { @match value { Some(_) => (describe(rule.name, value)), None => span.soft { ((forms.default)(&describe(rule.name, None))) } } }
+                    }
+                }
+            } }
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! The settings page, which lists the documents.
+
+pub(crate) mod all_settings;
+pub(crate) mod apply_status;
+pub(crate) mod approval;
+pub(crate) mod change;
+pub(crate) mod conflicts;
+pub(crate) mod document;
+pub(crate) mod editor;
+pub(crate) mod history;
+pub(crate) mod impact;
+pub(crate) mod lists;
+mod network;
+mod replication_status;
+pub(crate) mod reveal;
+mod section;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::extract::Query;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_access_proto::{Privilege, Resource};
+use peerage_api::settings::secrets::{
+    BACKUP_SCHEDULE_PATH, ExposedSecret, ListExposed, USER_PATH_PREFIX,
+};
+use peerage_api::settings::{Conflict, Document, ListConflicts, ListDocuments};
+use peerage_api::text::url_encoded;
+use peerage_certs_proto::{ACCOUNTS, AUTHORITY};
+use peerage_server::api::Lazy;
+use serde::Deserialize;
+use tokio::task::yield_now;
+
+use super::menu::Page;
+use super::page::{render_field, with_inline_code};
+use super::view::View;
+use crate::widgets::filter::Filter;
+use crate::widgets::form::render_summary;
+use crate::widgets::table::{Column, SortKey};
+use crate::widgets::value::format_inline;
+
+/// Maximum number of documents shown.
+const SHOWN_MAX: usize = 500;
+
+/// Maximum number of characters searched in a document's fields.
+const SEARCHED_CHARS_MAX: usize = 4000;
+
+/// The query parameters of the page.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct SettingsListQuery {
+    /// The filter expression from the search box.
+    q: String,
+    /// The section: the part of a path before the first `/`.
+    section: String,
+    /// A document to open.
+    path: Option<String>,
+}
+
+/// Returns the URL of a document's page.
+pub(super) fn document_url(path: &str) -> String {
+    format!("{}/{}", Page::Settings.path(), url_encoded(path, true))
+}
+
+/// Renders the breadcrumbs of a document's page.
+pub(super) fn render_document_breadcrumbs(view: &View, path: &str) -> Markup {
+    let section = section_of_path(path);
+    let list = Page::listing(path).filter(|page| view.can_open(*page));
+    html! {
+        p.crumb {
+            @let page = list.unwrap_or(Page::Settings);
+            a href=(page.path()) { (page.label(view.language)) }
+            @if list.is_none() { a href={ (page.path()) "?section=" (url_encoded(section, false)) } { (section) } }
+        }
+    }
+}
+
+/// Renders the Edit and Remove buttons of a document in a list, if the user may change it.
+pub(super) fn render_row_buttons(view: &View, path: &str) -> Markup {
+    let labels = &view.messages().lists;
+    html! {
+        @if view.can_modify_setting(path) {
+            a.btn.quiet.s-btn href=(document_url(path)) aria-label={ (labels.edit) " " (path) } { (labels.edit) }
+            a.btn.quiet.s-btn href={ "/remove-document/" (url_encoded(path, true)) } aria-label={ (labels.remove) " " (path) } { (labels.remove) }
+        }
+    }
+}
+
+impl View {
+    /// Returns the conflicting fields as (document path, field) pairs.
+    async fn list_conflicts(&self) -> impl Iterator<Item = (String, String)> {
+        let conflicts = self.call(ListConflicts {}).await;
+        let conflicts = conflicts.into_iter().flatten().map(Lazy::make);
+        conflicts.map(|Conflict { path, field, .. }| (path, field))
+    }
+
+    /// Returns the conflicting fields of one document.
+    pub(super) async fn conflicting_fields(&self, path: &str) -> Vec<String> {
+        let conflicts = self.list_conflicts().await;
+        conflicts.filter(|(of, _)| of == path).map(|(_, field)| field).collect()
+    }
+}
+
+pub(super) async fn show_settings_list(
+    view: View,
+    Query(query): Query<SettingsListQuery>,
+) -> Response {
+    if let Some(path) = query.path.as_deref().map(str::trim).filter(|path| !path.is_empty()) {
+        return Redirect::to(&document_url(path)).into_response();
+    }
+    let listed = view.call(ListDocuments { full: true, ..ListDocuments::default() }).await;
+    let (documents, visibility) =
+        match listed.and_then(|list| Ok((list, view.visibility_filter()?))) {
+            Ok(found) => found,
+            Err(error) => return view.render_error_page(&error),
+        };
+    let labels = &view.messages().settings;
+    let filter = Filter::parse(&query.q, &[]);
+    let mut sections = BTreeMap::new();
+    let mut shown = Vec::new();
+    let mut all = 0;
+    let mut matching = 0;
+    // Build the documents one at a time and keep only those shown, to bound memory.
+    for document in documents {
+        let document = document.make();
+        if !visibility.is_visible(&document) {
+            continue;
+        }
+        all += 1;
+        let section = section_of_path(&document.path).to_owned();
+        let is_in = query.section.is_empty() || section == query.section;
+        *sections.entry(section).or_insert(0) += 1;
+        // Yield, so that a long list does not starve other tasks.
+        yield_now().await;
+        if is_in && matches_filter(&filter, &document) {
+            matching += 1;
+            if shown.len() < SHOWN_MAX {
+                shown.push(document);
+            }
+        }
+    }
+    view.sort_rows(&mut shown, |document, column| match column {
+        "changed" => document
+            .meta
+            .iter()
+            .flat_map(|meta| meta.values())
+            .map(|field| SortKey::text(&field.stamp))
+            .max(),
+        _ => Some(SortKey::text(&document.path)),
+    });
+    let contested: BTreeSet<_> = view.list_conflicts().await.map(|(path, _)| path).collect();
+    let sees_all =
+        view.denial_reason(Privilege::SettingsAudit.on(Resource::Path("/settings"))).is_none();
+    let buttons = html! {
+        a.btn href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) @if !contested.is_empty() { span.n.rift { (contested.len()) } } }
+        @if (sees_all || all > 0) && view.denial_reason(Privilege::SettingsModify.on(Resource::Anywhere)).is_none() { a.btn.primary href="#path" { (view.messages().forms.add) } }
+    };
+    let facts = html! { li { ((labels.documents)(all)) } };
+    let content = html! {
+        @if all > 0 { (render_section_nav(&view, &query, &sections, all)) }
+        div.stack {
+            (render_exposed_secrets_notice(&view).await)
+            section.panel {
+                @if all == 0 {
+                    div.nil { h2 { (if sees_all { labels.none } else { labels.none_visible }) }
+                        p { (labels.none_how) }
+                        div.cmd { code { "peerage settings list" } }
+                    }
+                } @else {
+                    form.tools role="search" {
+                        input type="hidden" name="section" value=(query.section);
+                        div.query {
+                            input type="search" name="q" value=(query.q) placeholder=(labels.filter)
+                                aria-label=(labels.filter_label) spellcheck="false";
+                        }
+                        button.btn { (view.messages().nodes.apply) }
+                        span role="status" { ((view.messages().nodes.matching)(matching, all)) }
+                    }
+                    @if shown.is_empty() { div.nil { h2 { (labels.none_fits) } } }
+                    @else { (render_document_table(&view, &shown, &contested)) }
+                    @if matching > shown.len() {
+                        div.foot { span.why { ((labels.more)(matching - shown.len())) } }
+                    }
+                }
+            }
+            (render_new_document_form(&view))
+            (all_settings::render_links_panel(&view))
+        }
+    };
+    view.render_section_page(Page::Settings, &facts, &buttons, &content)
+}
+
+/// Renders a warning about secrets that former members still know.
+async fn render_exposed_secrets_notice(view: &View) -> Markup {
+    let labels = &view.messages().settings;
+    let exposed: Vec<ExposedSecret> = view.visible_items(ListExposed {}).await;
+    if exposed.is_empty() {
+        return Markup::default();
+    }
+    html! {
+        div.notice.warned {
+            i.g.warn aria-hidden="true" {}
+            div {
+                p { b { ((labels.exposed)(exposed.len())) } " " (labels.exposed_means) }
+                ul {
+                    @for ExposedSecret { path, field, known_to } in exposed.iter().take(SHOWN_MAX) {
+                        li {
+                            a href=(rotation_url(path)) { (path) } " " code { (field) } ": "
+                            @if known_to.is_empty() { (labels.known_to_none) }
+                            @else { ((labels.known_to)(&known_to.join(", "))) }
+                            @if let Some(remedy) = rotation_hint(view, path, field) { (labels.stop) " " (with_inline_code(&remedy)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns a hint with the command that replaces an exposed key of an ACME account or of the
+/// internal CA. Returns `None` for other secrets.
+fn rotation_hint(view: &View, path: &str, field: &str) -> Option<String> {
+    let labels = &view.messages().certs;
+    match path.strip_prefix(ACCOUNTS) {
+        Some(name) => (field == "key").then(|| (labels.exposed_account)(name)),
+        None => (path == AUTHORITY).then(|| labels.exposed_ca.to_owned()),
+    }
+}
+
+/// Returns the URL of the page on which a secret can be replaced.
+fn rotation_url(path: &str) -> String {
+    match path.starts_with(USER_PATH_PREFIX) {
+        true => "/permissions".to_owned(),
+        false if path == BACKUP_SCHEDULE_PATH => Page::Backup.path().to_owned(),
+        false if path == AUTHORITY => "/ca".to_owned(),
+        false => document_url(path),
+    }
+}
+
+/// Returns whether a document matches a filter, by its path and the start of its fields.
+pub(super) fn matches_filter(filter: &Filter<'_>, document: &Document) -> bool {
+    let text =
+        || format!("{} {}", document.path, format_inline(&document.fields, SEARCHED_CHARS_MAX));
+    filter.matches(text, |_| String::new())
+}
+
+/// Returns the part of a path before the first `/`.
+fn section_of_path(path: &str) -> &str {
+    path.split('/').next().unwrap_or(path)
+}
+
+fn render_section_nav(
+    view: &View,
+    query: &SettingsListQuery,
+    sections: &BTreeMap<String, usize>,
+    all: usize,
+) -> Markup {
+    let labels = &view.messages().settings;
+    let current = |is: bool| is.then_some("page");
+    html! {
+        nav.sub aria-label=(view.messages().shell.settings) {
+            a href=(Page::Settings.path()) aria-current=[current(query.section.is_empty())] {
+                (labels.everything) " " small { (all) }
+            }
+            @for (section, count) in sections.iter().take(24) {
+                a href={ (Page::Settings.path()) "?section=" (url_encoded(section, false)) }
+                    aria-current=[current(*section == query.section)]
+                { (section) " " small { (count) } }
+            }
+        }
+    }
+}
+
+fn render_document_table(
+    view: &View,
+    documents: &[Document],
+    contested: &BTreeSet<String>,
+) -> Markup {
+    let labels = &view.messages().settings;
+    html! {
+        table.cards.rows {
+            thead { tr { (view.render_headings(&[Column::new("path", labels.document), Column::new("", labels.fields), Column::new("changed", labels.changed), Column::actions(view)])) } }
+            tbody data-calm {
+                @for document in documents {
+                    @let latest = document.meta.iter().flat_map(|meta| meta.values());
+                    @let latest = latest.max_by(|a, b| a.stamp.cmp(&b.stamp));
+                    tr data-key=(document.path) {
+                        td.lead-c {
+                            a href=(document_url(&document.path)) { b { (document.path) } }
+                            @if contested.contains(&document.path) { " " span.s.conflict { (labels.in_conflict) } }
+                        }
+                        td.break data-th=(labels.fields) {
+                            (render_summary(view, &document.path, &document.fields, &[]))
+                        }
+                        td.soft data-th=(labels.changed) {
+                            @if let Some(latest) = latest { ((labels.by_on)(&latest.actor, &latest.writer)) }
+                        }
+                        td.do { (render_row_buttons(view, &document.path)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_new_document_form(view: &View) -> Markup {
+    let labels = &view.messages().settings;
+    let path = html! {
+        input.mono #path name="path" required autocomplete="off" spellcheck="false" placeholder="apps/shop";
+    };
+    html! {
+        form.panel action=(Page::Settings.path()) {
+            header { h2 { (labels.new) } }
+            @match view.render_denied_notice(Privilege::SettingsModify.on(Resource::Anywhere)) {
+                Some(why) => { div.body { (why) } }
+                None => {
+                    div.body {
+                        (render_field("path", labels.path, labels.new_help, &path))
+                        }
+                    div.foot { button.btn { (labels.open) } }
+                }
+            }
+        }
+    }
+}

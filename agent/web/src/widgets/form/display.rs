@@ -1,0 +1,129 @@
+//! Shows fields as labels and readable values, in place of keys and JSON.
+
+use maud::{Markup, html};
+use peerage_api::settings::Fields;
+use peerage_settings::{FieldGroup, Kind, Section, TYPE};
+use peerage_types::sealing::is_sealed;
+use serde_json::Value;
+
+use super::inputs::to_text;
+use crate::view::View;
+use crate::widgets::value::{HIDDEN, truncate};
+
+/// Maximum number of fields in a summary, and of characters in each of its values.
+const SUMMARY_FIELDS_MAX: usize = 5;
+const SUMMARY_CHARS_MAX: usize = 60;
+
+/// Returns the label of a type, or its name if this version does not know it.
+pub(crate) fn type_label<'n>(view: &View, section: &Section, name: &'n str) -> &'n str {
+    section.type_label(name).map_or(name, |label| view.language.pick(label))
+}
+
+/// Returns the label of a field, or its name if the schema does not have it.
+pub(crate) fn field_label<'n>(
+    view: &View,
+    section: Option<&Section>,
+    type_name: Option<&str>,
+    name: &'n str,
+) -> &'n str {
+    section
+        .and_then(|section| section.field_label(type_name, name))
+        .map_or(name, |label| view.language.pick(label))
+}
+
+/// Describes the value of a field. `name` can be nested like `tag-style.shape`.
+pub(crate) fn describe_value(
+    view: &View,
+    section: Option<&Section>,
+    name: &str,
+    value: &Value,
+) -> String {
+    let labels = &view.messages().forms;
+    let rule = section.and_then(|section| section.rule(name));
+    if is_sealed(value) || rule.is_some_and(|rule| rule.secret) {
+        return HIDDEN.to_owned();
+    }
+    let join = |parts: Vec<String>| parts.join(labels.separator);
+    match value {
+        Value::Bool(is_on) => if *is_on { labels.yes } else { labels.no }.to_owned(),
+        Value::String(text) if text.trim_start().starts_with("-----BEGIN") => {
+            (labels.pem)(text.matches("-----BEGIN").count())
+        }
+        Value::String(text) => {
+            let label = section.and_then(|section| {
+                if name == TYPE {
+                    section.type_label(text)
+                } else {
+                    section.choice_label(name, text)
+                }
+            });
+            label.map_or(text.as_str(), |label| view.language.pick(label)).to_owned()
+        }
+        Value::Array(items) => {
+            join(items.iter().map(|item| describe_value(view, section, name, item)).collect())
+        }
+        Value::Object(entries) => {
+            let is_map = rule.is_some_and(|rule| matches!(rule.kind, Kind::Named(_)));
+            let entry = |(key, value): (&String, &Value)| {
+                let nested = format!("{name}.{key}");
+                let label = section
+                    .filter(|_| !is_map)
+                    .and_then(|section| section.field_label(None, &nested));
+                let label = label.map_or(key.as_str(), |label| view.language.pick(label));
+                format!("{label}{}{}", labels.colon, describe_value(view, section, &nested, value))
+            };
+            join(entries.iter().map(entry).collect())
+        }
+        other => to_text(other),
+    }
+}
+
+/// Returns the label and the description of a field of the document at `path`.
+pub(crate) fn describe_field(
+    view: &View,
+    path: &str,
+    type_name: Option<&str>,
+    name: &str,
+    value: &Value,
+) -> (String, String) {
+    let section = Section::of(path);
+    (
+        field_label(view, section, type_name, name).to_owned(),
+        describe_value(view, section, name, value),
+    )
+}
+
+/// Renders the essential fields of a document for a list, except those in `skipped`.
+pub(crate) fn render_summary(view: &View, path: &str, fields: &Fields, skipped: &[&str]) -> Markup {
+    let section = Section::of(path);
+    let type_name = fields.get(TYPE).and_then(Value::as_str);
+    let mut names = Vec::from_iter(fields.keys().map(String::as_str));
+    if let Some(section) = section {
+        let mut rules = section.form_fields(type_name);
+        rules.retain(|rule| section.field_group(type_name, rule) != FieldGroup::Managed);
+        names.sort_by_key(|name| {
+            (*name != TYPE, rules.iter().position(|rule| rule.name == *name).unwrap_or(usize::MAX))
+        });
+        let is_advanced = |name: &str| {
+            rules.iter().any(|rule| {
+                rule.name == name && section.field_group(type_name, rule) == FieldGroup::Advanced
+            })
+        };
+        names.retain(|name| !is_advanced(name) || ["comment", "disable", "nodes"].contains(name));
+        // Secrets and templates are of no use in a list.
+        names.retain(|name| {
+            section.rule(name).is_none_or(|rule| !rule.secret)
+                && (section.name, *name) != ("templates", "text")
+        });
+    }
+    names.retain(|name| !skipped.contains(name));
+    html! {
+        ul.pairs data-mark {
+            @for name in names.iter().take(SUMMARY_FIELDS_MAX) {
+                @let (label, value) = describe_field(view, path, type_name, name, &fields[*name]);
+                li { span { (label) } " " (truncate(value.lines().next().unwrap_or_default(), SUMMARY_CHARS_MAX)) }
+            }
+            @if names.len() > SUMMARY_FIELDS_MAX { li { "…" } }
+        }
+    }
+}

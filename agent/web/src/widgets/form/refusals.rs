@@ -1,0 +1,113 @@
+//! Warns in the Review step of what the nodes' helpers will refuse.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maud::{Markup, html};
+use peerage_api::cluster::members::Member;
+use peerage_api::host::allowlist::CheckAllowlist;
+use peerage_api::settings::{Fields, GetDocument};
+use serde_json::Value;
+
+use super::draft::{Changes, Draft};
+use crate::view::View;
+use crate::widgets::setup::{Need, Survey};
+
+/// A subnet has a vnet, which has a zone.
+const PARENTS_MAX: usize = 2;
+
+/// Renders each reason for a refusal with its nodes, and the nodes that could not be asked.
+pub(crate) async fn render_refusals(
+    view: &View,
+    draft: &Draft,
+    changes: &Changes,
+    current: &Fields,
+) -> Markup {
+    let value = |name: &str| {
+        changes.set.get(name).or(current.get(name).filter(|_| !changes.contains(name)))
+    };
+    let text = |name: &str| value(name).and_then(Value::as_str).map(str::to_owned);
+    let is_storage = draft.section.name == "storage";
+    let commands =
+        Vec::from_iter(["run", "check", "reload"].into_iter().filter_map(text)).join(",");
+    let request = CheckAllowlist {
+        path: draft.path(),
+        storage_type: draft.type_name.filter(|_| is_storage).map(str::to_owned),
+        place: text(if is_storage { "path" } else { "file" }),
+        commands: Some(commands).filter(|commands| !commands.is_empty()),
+        secrets: value("secrets").is_some(),
+    };
+    let has_effect = value("disable") != Some(&Value::Bool(true))
+        && !draft.type_name.is_some_and(|name| draft.section.is_type_stored_only(name));
+    let verdicts = if has_effect { view.visible_items(request).await } else { Vec::new() };
+    if verdicts.is_empty() {
+        return Markup::default();
+    }
+    // A subnet applies only where its vnet does, and that only where its zone does.
+    let mut scopes = Vec::from_iter(value("nodes").cloned());
+    let mut parent = text("vnet").or(text("zone")).filter(|_| draft.section.name == "network");
+    for _ in 0..PARENTS_MAX {
+        let Some(id) = parent.take() else { break };
+        let request = GetDocument { path: format!("network/{id}"), ..GetDocument::default() };
+        let mut fields =
+            view.call(request).await.map(|document| document.make().fields).unwrap_or_default();
+        scopes.extend(fields.remove("nodes"));
+        parent = fields.get("zone").and_then(Value::as_str).map(str::to_owned);
+    }
+    let is_in_scope = |member: &&Member| {
+        let mut lists = scopes.iter().filter_map(Value::as_array);
+        lists.all(|nodes| nodes.iter().any(|node| *node == member.name || *node == member.id))
+    };
+    let mut refusing = BTreeMap::<&str, Vec<&str>>::new();
+    let mut unchecked = Vec::new();
+    for member in view.current_members().filter(is_in_scope) {
+        match verdicts
+            .iter()
+            .find(|verdict| verdict.id == member.id)
+            .map(|verdict| verdict.refusal.as_deref())
+        {
+            Some(Some(why)) => refusing.entry(why).or_default().push(&member.name),
+            Some(None) => {}
+            None => unchecked.push(&*member.name),
+        }
+    }
+    let not_set_up = match Need::of_section(draft.section.name) {
+        Some(need) => extract_setup_notice(view, need, &mut refusing).await,
+        None => None,
+    };
+    let labels = &view.messages().forms;
+    html! {
+        @if let Some((nodes, notice)) = &not_set_up {
+            div.stack.refusal { p { b { ((labels.will_refuse)(nodes)) } } (notice) }
+        }
+        @for (why, nodes) in &refusing {
+            div.notice.warned.refusal {
+                i.g.warn aria-hidden="true" {}
+                div { p { b { ((labels.will_refuse)(&view.list_names(nodes))) } } p { (view.render_message(why)) } }
+            }
+        }
+        @if !unchecked.is_empty() { p.soft { ((labels.not_checked)(&view.list_names(&unchecked))) } }
+    }
+}
+
+/// Removes the nodes that are not set up from `refusing`. Returns their names, and their notice.
+async fn extract_setup_notice(
+    view: &View,
+    need: Need,
+    refusing: &mut BTreeMap<&str, Vec<&str>>,
+) -> Option<(String, Markup)> {
+    let names = BTreeSet::from_iter(refusing.values().flatten().copied());
+    let survey = Survey::ask(view, need, |node| names.contains(&*node.name)).await;
+    let notice = survey.render_notice(view)?;
+
+    // Nodes with the same refusal lack the same, including those that were not asked.
+    let mut lacking: Vec<&str> = Vec::new();
+    refusing.retain(|_, nodes| {
+        let is_lacking = nodes.iter().any(|node| survey.lacks(node));
+        if is_lacking {
+            lacking.extend(nodes.iter().copied());
+        }
+        !is_lacking
+    });
+    lacking.sort_unstable();
+    Some((view.list_names(&lacking), notice))
+}

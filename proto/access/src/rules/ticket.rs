@@ -1,0 +1,304 @@
+//! Session tickets, which a browser sends with each request after sign-in.
+//!
+//! A ticket is signed by the issuing node, so any member can verify it against the roster without
+//! storing it: it survives an agent restart and costs no write. It expires after [`IDLE_MAX`]
+//! without use, and after [`SESSION_LIFETIME_MAX`] at the latest. It becomes invalid immediately if the user
+//! signs out everywhere, the session is revoked, or a node that signed it or began the session is
+//! removed. The ticket of a login link belongs to a local user and is valid on that host only.
+
+use std::time::Duration;
+
+use data_encoding::BASE64URL_NOPAD;
+use peerage_types::codec;
+use peerage_types::id::{DataCenterId, NodeId, SessionId, UserId};
+use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN};
+use serde::{Deserialize, Serialize};
+
+use super::policy::Policy;
+use crate::account::Account;
+use crate::caller::{AuthMethod, Caller, Process, User};
+
+/// Session idle timeout. NIST SP 800-63B-4, section 2.2.3, recommends at most one hour.
+pub const IDLE_MAX: Duration = Duration::from_secs(3600);
+
+/// The cookie that holds a ticket. Its prefix makes browsers send it to this host alone, and only over
+/// HTTPS (RFC 6265bis, section 4.1.3.2).
+pub const COOKIE_NAME: &str = "__Host-peerage";
+
+/// Maximum session lifetime. NIST SP 800-63B-4, section 2.2.3, recommends at most one day.
+pub const SESSION_LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// Age at which a ticket is renewed.
+const RENEWED_AFTER: Duration = Duration::from_secs(300);
+
+/// Maximum ticket length, in bytes.
+const TICKET_BYTES_MAX: usize = 2048;
+
+/// Placeholder group ID for a local user's session; Linux never assigns it. Tickets store no groups
+/// because membership can change, so groups are looked up on the host for each request.
+const NO_GROUP: u32 = u32::MAX;
+
+/// Clock skew tolerated for a ticket dated in the future.
+const SKEW_MAX: Duration = Duration::from_secs(120);
+
+/// Why a ticket is invalid. The message is shown to the user who presented it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TicketError {
+    /// The ticket is malformed or was altered.
+    #[error("you are not signed in: your session ticket is damaged")]
+    Altered,
+    /// The ticket is dated in this node's future.
+    #[error(
+        "this node's clock is more than two minutes behind the node on which you signed in: see \
+         `peerage status`"
+    )]
+    Early,
+    /// The idle timeout has passed.
+    #[error("you were signed out after an hour of inactivity")]
+    Idle,
+    /// The maximum session lifetime has passed.
+    #[error("you were signed out: a session expires after one day")]
+    Over,
+    /// The session was revoked.
+    #[error("this session was ended")]
+    Ended,
+    /// The node no longer knows the session, because its agent restarted.
+    #[error(
+        "you were signed out because the agent restarted: run `peerage ui` on the host for a new \
+         link"
+    )]
+    Forgotten,
+    /// The ticket belongs to a local user of another host.
+    #[error(
+        "you are not signed in here: this session belongs to a user of the host {0}, and is valid \
+         only there"
+    )]
+    OtherHost(String),
+    /// The signing node is no longer a member.
+    #[error("you were signed out: the node {0}, on which you signed in, is no longer a member")]
+    SignerGone(String),
+    /// The ticket is for another cluster, or for one that this node has left.
+    #[error("you were signed out: this session belongs to another cluster")]
+    Elsewhere,
+    /// The ticket's user was removed or disabled, or has expired.
+    #[error("you were signed out: {0}")]
+    NoAccount(String),
+}
+
+/// The start of a session and the issue time of its ticket, in milliseconds since the Unix epoch.
+/// Together they determine the expiry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Times {
+    /// The sign-in time.
+    #[serde(rename = "b")]
+    pub begun_ms: u64,
+    /// When this ticket was issued.
+    #[serde(rename = "m")]
+    pub made_ms: u64,
+}
+
+impl Times {
+    /// Returns the time at which the session expires regardless of activity.
+    pub fn ends_ms(&self) -> u64 {
+        self.begun_ms.saturating_add(SESSION_LIFETIME_MAX.as_millis() as u64)
+    }
+
+    /// Returns the time at which the ticket expires unless renewed.
+    pub fn idle_ms(&self) -> u64 {
+        self.made_ms.saturating_add(IDLE_MAX.as_millis() as u64).min(self.ends_ms())
+    }
+}
+
+/// The owner of a session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Bearer {
+    /// A cluster user.
+    #[serde(rename = "u")]
+    User {
+        /// The user.
+        id: UserId,
+        /// The user's [`Account::generation`] at sign-in.
+        #[serde(rename = "g")]
+        generation: String,
+    },
+    /// A local user who requested a login link on the signing host. Valid on that host only.
+    #[serde(rename = "l")]
+    Local {
+        /// The user ID.
+        uid: u32,
+        /// The user name.
+        #[serde(rename = "n")]
+        name: Option<String>,
+    },
+}
+
+/// A session ticket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ticket {
+    /// The node that signed it.
+    #[serde(rename = "s")]
+    pub signer: NodeId,
+    /// The node on which the user signed in, which signed the session's first ticket.
+    #[serde(rename = "f")]
+    pub first_signer: NodeId,
+    /// The signer's cluster, or `None` if it was standalone.
+    #[serde(rename = "d")]
+    pub datacenter: Option<DataCenterId>,
+    /// The session. It stays the same when the ticket is renewed.
+    #[serde(rename = "i")]
+    pub session: SessionId,
+    /// The owner of the session.
+    #[serde(rename = "w")]
+    pub bearer: Bearer,
+    /// When the session began, and when this ticket was made.
+    #[serde(rename = "t")]
+    pub times: Times,
+}
+
+impl Ticket {
+    /// Creates the ticket of a session that begins now.
+    pub fn new(
+        signer: NodeId,
+        datacenter: Option<DataCenterId>,
+        session: SessionId,
+        bearer: Bearer,
+        now_ms: u64,
+    ) -> Self {
+        let times = Times { begun_ms: now_ms, made_ms: now_ms };
+        Self { signer, first_signer: signer, datacenter, session, bearer, times }
+    }
+
+    /// Signs the ticket with the signer's `key` and returns the cookie value.
+    pub fn signed(&self, key: &Keypair) -> String {
+        let mut bytes = codec::encode(self);
+        let signature = key.sign(Domain::Ticket, &bytes);
+        bytes.extend(signature);
+        BASE64URL_NOPAD.encode(&bytes)
+    }
+
+    /// Parses a ticket and verifies its signature. [`caller`](Self::caller) checks that the signer
+    /// is a member.
+    ///
+    /// # Errors
+    /// [`TicketError::Altered`].
+    pub fn read(text: &str) -> Result<Self, TicketError> {
+        if text.len() > TICKET_BYTES_MAX {
+            return Err(TicketError::Altered);
+        }
+        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| TicketError::Altered)?;
+        let (body, signature): (_, &[u8; SIGNATURE_LEN]) =
+            bytes.split_last_chunk().ok_or(TicketError::Altered)?;
+        let ticket: Self =
+            codec::decode(body, TICKET_BYTES_MAX).map_err(|_| TicketError::Altered)?;
+        let verified = ticket.signer.verify(Domain::Ticket, body, signature);
+        verified.map(|()| ticket).map_err(|_| TicketError::Altered)
+    }
+
+    /// Validates the ticket on this node, whose cluster is `datacenter`, and returns the caller.
+    ///
+    /// # Errors
+    /// [`TicketError`].
+    pub fn caller(
+        &self,
+        policy: &Policy,
+        datacenter: Option<DataCenterId>,
+    ) -> Result<Caller, TicketError> {
+        let now_ms = policy.now_ms;
+        let is_ours = self.signer == policy.me;
+        let Times { begun_ms, made_ms } = self.times;
+        if now_ms.saturating_add(SKEW_MAX.as_millis() as u64) < made_ms.max(begun_ms) {
+            return Err(TicketError::Early);
+        }
+        if now_ms >= self.times.ends_ms() {
+            return Err(TicketError::Over);
+        }
+        if now_ms >= self.times.idle_ms() {
+            return Err(TicketError::Idle);
+        }
+        // A user who signs in on a standalone node stays signed in after creating or joining a
+        // cluster.
+        let is_here = match self.datacenter {
+            None => is_ours,
+            here => here == datacenter,
+        };
+        if !is_here {
+            return Err(TicketError::Elsewhere);
+        }
+        let is_gone = |node: &&NodeId| **node != policy.me && !policy.roster.is_current(node);
+        if let Some(gone) = [&self.signer, &self.first_signer].into_iter().find(is_gone) {
+            return Err(TicketError::SignerGone(policy.roster.name_of(gone)));
+        }
+        if policy.access.is_session_revoked(&self.session) {
+            return Err(TicketError::Ended);
+        }
+        match &self.bearer {
+            Bearer::User { id, generation } => {
+                let gone = |why: &str| TicketError::NoAccount(why.to_owned());
+                let account =
+                    policy.access.account(id).ok_or_else(|| gone("there is no such user"))?;
+                account.check(now_ms).map_err(TicketError::NoAccount)?;
+                let realms = policy.access.realms();
+                if realms.refusal(id).is_some() {
+                    return Err(gone("your realm no longer gives you access"));
+                }
+                if realms.session_end_ms(id, begun_ms).is_some_and(|end| end <= now_ms) {
+                    return Err(gone("the session has reached the time limit of your realm"));
+                }
+                if account.generation != *generation {
+                    return Err(TicketError::Ended);
+                }
+                let by = AuthMethod::Session { id: self.session, signer: self.signer };
+                Ok(Caller::User(User { id: *id, name: account.name.shown.clone(), by }))
+            }
+            Bearer::Local { uid, name } if is_ours => {
+                let uid = *uid;
+                let user = name.clone();
+                let session = Some(self.session);
+                Ok(Caller::Process(Process {
+                    uid,
+                    gid: NO_GROUP,
+                    user,
+                    groups: Vec::new(),
+                    session,
+                }))
+            }
+            Bearer::Local { .. } => {
+                Err(TicketError::OtherHost(policy.roster.name_of(&self.signer)))
+            }
+        }
+    }
+
+    /// Returns a renewed ticket, or `None` if this one is still fresh.
+    pub fn renewed(
+        &self,
+        me: NodeId,
+        datacenter: Option<DataCenterId>,
+        now_ms: u64,
+    ) -> Option<Self> {
+        let age_ms = now_ms.saturating_sub(self.times.made_ms);
+        let times = Times { made_ms: now_ms, ..self.times };
+        (age_ms >= RENEWED_AFTER.as_millis() as u64).then(|| Self {
+            signer: me,
+            datacenter,
+            times,
+            ..self.clone()
+        })
+    }
+}
+
+impl Account {
+    /// Checks that the user may sign in, or stay signed in, at `now_ms`.
+    ///
+    /// # Errors
+    /// A message if the user is disabled or has expired.
+    pub fn check(&self, now_ms: u64) -> Result<(), String> {
+        let name = &self.name.shown;
+        if self.disabled {
+            return Err(format!("the user {name} is disabled"));
+        }
+        if self.has_expired(now_ms) {
+            return Err(format!("the user {name} has expired"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,4 @@
+//! The local host: its configuration, its allowlist and its setup.
+
+pub mod allowlist;
+pub mod setup;

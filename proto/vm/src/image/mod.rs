@@ -1,0 +1,5 @@
+//! Recognizes and checks the files of images.
+
+pub mod content;
+pub mod header;
+mod packing;
