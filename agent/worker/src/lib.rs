@@ -5,6 +5,7 @@
 //! which the next worker finishes or undoes if this one dies. All code blocks, since the process
 //! has one job.
 
+mod backend;
 mod backup;
 mod channel;
 mod container;
@@ -28,6 +29,7 @@ mod passthrough;
 mod process;
 mod reboot;
 mod records;
+mod recovery;
 mod running;
 mod snapshots;
 mod state;

@@ -1,4 +1,4 @@
-//! What the creation of a VM and that of a container share.
+//! What VMs and containers share at their creation and their removal.
 
 use std::fs::File;
 use std::time::Duration;
@@ -44,4 +44,11 @@ const NAMES_TIMEOUT: Duration = Duration::from_secs(120);
 /// Keeps others from taking a name, until the caller has reserved its own in a VM's record.
 pub(crate) fn lock_names(worker: &Worker) -> Result<File> {
     worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)
+}
+
+/// What becomes of the volumes of a removed guest.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Disks {
+    Delete,
+    Keep,
 }

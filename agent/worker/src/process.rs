@@ -8,34 +8,28 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use peerage_guest::vm::failover::FailoverRequest;
-use peerage_guest::vm::{OwnershipRequest, VmDetails, VmErrorKind, VmEvent, VmOutcome, VmRequest};
+use peerage_guest::vm::{
+    OwnershipRequest, VmDetails, VmErrorKind, VmEvent, VmId, VmOutcome, VmRequest,
+};
 use peerage_helper::storage::ceph::Urgency;
 use peerage_helper::vms::{WorkerInput, create_state_dir, read_policy, state_dir};
 use peerage_inventory::Kind;
-use peerage_vm::Result;
+use peerage_vm::{Result, fail};
 
+use crate::backend::backend_for;
 use crate::channel::Channel;
-use crate::container::Containers;
 use crate::error::AtPath as _;
-use crate::host::Host;
 use crate::hypervisor::SNAPSHOT_TIMEOUT;
 use crate::libvirt::Libvirt;
+use crate::new_guest::Disks;
 use crate::operations::release::undo_adoption;
-use crate::operations::relocate::relocate;
-use crate::operations::remove::Disks;
-use crate::operations::{
-    adopt, ballooning, change, clone, create, image_privacy, images, observe, recover, remove,
-    snapshot, upload, usage,
-};
+use crate::operations::{adopt, ballooning, image_privacy, images, observe, upload, usage};
 use crate::state::StateDir;
 use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;
 use crate::system::LocalSystem;
-use crate::vm::Vm;
 use crate::worker::Worker;
-use crate::{
-    backup, failover, import, log, migration, ownership, passthrough, snapshots, takeover,
-};
+use crate::{backup, failover, import, log, migration, ownership, passthrough, recovery, takeover};
 
 /// How long a cancelled operation may take to undo its work. A recovery does the rest.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
@@ -119,14 +113,12 @@ pub(crate) fn dispatch(
     request: VmRequest,
     frames: Receiver<Vec<u8>>,
 ) -> Result<VmOutcome> {
-    let has_own_module =
-        matches!(request, VmRequest::Backup(_) | VmRequest::Send(_) | VmRequest::Import(_));
-    if request.guest_kind() == Some(Kind::Container) && !has_own_module {
-        return Containers::new(worker)?.serve(request);
-    }
+    let kind = request.guest_kind().unwrap_or(Kind::Vm);
+    let backend = backend_for(kind);
     match request {
-        VmRequest::DescribeContainerHost => Containers::new(worker)?.serve(request),
-        VmRequest::DescribeHost => Ok(VmOutcome::Host(Host::new(worker)?.describe()?)),
+        VmRequest::DescribeHost | VmRequest::DescribeContainerHost => {
+            backend.describe_host(worker).map(VmOutcome::Host)
+        }
         VmRequest::ObserveHost => observe::observe_host(worker).map(VmOutcome::Observed),
         VmRequest::AdjustBalloons => {
             Ok(VmOutcome::Balloons { is_at_rest: ballooning::adjust_balloons(worker)? })
@@ -147,7 +139,7 @@ pub(crate) fn dispatch(
         }
         VmRequest::SendImage(image) => images::send(worker, &image).map(VmOutcome::Image),
         VmRequest::RemoveImage(image) => images::remove(worker, &image).map(VmOutcome::Image),
-        VmRequest::Recover => recover::recover(worker),
+        VmRequest::Recover => recovery::recover(worker),
         VmRequest::Ownership(OwnershipRequest::Check { group, confirmed }) => {
             ownership::check::check(worker, &group, &confirmed).map(VmOutcome::Owners)
         }
@@ -158,42 +150,52 @@ pub(crate) fn dispatch(
             failover::recover(worker, &order).map(vm_outcome)
         }
         VmRequest::Failover(request) => failover::serve(worker, request, &frames),
-        VmRequest::Send(departure) if departure.vm.is_container() => {
-            migration::send_container(worker, &departure, frames).map(VmOutcome::Checked)
-        }
         VmRequest::Send(departure) => {
-            migration::send(worker, &departure, frames).map(VmOutcome::Checked)
+            backend.send(worker, &departure, frames).map(VmOutcome::Checked)
         }
         VmRequest::Receive(peer) => {
             migration::receive(worker, &peer, frames).map(VmOutcome::Checked)
         }
         VmRequest::ListMigrations => migration::list(&worker.state).map(VmOutcome::Migrations),
         VmRequest::Settle { id, peer, input } => {
-            let remaining = migration::settle(worker, &id, &peer, input)?;
+            let remaining = migration::settle(
+                worker,
+                |guest| backend_for(guest.kind()).handover(),
+                &id,
+                &peer,
+                input,
+            )?;
             Ok(VmOutcome::Migrations(remaining.into_iter().collect()))
         }
         VmRequest::Import(request) => import::serve(worker, request, frames),
-        VmRequest::Backup(request) => backup::serve(worker, request, frames),
+        VmRequest::Backup(request) => {
+            // A host also stores and sends the backups of a kind of guest that it does not run.
+            let contents = backend_for(request.guest().map_or(kind, VmId::kind)).backups();
+            backup::serve(worker, contents, request, frames)
+        }
         VmRequest::ListSnapshots(id) => {
-            snapshots::list_for_user(worker, &Vm::load(worker, &id)?).map(VmOutcome::Snapshots)
+            backend.list_snapshots(worker, &id).map(VmOutcome::Snapshots)
         }
         VmRequest::ChangeSnapshots(id, change) => {
-            snapshot::change(worker, &id, &change).map(vm_outcome)
+            backend.change_snapshots(worker, &id, &change).map(vm_outcome)
         }
-        VmRequest::Show(id) => Vm::load(worker, &id)?.details(worker).map(vm_outcome),
-        VmRequest::Create(name, options) => create::create(worker, &name, &options).map(vm_outcome),
-        VmRequest::Change(id, changes) => change::change(worker, &id, &changes).map(vm_outcome),
+        VmRequest::Show(id) => backend.details(worker, &id).map(vm_outcome),
+        VmRequest::Create(name, options) => backend.create(worker, &name, &options).map(vm_outcome),
+        VmRequest::Change(id, changes) => backend.change(worker, &id, &changes).map(vm_outcome),
         VmRequest::Relocate(id, storage, step) => {
-            relocate(worker, &id, &storage, step).map(vm_outcome)
+            backend.relocate(worker, &id, &storage, step).map(vm_outcome)
         }
         VmRequest::Clone(id, name, options) => {
-            clone::clone(worker, &id, &name, &options).map(vm_outcome)
+            backend.clone_guest(worker, &id, &name, &options).map(vm_outcome)
         }
         VmRequest::Remove(id, name) => {
-            remove::remove(worker, &id, &name, Disks::Delete).map(vm_outcome)
+            backend.remove(worker, &id, &name, Disks::Delete).map(vm_outcome)
         }
         VmRequest::RemoveKeepingDisks(id, name) => {
-            remove::remove(worker, &id, &name, Disks::Keep).map(vm_outcome)
+            backend.remove(worker, &id, &name, Disks::Keep).map(vm_outcome)
+        }
+        VmRequest::Adopt(_) | VmRequest::UndoAdoption(_) if kind != Kind::Vm => {
+            fail!(Invalid, "this is only for VMs, and that guest is a container")
         }
         VmRequest::UndoAdoption(id) => undo_adoption(worker, &id).map(vm_outcome),
         VmRequest::Adopt(id) => adopt::adopt(worker, &id).map(vm_outcome),

@@ -1,8 +1,10 @@
 //! Backs a container up as one compressed tar stream. Each of its backups is a full one.
 
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
+use std::sync::mpsc::Receiver;
 
-use peerage_guest::vm::{BackupName, BackupOrder};
+use peerage_guest::vm::{BackupName, BackupOrder, BackupRef, RestoreOptions, VmDetails, VmId};
 use peerage_vm::Result;
 use peerage_vm::backup::{
     BackupFile, Catalog, Manifest, ROOTFS_FILE, SavedContainer, SavedGuest, backup_name,
@@ -11,21 +13,68 @@ use peerage_vm::format::Stored as _;
 use rustix::fs::OFlags;
 use tracing::{info, warn};
 
+use super::backend::{BackupContents, WriteBackup};
+use super::container_restore;
 use super::origin::{describe_origin, wait_for_unused_time};
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
 use crate::container::record::{Record, Work};
 use crate::container::{Containers, Root};
 use crate::error::AtPath as _;
-use crate::state::durable;
+use crate::state::{LockMode, durable};
 use crate::storage::{files, space};
+use crate::worker::Worker;
 
 /// The level of Zstandard that vzdump uses.
 const COMPRESSION_LEVEL: i32 = 3;
 const BUFFER_BYTES: usize = 1 << 20;
 
+pub(crate) struct ContainerBackups;
+
+impl BackupContents for ContainerBackups {
+    fn check(&self, worker: &Worker, id: &VmId) -> Result<()> {
+        Containers::new(worker)?.lock(id, LockMode::Exclusive).map(drop)
+    }
+
+    fn lock<'a>(
+        &self,
+        worker: &'a Worker,
+        order: &'a BackupOrder,
+    ) -> Result<(WriteBackup<'a>, File)> {
+        let containers = Containers::new(worker)?;
+        let (record, lock) = containers.lock(&order.vm, LockMode::Exclusive)?;
+        Ok((
+            Box::new(move |storage, catalog| back_up(&containers, record, order, storage, catalog)),
+            lock,
+        ))
+    }
+
+    fn restore(
+        &self,
+        worker: &Worker,
+        id: &BackupRef,
+        options: &RestoreOptions,
+    ) -> Result<VmDetails> {
+        container_restore::restore(worker, id, options)
+    }
+
+    fn restore_from_peer(
+        &self,
+        worker: &Worker,
+        id: &BackupRef,
+        options: &RestoreOptions,
+        frames: Receiver<Vec<u8>>,
+    ) -> Result<VmDetails> {
+        container_restore::restore_from_peer(worker, id, options, frames)
+    }
+
+    fn send(&self, worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()> {
+        container_restore::send(worker, id, frames)
+    }
+}
+
 /// Makes and commits a backup. The caller holds the container's lock.
-pub(super) fn back_up(
+fn back_up(
     containers: &Containers<'_>,
     mut record: Record,
     order: &BackupOrder,

@@ -45,6 +45,7 @@
 //! 6. **During a restore:** an unfinished transaction, which the recovery undoes or, after its
 //!    commit, finishes (see `transaction`).
 
+mod backend;
 mod bitmaps;
 mod catalog;
 mod checksum;
@@ -67,5 +68,9 @@ mod storage_thread;
 mod tests;
 mod transfer;
 mod verify;
+mod vm;
 
+pub(crate) use backend::BackupContents;
+pub(crate) use container::ContainerBackups;
 pub(crate) use requests::serve;
+pub(crate) use vm::VmBackups;

@@ -11,11 +11,9 @@ use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use tracing::warn;
 
-use super::container_restore;
+use super::backend::BackupContents;
 use super::create::create;
-use super::remote;
 use super::repository::{Repository, root_dir, unreadable_manifest};
-use super::restore::{restore, restore_from_peer};
 use super::storage_thread::StorageThread;
 use crate::storage::files;
 use crate::worker::{RunMode, Worker};
@@ -26,32 +24,24 @@ const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) fn serve(
     worker: &Worker,
+    contents: &dyn BackupContents,
     request: BackupRequest,
     frames: Receiver<Vec<u8>>,
 ) -> Result<VmOutcome> {
     let mode = worker.run_mode();
     let report = match request {
-        BackupRequest::Restore(id, options) if id.uuid.is_container() => {
-            return Ok(VmOutcome::Vm(container_restore::restore(worker, &id, &options)?.into()));
-        }
-        BackupRequest::RestoreFrom(id, options, _) if id.uuid.is_container() => {
-            let details = container_restore::restore_from_peer(worker, &id, &options, frames)?;
-            return Ok(VmOutcome::Vm(details.into()));
-        }
-        BackupRequest::Send(id) if id.uuid.is_container() => {
-            container_restore::send(worker, &id, &frames).map(|()| BackupReport::default())
-        }
         BackupRequest::Restore(id, options) => {
-            return Ok(VmOutcome::Vm(restore(worker, &id, &options)?.into()));
+            return Ok(VmOutcome::Vm(contents.restore(worker, &id, &options)?.into()));
         }
         BackupRequest::RestoreFrom(id, options, _) => {
-            return Ok(VmOutcome::Vm(restore_from_peer(worker, &id, &options, frames)?.into()));
+            let details = contents.restore_from_peer(worker, &id, &options, frames)?;
+            return Ok(VmOutcome::Vm(details.into()));
         }
         BackupRequest::Send(id) => {
-            remote::send(worker, &id, &frames).map(|()| BackupReport::default())
+            contents.send(worker, &id, &frames).map(|()| BackupReport::default())
         }
         BackupRequest::List(storage, vm) => list(worker, &storage, vm.as_deref()),
-        BackupRequest::Create(order) => create(worker, &order),
+        BackupRequest::Create(order) => create(worker, contents, &order),
         BackupRequest::Verify(id) => {
             let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
             storage.run(move |repository| verify(repository, &id, mode))

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Task = Box<dyn FnOnce(&mut Repository) + Send>;
 
-pub(super) struct StorageThread {
+pub(crate) struct StorageThread {
     tasks: Sender<Task>,
     /// The worker's connection to the agent, which also carries the flag for a cancellation.
     channel: Arc<Channel>,

@@ -13,7 +13,7 @@ use crate::new_guest::lock_names;
 use crate::state::LockMode;
 
 impl Containers<'_> {
-    pub(super) fn change(&self, id: &VmId, changes: &VmChanges) -> Result<VmDetails> {
+    pub(crate) fn change(&self, id: &VmId, changes: &VmChanges) -> Result<VmDetails> {
         let (mut record, _lock) = self.lock(id, LockMode::Exclusive)?;
         let old = record.spec.clone();
         let instance = self.engine.require(&old.instance_name())?;

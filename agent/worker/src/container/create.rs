@@ -14,7 +14,7 @@ use crate::state::LockMode;
 use crate::storage::{files, image_files, locations};
 
 impl Containers<'_> {
-    pub(super) fn create(&self, name: &VmName, options: &VmOptions) -> Result<VmDetails> {
+    pub(crate) fn create(&self, name: &VmName, options: &VmOptions) -> Result<VmDetails> {
         let worker = self.worker;
         let plan = plan_create(self, name, options)?;
         // The plan has refused a container without an image.
@@ -42,7 +42,7 @@ impl Containers<'_> {
         })
     }
 
-    pub(super) fn clone_container(
+    pub(crate) fn clone_container(
         &self,
         id: &VmId,
         name: &VmName,

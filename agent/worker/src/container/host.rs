@@ -17,7 +17,7 @@ use crate::storage::locations;
 use crate::system::memory::free_memory;
 
 impl Containers<'_> {
-    pub(super) fn describe_host(&self) -> Result<VmHost> {
+    pub(crate) fn describe_host(&self) -> Result<VmHost> {
         self.engine.server()?;
         let worker = self.worker;
         let ids = worker.context.storages.iter().map(|storage| storage.id.clone());

@@ -37,15 +37,13 @@ pub(crate) mod staging;
 pub(crate) mod tree;
 pub(crate) mod view;
 
-use peerage_guest::vm::{VmOutcome, VmRequest};
-use peerage_vm::{Result, fail};
+use peerage_vm::Result;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 pub(crate) use self::details::find_avoidable_overflow;
 use self::engine::Engine;
 pub(crate) use self::engine::Power;
 pub(crate) use self::pool_directory::check_files;
-use self::remove::Files;
 pub(crate) use self::root::Root;
 pub(crate) use self::settle::{recover, wake_engine};
 use crate::worker::Worker;
@@ -63,30 +61,5 @@ impl<'w> Containers<'w> {
         let limit = getrlimit(Resource::Nofile);
         let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
         Ok(Self { worker, engine: Engine::new()? })
-    }
-
-    /// Carries out a request about a container, other than a backup, a migration or an import.
-    pub(crate) fn serve(&self, request: VmRequest) -> Result<VmOutcome> {
-        let details = match request {
-            VmRequest::DescribeContainerHost => return self.describe_host().map(VmOutcome::Host),
-            VmRequest::ListSnapshots(id) => {
-                return self.list_snapshots(&self.load(&id)?).map(VmOutcome::Snapshots);
-            }
-            VmRequest::Show(id) => self.details(&self.load(&id)?)?,
-            VmRequest::Create(name, options) => self.create(&name, &options)?,
-            VmRequest::Change(id, changes) => self.change(&id, &changes)?,
-            VmRequest::Clone(id, name, options) => self.clone_container(&id, &name, &options)?,
-            VmRequest::Remove(id, name) => self.remove(&id, &name, Files::Delete)?,
-            VmRequest::RemoveKeepingDisks(id, name) => self.remove(&id, &name, Files::Keep)?,
-            VmRequest::ChangeSnapshots(id, change) => self.change_snapshots(&id, &change)?,
-            VmRequest::Relocate(id, ..) => fail!(
-                Refused,
-                "the container {} cannot follow its storage to a new path: first move it to another \
-                 storage, with `peerage guest set --move-disk disk0=STORAGE`",
-                self.load(&id)?.spec.name
-            ),
-            _ => fail!(Invalid, "this is only for VMs, and that guest is a container"),
-        };
-        Ok(VmOutcome::Vm(details.into()))
     }
 }

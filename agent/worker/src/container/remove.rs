@@ -8,20 +8,14 @@ use peerage_vm::{Result, fail};
 
 use super::Containers;
 use super::record::{Record, Work, instance_name, staging_name};
+use crate::new_guest::Disks;
 use crate::state::{LOCK_TIMEOUT, LockMode, TOMBSTONE};
 use crate::vm::Vm;
-
-/// What becomes of the files of a removed container.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Files {
-    Delete,
-    Keep,
-}
 
 impl Containers<'_> {
     /// Removes a stopped container. `confirmation` must be its name. Work that cannot be settled
     /// does not prevent that.
-    pub(super) fn remove(&self, id: &VmId, confirmation: &str, files: Files) -> Result<VmDetails> {
+    pub(crate) fn remove(&self, id: &VmId, confirmation: &str, disks: Disks) -> Result<VmDetails> {
         let state = &self.worker.state;
         self.load(id)?;
         let _lock = state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
@@ -46,9 +40,9 @@ impl Containers<'_> {
         self.worker.channel.check_cancelled()?;
         // The tombstone tells the agent to end the container's permissions, also after a crash.
         state.write_file(id, TOMBSTONE, &[])?;
-        match files {
-            Files::Delete => self.transact(&mut record, Work::Remove, |_| Ok(()))?,
-            Files::Keep => self.give_up(&record)?,
+        match disks {
+            Disks::Delete => self.transact(&mut record, Work::Remove, |_| Ok(()))?,
+            Disks::Keep => self.give_up(&record)?,
         }
         Ok(details)
     }

@@ -53,7 +53,7 @@ impl Containers<'_> {
         Ok(list)
     }
 
-    pub(super) fn change_snapshots(&self, id: &VmId, change: &SnapshotChange) -> Result<VmDetails> {
+    pub(crate) fn change_snapshots(&self, id: &VmId, change: &SnapshotChange) -> Result<VmDetails> {
         let (mut record, _lock) = self.lock(id, LockMode::Exclusive)?;
         let list = self.list_snapshots(&record)?;
         list.check(change)?;

@@ -21,7 +21,7 @@ use crate::lease::checks::check_storage;
 use crate::lease::lockspace::Lockspace;
 use crate::lease::marks::{Flag, Marks};
 use crate::lease::{self, Lease};
-use crate::migration;
+use crate::migration::{self, VmHandover};
 use crate::ownership::local::LocalIdentity;
 use crate::ownership::reading::Records;
 use crate::ownership::{self, has_all_volumes};
@@ -173,7 +173,7 @@ fn keep_or_discard_copy(worker: &Worker, id: &VmId) -> Result<bool> {
         // The other side may have run the VM since, so the memory of this copy is worthless.
         if matches!(state.phase, MigrationPhase::Ready | MigrationPhase::Released) {
             let input = HandoverInput::Operator(Resolution::Discard);
-            migration::settle(worker, &state.id, &state.peer, input)?;
+            migration::settle(worker, |_| &VmHandover, &state.id, &state.peer, input)?;
             worker.channel.report("discarded the copy of an interrupted migration");
         }
     }

@@ -8,13 +8,46 @@ use peerage_vm::Result;
 use peerage_vm::container::{ContainerSpec, Startability};
 use peerage_vm::migration::Action;
 
-use super::side::Side;
+use super::side::{HandoverActions, Side};
 use crate::container::record::{Record, Work};
 use crate::container::{Containers, Power};
 use crate::state::{LOCK_TIMEOUT, LockMode};
 
+pub(crate) struct ContainerHandover;
+
+impl HandoverActions for ContainerHandover {
+    fn carry_out(&self, side: &mut Side<'_>, action: Action) -> Result<()> {
+        side.carry_out_on_container(action)
+    }
+
+    /// If the engine fails, a recovery settles the record later.
+    fn repair_kept_copy(&self, side: &Side<'_>, phase: MigrationPhase) -> Result<()> {
+        let action = match phase {
+            MigrationPhase::Aborting => Action::Restore,
+            MigrationPhase::Activating => Action::Activate,
+            _ => return Ok(()),
+        };
+        let state = &side.worker.state;
+        let lock = state.lock(side.vm(), LockMode::Exclusive, LOCK_TIMEOUT)?;
+        if let Some(mut record) = Record::read(state, side.vm())? {
+            side.store_work(&mut record, action)?;
+        }
+        drop(lock);
+
+        if let Err(why) = side.carry_out_on_container(action) {
+            side.worker.channel.warn_of_error(side.vm(), &why);
+        }
+        Ok(())
+    }
+
+    fn check_not_running(&self, side: &Side<'_>) -> Result<()> {
+        let Some(record) = Record::read(&side.worker.state, side.vm())? else { return Ok(()) };
+        Containers::new(side.worker)?.check_stopped(&record.spec)
+    }
+}
+
 impl Side<'_> {
-    pub(super) fn carry_out_on_container(&self, action: Action) -> Result<()> {
+    fn carry_out_on_container(&self, action: Action) -> Result<()> {
         let containers = Containers::new(self.worker)?;
         let state = &self.worker.state;
         let _lock = state.lock(self.vm(), LockMode::Exclusive, LOCK_TIMEOUT)?;
@@ -59,33 +92,6 @@ impl Side<'_> {
             _ => return Ok(()),
         };
         record.store(&self.worker.state, Some(work))
-    }
-
-    /// Makes the copy that an operator keeps usable, in a phase whose action the decision skips. If
-    /// the engine fails, a recovery settles its record later.
-    pub(super) fn repair_kept_container(&self, phase: MigrationPhase) -> Result<()> {
-        let action = match phase {
-            MigrationPhase::Aborting => Action::Restore,
-            MigrationPhase::Activating => Action::Activate,
-            _ => return Ok(()),
-        };
-        let state = &self.worker.state;
-        let lock = state.lock(self.vm(), LockMode::Exclusive, LOCK_TIMEOUT)?;
-        if let Some(mut record) = Record::read(state, self.vm())? {
-            self.store_work(&mut record, action)?;
-        }
-        drop(lock);
-
-        if let Err(why) = self.carry_out_on_container(action) {
-            self.worker.channel.warn_of_error(self.vm(), &why);
-        }
-        Ok(())
-    }
-
-    /// Fails if this side's copy of a container runs.
-    pub(super) fn check_container_stopped(&self) -> Result<()> {
-        let Some(record) = Record::read(&self.worker.state, self.vm())? else { return Ok(()) };
-        Containers::new(self.worker)?.check_stopped(&record.spec)
     }
 }
 

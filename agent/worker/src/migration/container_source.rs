@@ -14,7 +14,7 @@ use peerage_guest::vm::{
 use peerage_vm::Result;
 use peerage_vm::format::Stored as _;
 
-use super::container::stop_and_lock;
+use super::container::{ContainerHandover, stop_and_lock};
 use super::container_offer::ContainerOffer;
 use super::link::{Link, Message};
 use super::source::{abort, commit_and_report_downtime, store_journal};
@@ -70,7 +70,7 @@ pub(crate) fn send(
 
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
     let journal = first_journal(&offer, &departure.peer, MigrationPhase::Sending);
-    let mut side = store_journal(worker, &link, journal)?;
+    let mut side = store_journal(worker, &ContainerHandover, &link, journal)?;
     drop(lock);
     if let Err(cause) = transfer(&containers, &link, &offer) {
         return Err(abort(&link, &mut side, cause));

@@ -13,6 +13,7 @@ use peerage_vm::format::NEWEST_FORMAT;
 use peerage_vm::migration::advance;
 use peerage_vm::{Result, fail};
 
+use super::container::ContainerHandover;
 use super::container_offer::ContainerOffer;
 use super::container_source::first_journal;
 use super::link::{Link, Message};
@@ -66,8 +67,12 @@ pub(super) fn receive(
     };
     let lock = containers.lock_new(&record.spec.id)?;
     containers.reserve(&mut record)?;
-    let mut side =
-        Side::begin(worker, link, first_journal(offer, peer, MigrationPhase::Receiving))?;
+    let mut side = Side::begin(
+        worker,
+        &ContainerHandover,
+        link,
+        first_journal(offer, peer, MigrationPhase::Receiving),
+    )?;
     drop(lock);
 
     if let Err(cause) = transfer(&containers, link, &record, streams) {

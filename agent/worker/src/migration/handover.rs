@@ -84,31 +84,6 @@ impl Side<'_> {
         };
         self.worker.channel.send(&event);
     }
-
-    /// Performs an action. The side that keeps the VM also removes its cleanup marks, the markers
-    /// on the storages that would have allowed the migration to delete its volumes.
-    fn carry_out(&mut self, action: Action) -> Result<()> {
-        if self.vm().is_container() {
-            return self.carry_out_on_container(action);
-        }
-        match action {
-            Action::Restore => {
-                self.restore_vm()?;
-                self.remove_cleanup_marks();
-            }
-            Action::Stop => {
-                self.stop_qemu()?;
-                self.release_lease()?;
-            }
-            Action::Resume => self.try_resume_vm(),
-            Action::Activate => {
-                self.activate_vm()?;
-                self.remove_cleanup_marks();
-            }
-            Action::Delete => self.delete_local_copy()?,
-        }
-        Ok(())
-    }
 }
 
 impl Participant for Side<'_> {
@@ -135,7 +110,7 @@ impl Participant for Side<'_> {
     }
 
     fn perform(&mut self, action: Action) -> Result<()> {
-        let result = self.carry_out(action);
+        let result = self.actions.carry_out(self, action);
         if let Err(error) = &result {
             warn!(vm = %self.vm(), ?action, %error, "an action of the handover failed");
         }

@@ -85,10 +85,14 @@ mod target_host;
 mod target_transfer;
 #[cfg(test)]
 mod tests;
+mod vm;
 
+pub(crate) use self::container::ContainerHandover;
 pub(crate) use self::container_source::send as send_container;
 pub(crate) use self::settlement::settle;
+pub(crate) use self::side::HandoverActions;
 pub(crate) use self::source::send;
 pub(crate) use self::target::receive;
 pub(crate) use self::target_host::TargetHost;
+pub(crate) use self::vm::VmHandover;
 pub(crate) use crate::state::migration_journal::list;

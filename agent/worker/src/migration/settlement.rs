@@ -14,19 +14,18 @@
 use std::time::Duration;
 
 use peerage_guest::vm::{
-    HandoverInput, MigrationId, MigrationPhase, MigrationState, Resolution, VmErrorKind,
+    HandoverInput, MigrationId, MigrationPhase, MigrationState, Resolution, VmErrorKind, VmId,
 };
 use peerage_vm::migration::{Participant as _, advance};
 use peerage_vm::{Result, fail};
-use tracing::{info, warn};
+use tracing::info;
 
-use super::side::Side;
+use super::side::{HandoverActions, Side};
 use crate::error::optional;
 use crate::export::sockets::Sockets;
 use crate::ownership::rbd_clients;
 use crate::state::migration_journal as journal;
 use crate::state::migration_journal::Journal;
-use crate::transaction::define;
 use crate::worker::Worker;
 
 /// How long to wait for a migration's lock, which a listing holds for a moment.
@@ -39,6 +38,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 /// another worker is running is left unchanged.
 pub(crate) fn settle(
     worker: &Worker,
+    actions_for: fn(&VmId) -> &'static dyn HandoverActions,
     id: &MigrationId,
     peer: &str,
     input: HandoverInput,
@@ -70,7 +70,7 @@ pub(crate) fn settle(
     let Some(journal) = journal else { return Ok(None) };
 
     Sockets::new(worker, id, &migration.name).remove_dir();
-    let mut side = Side::from_stored(worker, journal);
+    let mut side = Side::from_stored(worker, actions_for(&migration.vm), journal);
     let result = side.recover_and_apply(input);
     let problem = result.err().map(|error| error.message);
     if !side.has_journal {
@@ -113,7 +113,7 @@ impl Side<'_> {
                         self.take_lease()?;
                         self.block_other_side()?;
                     }
-                    self.repair_kept_copy(phase)?;
+                    self.actions.repair_kept_copy(self, phase)?;
                 }
             }
         }
@@ -137,11 +137,7 @@ impl Side<'_> {
                  --keep-disks`"
             );
         }
-        if self.vm().is_container() {
-            self.check_container_stopped()
-        } else {
-            self.check_not_running()
-        }
+        self.actions.check_not_running(self)
     }
 
     /// Makes sure that discarding this copy leaves its volumes, and lists them for the operator.
@@ -166,32 +162,6 @@ impl Side<'_> {
         if matches!(phase, MigrationPhase::Deleting | MigrationPhase::Discarding) {
             let name = &self.journal.state.name;
             fail!(Refused, "the other node owns {name}, so this copy can only be discarded");
-        }
-        Ok(())
-    }
-
-    /// Makes the copy that an operator keeps usable on this host.
-    fn repair_kept_copy(&self, phase: MigrationPhase) -> Result<()> {
-        match phase {
-            _ if self.vm().is_container() => self.repair_kept_container(phase)?,
-            // In these phases, the decision skips the action that would have made the VM usable.
-            MigrationPhase::Aborting | MigrationPhase::Activating => self.redefine_and_unmark()?,
-            // The target may already have recorded itself as the owner on a shared storage.
-            MigrationPhase::Released => {
-                self.record_ownership()?;
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Defines the VM in libvirt, and removes the cleanup marks. If libvirt refuses, the marks
-    /// stay. That is only logged, so that the operator's decision still takes effect.
-    fn redefine_and_unmark(&self) -> Result<()> {
-        let Some(spec) = self.read_spec()? else { return Ok(()) };
-        match define(self.worker, &spec) {
-            Ok(()) => self.remove_cleanup_marks(),
-            Err(error) => warn!(vm = %spec.id, %error, "cannot define the domain"),
         }
         Ok(())
     }

@@ -1,15 +1,16 @@
 //! One host's side of a migration, as source or as target: its journal, and its copy of the VM.
 //!
 //! The journal is the file that stores the side's phase. `handover` takes a `Side` through the
-//! phases, with the actions in `qemu_control` and `deletion`.
+//! phases, with the actions of `vm` or `container`.
 //!
 //! A disk that is copied has a volume on each side, and the side that loses the VM deletes its own.
 //! That can happen much later, when the same path may belong to another disk. So a volume that
 //! other hosts can reach is deleted only while its *cleanup mark*, a marker on its storage, exists.
 
 use peerage_engines::MigrationParameters;
-use peerage_guest::vm::{VmEvent, VmId};
+use peerage_guest::vm::{MigrationPhase, VmEvent, VmId};
 use peerage_vm::Result;
+use peerage_vm::migration::Action;
 use peerage_vm::spec::{Disk, VmSpec};
 use tracing::{info, warn};
 
@@ -23,9 +24,22 @@ use crate::storage::cleanup_marks::CleanupMark;
 use crate::storage::{dependents, volumes};
 use crate::worker::Worker;
 
+/// What the handover does to one kind of guest. Its phases and its journal are the same for all.
+pub(crate) trait HandoverActions {
+    /// Performs an action, which may have been performed before.
+    fn carry_out(&self, side: &mut Side<'_>, action: Action) -> Result<()>;
+
+    /// Fails if this side's copy runs.
+    fn check_not_running(&self, side: &Side<'_>) -> Result<()>;
+
+    /// Makes the copy that an operator keeps usable, in a phase whose action the decision skips.
+    fn repair_kept_copy(&self, side: &Side<'_>, phase: MigrationPhase) -> Result<()>;
+}
+
 /// This host's side of a migration. The caller holds the migration's lock.
-pub(super) struct Side<'a> {
+pub(crate) struct Side<'a> {
     pub(super) worker: &'a Worker,
+    pub(super) actions: &'static dyn HandoverActions,
     pub(super) journal: Journal,
     /// Whether the journal is still on disk. It is removed when this side has finished.
     pub(super) has_journal: bool,
@@ -40,20 +54,30 @@ pub(super) struct Side<'a> {
 
 impl<'a> Side<'a> {
     /// Stores the first phase, which keeps other operations off the VM, and notifies the agent.
-    pub(super) fn begin(worker: &'a Worker, link: &'a Link, journal: Journal) -> Result<Self> {
+    pub(super) fn begin(
+        worker: &'a Worker,
+        actions: &'static dyn HandoverActions,
+        link: &'a Link,
+        journal: Journal,
+    ) -> Result<Self> {
         // Even a failed write can leave the journal behind. `interrupted` marks the error so that
         // the agent starts a recovery.
         journal.write(&worker.state).map_err(interrupted)?;
         let state = &journal.state;
         info!(vm = %state.vm, migration = %state.id, phase = ?state.phase, "handover begun");
         worker.channel.send(&VmEvent::Phase(journal.state.clone()));
-        Ok(Self { link: Some(link), ..Self::from_stored(worker, journal) })
+        Ok(Self { link: Some(link), ..Self::from_stored(worker, actions, journal) })
     }
 
     /// Returns the side for a journal that is on disk, without a link to the other worker.
-    pub(super) fn from_stored(worker: &'a Worker, journal: Journal) -> Self {
+    pub(super) fn from_stored(
+        worker: &'a Worker,
+        actions: &'static dyn HandoverActions,
+        journal: Journal,
+    ) -> Self {
         Self {
             worker,
+            actions,
             journal,
             has_journal: true,
             link: None,

@@ -19,10 +19,11 @@ use rustix::fs::OFlags;
 use tracing::warn;
 
 use super::link::{Link, Message};
-use super::side::Side;
+use super::side::{HandoverActions, Side};
 use super::snapshots;
 use super::source_checks::{check_disks_can_be_deleted, check_vm};
 use super::source_transfer::Transfer;
+use super::vm::VmHandover;
 use crate::error::interrupted;
 use crate::export::sockets::Sockets;
 use crate::host::Host;
@@ -72,7 +73,7 @@ pub(crate) fn send(
     worker.system.install_hook(&worker.state)?;
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
     let journal = first_journal(departure, &offer, disks_to_copy, shared_storages);
-    let mut side = store_journal(worker, &link, journal)?;
+    let mut side = store_journal(worker, &VmHandover, &link, journal)?;
     drop(vm_lock);
 
     let domain_name = vm.domain_name();
@@ -185,12 +186,13 @@ pub(super) fn abort(link: &Link, side: &mut Side<'_>, mut cause: VmError) -> VmE
 /// migrating: its lock is shared, so two workers can get this far at once.
 pub(super) fn store_journal<'a>(
     worker: &'a Worker,
+    actions: &'static dyn HandoverActions,
     link: &'a Link,
     journal: Journal,
 ) -> Result<Side<'a>> {
     let _lock = worker.state.lock("migrations", LockMode::Exclusive, LOCK_TIMEOUT)?;
     Vm::check_not_migrating(worker, &journal.state.vm)?;
-    Side::begin(worker, link, journal)
+    Side::begin(worker, actions, link, journal)
 }
 
 /// Describes the VM for the target, under a new migration ID.

@@ -27,6 +27,7 @@ use super::link::{Link, Message};
 use super::side::Side;
 use super::target_host::TargetHost;
 use super::target_transfer::{Transfer, abort, write_record};
+use super::vm::VmHandover;
 use crate::export::sockets::Sockets;
 use crate::new_guest::lock_names;
 use crate::operations::create::check_room;
@@ -89,7 +90,7 @@ pub(crate) fn receive(
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
     let reservation = Reservation::take(worker, &offer, &arrival.spec)?;
     let journal = first_journal(peer, &offer, &arrival, shared);
-    let mut side = Side::begin(worker, &link, journal)?;
+    let mut side = Side::begin(worker, &VmHandover, &link, journal)?;
     let qemu_user = host.qemu_user();
     if let Err(cause) = reservation.store_spec_and_unlock(worker, &offer, &arrival.spec, qemu_user)
     {

@@ -9,7 +9,7 @@ use peerage_guest::vm::{HandoverInput, MigrationPhase, VmErrorKind};
 
 use super::link::Link;
 use super::side::Side;
-use super::{list, settle};
+use super::{VmHandover, list, settle};
 use crate::state::migration_journal::{Journal, lock};
 use crate::tests::{Fault, TestHost};
 
@@ -25,8 +25,15 @@ fn settlement_neither_acts_on_nor_reports_an_unsynced_phase() {
     let journal = released_journal();
     journal.write(&host.worker.state).unwrap();
     let migration = &journal.state;
-    let attempt =
-        || settle(&host.worker, &migration.id, &migration.peer, HandoverInput::Interrupted);
+    let attempt = || {
+        settle(
+            &host.worker,
+            |_| &VmHandover,
+            &migration.id,
+            &migration.peer,
+            HandoverInput::Interrupted,
+        )
+    };
 
     let (result, trace) = host.machine.inject(FAILING_SYNC, attempt);
     assert_eq!(result.unwrap_err().message, host.machine.fault_message());
@@ -41,8 +48,15 @@ fn settlement_neither_acts_on_nor_reports_an_unsynced_phase() {
 fn settlement_does_not_report_an_unsynced_removal() {
     let host = TestHost::new();
     let migration = released_journal().state;
-    let attempt =
-        || settle(&host.worker, &migration.id, &migration.peer, HandoverInput::Interrupted);
+    let attempt = || {
+        settle(
+            &host.worker,
+            |_| &VmHandover,
+            &migration.id,
+            &migration.peer,
+            HandoverInput::Interrupted,
+        )
+    };
 
     assert_eq!(attempt(), Ok(None));
     let (result, _) = host.machine.inject(FAILING_SYNC, attempt);
@@ -69,8 +83,9 @@ fn failed_first_write_of_a_journal_asks_for_a_recovery() {
     let mut journal = released_journal();
     journal.state.phase = MigrationPhase::Sending;
 
-    let (result, _) =
-        host.machine.inject(FAILING_SYNC, || Side::begin(&host.worker, &link, journal));
+    let (result, _) = host
+        .machine
+        .inject(FAILING_SYNC, || Side::begin(&host.worker, &VmHandover, &link, journal));
     let Err(error) = result else { panic!("the write has succeeded") };
     assert_eq!(error.kind, VmErrorKind::Interrupted);
     assert_eq!(list(&host.worker.state).unwrap().len(), 1);

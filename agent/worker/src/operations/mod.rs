@@ -13,7 +13,6 @@ pub(crate) mod images;
 pub(crate) mod move_disk;
 pub(crate) mod names;
 pub(crate) mod observe;
-pub(crate) mod recover;
 pub(crate) mod release;
 pub(crate) mod relocate;
 pub(crate) mod remove;

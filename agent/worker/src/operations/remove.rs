@@ -13,6 +13,7 @@ use tracing::info;
 
 use crate::error::interrupted;
 use crate::lease;
+use crate::new_guest::Disks;
 use crate::ownership::{self, rbd_clients};
 use crate::state::{LockMode, Record, SEED, TOMBSTONE};
 use crate::storage::{dependents, snapshots};
@@ -20,13 +21,6 @@ use crate::transaction::settle;
 use crate::vm::Vm;
 use crate::vm_lock::lock_definition;
 use crate::worker::Worker;
-
-/// What becomes of the volumes of a removed VM.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Disks {
-    Delete,
-    Keep,
-}
 
 /// Removes a stopped VM. `confirmation` must be the VM's name.
 pub(crate) fn remove(

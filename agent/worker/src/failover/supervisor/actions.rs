@@ -21,7 +21,7 @@ use crate::lease::checks::{check_may_join, check_spec, check_storage};
 use crate::lease::lockspace::Lockspace;
 use crate::lease::marks::{Flag, Marks};
 use crate::lease::{self, Lease, Progress};
-use crate::migration;
+use crate::migration::{self, VmHandover};
 use crate::operations::observe::find_missing_network;
 use crate::state::LockMode;
 
@@ -169,7 +169,8 @@ impl Supervisor<'_> {
                 drop(self.open(vm)?);
                 if let Some(state) = vm.migration {
                     self.end_stale_qemu(vm, state)?;
-                    let remaining = migration::settle(worker, &state.id, &state.peer, input)?;
+                    let remaining =
+                        migration::settle(worker, |_| &VmHandover, &state.id, &state.peer, input)?;
                     return Ok(Outcome {
                         due: None,
                         problem: remaining.and_then(|left| left.problem),

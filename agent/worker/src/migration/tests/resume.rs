@@ -3,6 +3,7 @@
 use peerage_engines::RunState;
 use peerage_guest::vm::{VmErrorKind, VmId};
 
+use crate::migration::VmHandover;
 use crate::migration::side::Side;
 use crate::state::migration_journal::Journal;
 use crate::tests::{TestHost, pair, take_over};
@@ -14,7 +15,7 @@ fn interrupted_side<'a>(host: &'a TestHost, id: &VmId) -> Side<'a> {
     let mut journal: Journal =
         serde_json::from_str(include_str!("../../golden/migration-1.json")).unwrap();
     journal.state.vm = id.clone();
-    Side::from_stored(&host.worker, journal)
+    Side::from_stored(&host.worker, &VmHandover, journal)
 }
 
 #[test]

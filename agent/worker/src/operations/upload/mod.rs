@@ -30,7 +30,7 @@ use peerage_vm::{Result, fail};
 use tracing::warn;
 
 use self::input::Input;
-pub(super) use self::staging::clean_up;
+pub(crate) use self::staging::clean_up;
 use self::staging::{Partial, Staging};
 use self::unpack::{Payload, Workspace, unpack};
 use super::image_privacy::local_qemu_user;

@@ -54,7 +54,7 @@ impl<'a> Staging<'a> {
 }
 
 /// Removes what an upload has left. The caller holds its lock.
-pub(in crate::operations) fn clean_up(worker: &Worker, id: &VmId) -> Result<()> {
+pub(crate) fn clean_up(worker: &Worker, id: &VmId) -> Result<()> {
     let journal = worker.state.path(id, UPLOAD);
     if let Some(bytes) = optional(fs::read(&journal).at(&journal))? {
         let destination = serde_json::from_slice(&bytes).at(&journal)?;

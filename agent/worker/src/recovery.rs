@@ -12,14 +12,14 @@ use peerage_helper::vms::{CONTAINER_EXTENSION, MIGRATION_EXTENSION, RECORD_EXTEN
 use peerage_vm::Result;
 use tracing::warn;
 
-use super::{change, upload};
+use crate::backend::backend_for;
+use crate::export;
+use crate::operations::change;
 use crate::reboot::paused_vms;
 use crate::running::freeze;
-use crate::state::{LOCK, LockMode, Record, TOMBSTONE, UPLOAD, migration_journal};
+use crate::state::{LOCK, Record, TOMBSTONE, UPLOAD, migration_journal};
 use crate::storage::direct_io;
-use crate::vm_lock::{finish_interrupted, has_intent};
 use crate::worker::Worker;
-use crate::{container, export};
 
 /// How long a recovery goes on reporting that a VM was removed.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -35,17 +35,17 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
     for extension in [RECORD_EXTENSION, CONTAINER_EXTENSION, UPLOAD, LOCK] {
         ids.extend(state.list(extension)?);
     }
-    if ids.iter().any(VmId::is_container)
-        && let Err(error) = container::wake_engine(worker)
-    {
-        problems.push(error.message);
+    for kind in BTreeSet::from_iter(ids.iter().map(VmId::kind)) {
+        if let Err(error) = backend_for(kind).wake(worker) {
+            problems.push(error.message);
+        }
     }
     for id in ids {
         // All steps run even if one fails.
         let results = [
             freeze::recover(worker, &id),
             export::recover(worker, &id, Duration::ZERO),
-            recover_vm_or_upload(worker, &id),
+            backend_for(id.kind()).recover(worker, &id),
             paused_vms::restore(worker, &id),
         ];
         for error in results.into_iter().filter_map(Result::err) {
@@ -90,47 +90,11 @@ fn sweep_tombstones(worker: &Worker) -> Result<Vec<VmId>> {
             if let Err(error) = fs::remove_file(state.path(&id, TOMBSTONE)) {
                 warn!(vm = %id, %error, "cannot remove the expired tombstone");
             }
-        } else if is_removal_committed(worker, &id) {
+        } else if backend_for(id.kind()).is_removed(worker, &id).unwrap_or(false) {
+            // A removal writes its tombstone before its commit.
             removed.push(id);
         }
     }
 
     Ok(removed)
-}
-
-/// Returns whether a VM with a tombstone was really removed. A removal writes the tombstone first,
-/// and takes effect only when it clears the spec in the VM's record.
-fn is_removal_committed(worker: &Worker, id: &VmId) -> bool {
-    if id.is_container() {
-        let record = container::record::Record::read(&worker.state, id);
-        return record.is_ok_and(|record| !record.is_some_and(|record| record.exists()));
-    }
-    match worker.state.read(id) {
-        Ok(Some(record)) => record.spec.is_none(),
-        Ok(None) => true,
-        Err(_) => false,
-    }
-}
-
-/// Finishes or undoes an interrupted change to a VM or to its snapshots. An ID without a VM's
-/// record belongs to an upload or a stray lock file, whose leftovers are removed.
-fn recover_vm_or_upload(worker: &Worker, id: &VmId) -> Result<()> {
-    if id.is_container() {
-        return container::recover(worker, id);
-    }
-    // Taking the lock without need could keep a VM from starting at boot.
-    if !has_unfinished_work(worker, id)? {
-        return Ok(());
-    }
-
-    let _lock = worker.state.lock(id, LockMode::Exclusive, Duration::ZERO)?;
-    match worker.state.read(id)? {
-        Some(_) => finish_interrupted(worker, id),
-        None => upload::clean_up(worker, id),
-    }
-}
-
-fn has_unfinished_work(worker: &Worker, id: &VmId) -> Result<bool> {
-    let Some(record) = worker.state.read(id)? else { return Ok(true) };
-    Ok(record.has_transaction() || has_intent(worker, id)?)
 }

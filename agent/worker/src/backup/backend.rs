@@ -1,0 +1,46 @@
+//! The part of a backup that depends on the kind of guest: what is read, and how it is put back.
+//! Repositories, catalogs, verification and retention are the same for all.
+
+use std::fs::File;
+use std::sync::mpsc::Receiver;
+
+use peerage_guest::vm::{BackupName, BackupOrder, BackupRef, RestoreOptions, VmDetails, VmId};
+use peerage_vm::Result;
+use peerage_vm::backup::Catalog;
+
+use super::storage_thread::StorageThread;
+use crate::worker::Worker;
+
+/// Writes and commits the backup of a locked guest.
+pub(crate) type WriteBackup<'a> =
+    Box<dyn FnOnce(&StorageThread, &Catalog) -> Result<BackupName> + 'a>;
+
+pub(crate) trait BackupContents {
+    /// Checks that a backup could begin.
+    fn check(&self, worker: &Worker, id: &VmId) -> Result<()>;
+
+    /// Locks the guest. Returns what backs it up, and the lock to hold until then.
+    fn lock<'a>(
+        &self,
+        worker: &'a Worker,
+        order: &'a BackupOrder,
+    ) -> Result<(WriteBackup<'a>, File)>;
+
+    fn restore(
+        &self,
+        worker: &Worker,
+        id: &BackupRef,
+        options: &RestoreOptions,
+    ) -> Result<VmDetails>;
+
+    /// Restores a backup that another node [sends](Self::send).
+    fn restore_from_peer(
+        &self,
+        worker: &Worker,
+        id: &BackupRef,
+        options: &RestoreOptions,
+        frames: Receiver<Vec<u8>>,
+    ) -> Result<VmDetails>;
+
+    fn send(&self, worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()>;
+}
