@@ -44,6 +44,8 @@ mod vm;
 mod vm_lock;
 mod worker;
 
+#[cfg(feature = "fuzzing")]
+pub use container::tree::unpack_image;
 pub use failover::{GUARD, guard_main};
 pub use hook::hook_main;
 pub use libvirt::REBOOT_WATCHER;

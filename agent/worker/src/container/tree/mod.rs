@@ -14,3 +14,14 @@ mod unpack;
 mod walk;
 
 pub(crate) use self::unpack::Layout;
+
+/// Unpacks an image into an empty directory, as into a new container.
+///
+/// # Errors
+/// The archive is damaged, or has an entry that is refused.
+#[cfg(feature = "fuzzing")]
+pub fn unpack_image(dir: &std::path::Path, archive: &[u8]) -> peerage_vm::Result<()> {
+    let (socket, _) = std::os::unix::net::UnixStream::pair().expect("a socket can be made");
+    let root = super::Root::at(dir, peerage_vm::container::IdMap::default());
+    root.unpack(&crate::channel::Channel::new(socket), "fuzzed.tar", archive, Layout::Image)
+}
