@@ -19,7 +19,8 @@ pub struct IncusAnswer {
     pub metadata: Value,
     /// The path of the background operation that the request has started, or an empty string.
     pub operation: String,
-    error: String,
+    /// Why the request has failed, or an empty string.
+    pub error: String,
 }
 
 impl IncusAdmin {

@@ -1,29 +1,23 @@
 //! A blocking connection to Incus or LXD, for the instances of peerage's project.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::OnceCell;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
 
-use peerage_engines::{EngineSite, IncusAdmin, IncusAnswer};
+use peerage_guest::vm::VmId;
 use peerage_guest::vm::container::PROJECT;
-use peerage_guest::vm::{VmError, VmErrorKind, VmId};
-use peerage_inventory::Engine as EngineKind;
 use peerage_vm::container::{IdMap, InstanceConfig};
 use peerage_vm::{Result, fail};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::runtime::{Builder, Runtime};
-use tokio::time::timeout;
 
 use crate::error::AtPath as _;
+use crate::system::HostSystem;
+use crate::system::incus::{CALL_TIMEOUT, IncusApi, failed};
 
-/// An engine that has just started answers only once its containers have.
-const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long one request waits for a background operation, in seconds.
 const WAIT_SECONDS: u32 = 60;
-const ERROR_CHARS_MAX: usize = 1500;
 
 /// The status codes of instances and operations. Those from `SUCCESS` on are final.
 const STOPPED: u32 = 102;
@@ -31,9 +25,7 @@ const FROZEN: u32 = 110;
 const SUCCESS: u32 = 200;
 
 pub(crate) struct Engine {
-    /// The engine and the connection to it, if the host has one.
-    connection: Option<(EngineSite, RefCell<IncusAdmin>)>,
-    runtime: Runtime,
+    pub(super) api: Box<dyn IncusApi>,
     server: OnceCell<Server>,
 }
 
@@ -95,18 +87,8 @@ impl Instance {
 }
 
 impl Engine {
-    pub(super) fn new() -> Result<Self> {
-        let site = EngineSite::detect(EngineKind::Incus.into());
-        let connection = site.map(|site| {
-            let admin = RefCell::new(IncusAdmin::new(&site));
-            (site, admin)
-        });
-        let runtime = Builder::new_current_thread().enable_all().build().at("Incus")?;
-        Ok(Self { connection, runtime, server: OnceCell::new() })
-    }
-
-    pub(super) fn site(&self) -> Result<&EngineSite> {
-        self.connection.as_ref().map(|(site, _)| site).ok_or_else(not_installed)
+    pub(super) fn new(system: &dyn HostSystem) -> Result<Self> {
+        Ok(Self { api: system.incus()?, server: OnceCell::new() })
     }
 
     /// Returns what the engine says of itself, after checking that it can have containers.
@@ -126,26 +108,15 @@ impl Engine {
         Ok(self.server.get_or_init(|| server))
     }
 
-    fn call(&self, method: &str, path: &str, body: &Value) -> Result<Option<IncusAnswer>> {
-        let (_, admin) = self.connection.as_ref().ok_or_else(not_installed)?;
-        let mut admin = admin.borrow_mut();
-        let request = async { timeout(CALL_TIMEOUT, admin.request(method, path, body)).await };
-        match self.runtime.block_on(request) {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(why)) => Err(failed(&why.why)),
-            Err(_) => fail!(Failed, "Incus or LXD does not answer"),
-        }
-    }
-
     /// Reads an object, if it exists.
     pub(super) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
-        let Some(answer) = self.call("GET", path, &Value::Null)? else { return Ok(None) };
+        let Some(answer) = self.api.call("GET", path, &Value::Null)? else { return Ok(None) };
         serde_json::from_value(answer.metadata).at(path)
     }
 
     /// Sends a request, and waits for the operation that it starts.
     pub(super) fn run(&self, method: &str, path: &str, body: &Value) -> Result<()> {
-        match self.call(method, path, body)? {
+        match self.api.call(method, path, body)? {
             Some(answer) if !answer.operation.is_empty() => self.finish(&answer.operation),
             _ => Ok(()),
         }
@@ -167,7 +138,8 @@ impl Engine {
         loop {
             // Some versions answer a timeout or a failure with an error, so only the operation
             // itself shows its state.
-            let _ = self.call("GET", &format!("{path}/wait?timeout={WAIT_SECONDS}"), &Value::Null);
+            let _ =
+                self.api.call("GET", &format!("{path}/wait?timeout={WAIT_SECONDS}"), &Value::Null);
             match self.get::<Operation>(&path)? {
                 Some(operation) if operation.status_code < SUCCESS => {}
                 operation => return Ok(operation),
@@ -288,7 +260,7 @@ impl Engine {
     /// Sends a request that is not JSON, on a connection of its own. `head` has its first line and
     /// its headers. Returns the connection, and the lines of the response's head.
     pub(super) fn send_raw(&self, head: &str, body: &[u8]) -> Result<(UnixStream, Vec<String>)> {
-        let socket = &self.site()?.place;
+        let socket = self.api.socket()?;
         let mut stream = UnixStream::connect(socket).at(socket.display())?;
         stream.set_read_timeout(Some(CALL_TIMEOUT)).at(socket.display())?;
         let length = body.len();
@@ -307,23 +279,4 @@ impl Engine {
 
 pub(super) fn instance_path(name: &str, suffix: &str) -> String {
     format!("/1.0/instances/{name}{suffix}?project={PROJECT}")
-}
-
-fn not_installed() -> VmError {
-    VmErrorKind::NotAllowed.error(
-        "this node has neither Incus nor LXD: run `peerage setup --containers` there as root",
-    )
-}
-
-/// Quotes an error of the engine, and adds the remedy for one that it leaves unexplained.
-fn failed(why: &str) -> VmError {
-    // Its messages are chains of causes, with the first cause at their end.
-    let why: String = why.chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
-    if why.contains("Not enough uid/gid") || why.contains("No uid/gid allocation") {
-        return VmErrorKind::Refused.error(format_args!(
-            "the host has no user IDs left for another container ({why}): give root a larger range \
-             in /etc/subuid and /etc/subgid, and restart Incus or LXD"
-        ));
-    }
-    VmErrorKind::Failed.error(format_args!("Incus or LXD has failed: {why}"))
 }

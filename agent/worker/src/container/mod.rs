@@ -60,6 +60,6 @@ impl<'w> Containers<'w> {
         // only a very deep tree fails, with an error that says so.
         let limit = getrlimit(Resource::Nofile);
         let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-        Ok(Self { worker, engine: Engine::new()? })
+        Ok(Self { worker, engine: Engine::new(worker.system.as_ref())? })
     }
 }

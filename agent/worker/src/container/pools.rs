@@ -16,6 +16,7 @@ use peerage_vm::host::mounts::Mount;
 use peerage_vm::spec::StorageDir;
 use peerage_vm::{Result, fail};
 use rustix::fs::{fstat, fstatfs};
+use rustix::process::geteuid;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -283,7 +284,7 @@ fn check_only_root_writes(dir: &StorageDir) -> Result<()> {
 
     let status = fstat(&opened).at(path)?;
     let is_group_writable = status.st_mode & 0o020 != 0 && status.st_gid != 0;
-    if status.st_uid != 0 || is_group_writable || status.st_mode & 0o002 != 0 {
+    if status.st_uid != geteuid().as_raw() || is_group_writable || status.st_mode & 0o002 != 0 {
         fail!(
             Refused,
             "other users than root can write to {path}, so it cannot hold containers: as root, run \

@@ -35,7 +35,7 @@ pub(crate) struct Root {
     _mount: Option<UnixStream>,
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "fuzzing"))]
 impl Root {
     pub(super) fn at(path: &std::path::Path, id_map: IdMap) -> Self {
         let dir = std::fs::File::open(path).unwrap().into();
@@ -99,7 +99,7 @@ impl Containers<'_> {
 
     /// Returns where the engine mounts a volume. A snap has a mount namespace of its own.
     fn mount_point(&self, instance: &Instance, name: &str) -> Result<String> {
-        let socket = self.engine.site()?.place.to_string_lossy();
+        let socket = self.engine.api.socket()?.to_string_lossy();
         let dir = match socket.trim_end_matches("/unix.socket") {
             "/run/incus" => "/var/lib/incus",
             dir => dir,

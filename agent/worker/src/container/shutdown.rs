@@ -15,6 +15,7 @@ use super::engine::{Engine, Power};
 use super::record::read_all;
 use crate::error::run;
 use crate::state::StateDir;
+use crate::system::LocalSystem;
 
 const IS_ENGINE_ACTIVE: &[&str] =
     &["systemctl", "is-active", "incus.service", "lxd.service", "snap.lxd.daemon.service"];
@@ -46,7 +47,7 @@ pub(crate) fn shut_down_all(state: &StateDir, default_timeout: Duration) -> Resu
 }
 
 fn shut_down(spec: &ContainerSpec, default_seconds: u16) -> Result<()> {
-    let engine = Engine::new()?;
+    let engine = Engine::new(&LocalSystem)?;
     let name = spec.instance_name();
     if engine.instance(&name)?.is_none_or(|instance| instance.is_stopped()) {
         return Ok(());

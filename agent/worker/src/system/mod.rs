@@ -5,6 +5,7 @@ pub(crate) mod bridges;
 pub(crate) mod device_labels;
 pub(crate) mod guest_ports;
 pub(crate) mod hook_script;
+pub(crate) mod incus;
 pub(crate) mod memory;
 pub(crate) mod native_io;
 pub(crate) mod open_files;
@@ -21,6 +22,7 @@ use peerage_vm::{Result, fail};
 use rustix::process::{Pid, Signal, kill_process};
 
 use self::bridges::{HostBridge, list_bridges};
+use self::incus::{IncusApi, LocalIncus};
 use crate::error::AtPath as _;
 use crate::libvirt;
 use crate::state::StateDir;
@@ -69,6 +71,9 @@ pub(crate) trait HostSystem {
 
     /// Continues a domain's QEMU with SIGCONT, if it has one.
     fn thaw_qemu(&self, id: &VmId) -> Result<()>;
+
+    /// Prepares a connection to Incus or LXD.
+    fn incus(&self) -> Result<Box<dyn IncusApi>>;
 
     fn bridges(&self) -> Result<Vec<HostBridge>>;
 
@@ -121,6 +126,10 @@ impl HostSystem for LocalSystem {
         let Some(pid) = find_qemu(id) else { return Ok(()) };
         kill_process(pid, Signal::CONT).at("QEMU")?;
         Ok(())
+    }
+
+    fn incus(&self) -> Result<Box<dyn IncusApi>> {
+        Ok(Box::new(LocalIncus::new()?))
     }
 
     fn bridges(&self) -> Result<Vec<HostBridge>> {

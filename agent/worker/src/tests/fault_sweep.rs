@@ -12,6 +12,7 @@ use super::fakes::host::TestHost;
 use super::fakes::images::FakeImage;
 use super::fakes::log;
 use super::fakes::machine::{Call, Crash, Fault, MachineState};
+use crate::container::record::Record as ContainerRecord;
 use crate::state::Record;
 
 /// The endings of the files that may remain: locks, tombstones, temporary files and verdicts. The
@@ -19,7 +20,8 @@ use crate::state::Record;
 const HARMLESS_FILES: [&str; 5] = ["lock", ".removed", ".new", "verified.json", ".import"];
 
 /// The calls that destroy data.
-const DESTRUCTIVE_CALLS: [&str; 4] = ["remove", "undefine", "edit_image", "zero_new_space"];
+const DESTRUCTIVE_CALLS: [&str; 5] =
+    ["remove", "undefine", "edit_image", "zero_new_space", "delete_instance"];
 
 /// The files and domains that differ from the old state, without random values.
 type Changes = BTreeMap<String, String>;
@@ -78,6 +80,13 @@ fn without_snapshot_time(path: &str) -> String {
     }
 }
 
+/// Returns the UUIDs of the domains, and of the containers that have a record.
+fn guest_ids(state: &MachineState) -> Vec<&str> {
+    let records = state.files.keys().filter_map(|path| path.strip_suffix(".container"));
+    let containers = records.filter_map(|path| path.rsplit('/').next());
+    state.domains.keys().map(VmId::as_str).chain(containers).collect()
+}
+
 fn generation_ids(state: &MachineState) -> impl Iterator<Item = &str> {
     state
         .domains
@@ -114,8 +123,9 @@ impl Sweep<'_> {
             Err(_) => {}
             Ok(_) => {
                 let message = machine.fault_message();
+                let mut lines = log.iter().filter(|line| line.contains(&message));
                 let is_logged =
-                    log.iter().any(|line| line.contains(&message) && line.contains("vm="));
+                    lines.any(|line| line.contains("vm=") || line.contains("container="));
                 assert!(is_logged, "the error is hidden: {case}");
                 assert_ne!(call.name, "sync_file", "{case}");
                 // A restore in place leaves an old volume that it cannot reach to the user.
@@ -210,10 +220,14 @@ impl Sweep<'_> {
             }
         }
 
-        let new_id = state.domains.keys().find(|id| !self.old.domains.contains_key(id));
-        let Some(new_id) = new_id else { return changes };
-        let mask = |text: &String| text.replace(new_id.as_str(), "NEW");
-        changes.iter().map(|(name, value)| (mask(name), mask(value))).collect()
+        let old_ids = guest_ids(&self.old);
+        let Some(id) = guest_ids(state).into_iter().find(|id| !old_ids.contains(id)) else {
+            return changes;
+        };
+        changes
+            .iter()
+            .map(|(name, value)| (name.replace(id, "NEW"), value.replace(id, "NEW")))
+            .collect()
     }
 
     fn changed_files(&self, state: &MachineState) -> Changes {
@@ -245,8 +259,14 @@ impl Sweep<'_> {
         } else if path.ends_with(".seed.img") {
             // Its meta-data names the revision. Other files have random salts and MAC addresses.
             text_in_seed(bytes, "{\n").expect("the seed has meta-data")
-        } else if path.ends_with(".json") {
-            // The copy of a spec may be outdated.
+        } else if path.ends_with(".container") {
+            let mut record: ContainerRecord = serde_json::from_slice(bytes).unwrap();
+            for snapshot in &mut record.snapshots {
+                snapshot.time_ms = 0;
+            }
+            serde_json::to_string(&record).unwrap()
+        } else if path.ends_with(".json") || path.ends_with("/machine-id") {
+            // The copy of a spec may be outdated, and a machine ID is random.
             "present".to_owned()
         } else if let Some(image) = FakeImage::parse(bytes) {
             // A disk that has grown stays larger after a rollback.

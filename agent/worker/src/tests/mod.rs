@@ -1,6 +1,7 @@
 //! Tests that span several modules of the worker. They need neither root nor libvirt.
 
 mod cloud_init;
+mod containers;
 mod driver_contract;
 mod fakes;
 mod fault_sweep;

@@ -18,6 +18,7 @@ use serde_json::{Value, from_value, json};
 use super::drivers::TestDrivers;
 use super::hypervisor::FakeHypervisor;
 use super::images::{FakeImage, read_data};
+use super::incus::FakeIncus;
 use super::log::CapturedLog;
 use super::machine::Machine;
 use crate::channel::Channel;
@@ -27,6 +28,7 @@ use crate::state::StateDir;
 use crate::storage::volumes;
 use crate::system::HostSystem;
 use crate::system::bridges::HostBridge;
+use crate::system::incus::IncusApi;
 use crate::worker::Worker;
 
 pub(crate) const MIB: u64 = 1 << 20;
@@ -234,6 +236,10 @@ impl HostSystem for FakeSystem {
             domain.is_frozen = false;
         }
         Ok(())
+    }
+
+    fn incus(&self) -> Result<Box<dyn IncusApi>> {
+        Ok(Box::new(FakeIncus(self.machine.clone())))
     }
 
     fn bridges(&self) -> Result<Vec<HostBridge>> {

@@ -5,6 +5,7 @@ mod drivers;
 pub(super) mod host;
 mod hypervisor;
 pub(super) mod images;
+mod incus;
 mod live_changes;
 pub(super) mod log;
 mod lvm;

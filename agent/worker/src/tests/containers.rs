@@ -1,0 +1,147 @@
+//! Each operation on a container leaves a whole one or none, whichever call fails.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+
+use peerage_guest::vm::{VmId, VmOutcome, VmStorage};
+use peerage_helper::vms::AllowedContainers;
+use peerage_vm::container::Location;
+use peerage_vm::container::tar::{Entry, EntryKind, Extent, TarWriter};
+use serde_json::{Value, json};
+
+use super::fakes::host::{MIB, TestHost};
+use super::fault_sweep::sweep;
+use crate::container::record::{Record, read_all};
+use crate::container::{Containers, Power};
+
+/// Returns a host with the storages `first` and `second`, on each of which a container exists.
+fn container_host() -> TestHost {
+    let mut host = TestHost::new();
+    fs::create_dir(host.machine.path("incus")).unwrap();
+    host.worker.policy.containers = Some(AllowedContainers::default());
+    host.worker.policy.types.push("btrfs".to_owned());
+    for id in ["first", "second"] {
+        let path = host.machine.path(id);
+        host.write_file(&format!("{id}/template/cache/base.tar"), &image());
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        let fields = json!({"type": "btrfs", "path": path});
+        let content = vec!["images".to_owned()];
+        host.worker
+            .context
+            .storages
+            .push(VmStorage { content, ..VmStorage::from_fields(id, &fields) });
+        host.request(&creation(&format!("on-{id}"), id)).unwrap();
+    }
+    host
+}
+
+fn image() -> Vec<u8> {
+    let mut archive = TarWriter::new(Vec::new());
+    for (path, text) in
+        [("etc/passwd", "root:x:0:0::/root:/bin/sh\n"), ("sbin/init", "init"), ("data", "image")]
+    {
+        let size = text.len() as u64;
+        let entry = Entry {
+            path: path.into(),
+            kind: EntryKind::File { size, extents: vec![Extent { offset: 0, length: size }] },
+            mode: 0o755,
+            uid: 0,
+            gid: 0,
+            modified_s: 1,
+            modified_ns: 0,
+            attributes: Vec::new(),
+        };
+        archive.begin(&entry).unwrap();
+        archive.write_all(text.as_bytes()).unwrap();
+    }
+    archive.finish().unwrap()
+}
+
+fn creation(name: &str, storage: &str) -> Value {
+    let disks = json!([{"storage": storage, "size": 64 * MIB}]);
+    json!({"create": [name, {"container": {}, "image": "first/base.tar", "disks": disks}]})
+}
+
+impl TestHost {
+    fn container(&self, name: &str) -> Option<Record> {
+        read_all(&self.worker.state).unwrap().into_iter().find(|record| record.spec.name == name)
+    }
+
+    /// Creates a container that has written its name.
+    fn create_container(&self, name: &str) -> VmId {
+        let Ok(VmOutcome::Vm(details)) = self.request(&creation(name, "first")) else { panic!() };
+        fs::write(self.container_file(name, "data"), name).unwrap();
+        details.id
+    }
+
+    fn container_file(&self, name: &str, file: &str) -> String {
+        let spec = self.container(name).unwrap().spec;
+        let pool = format!("{}/{}", spec.root.storage, Location::SUBDIRECTORY);
+        self.machine
+            .path(&format!("{pool}/containers/peerage_{}/rootfs/{file}", spec.instance_name()))
+    }
+
+    fn read_in_container(&self, name: &str, file: &str) -> String {
+        fs::read_to_string(self.container_file(name, file)).unwrap()
+    }
+}
+
+#[test]
+fn creation_is_atomic() {
+    let host = container_host();
+    sweep(&host, &creation("web", "first"));
+    assert_eq!(host.read_in_container("web", "data"), "image");
+}
+
+#[test]
+fn clone_of_a_running_container_is_atomic() {
+    let host = container_host();
+    let id = host.create_container("web");
+    let instance = host.container("web").unwrap().spec.instance_name();
+    Containers::new(&host.worker).unwrap().engine.power(&instance, Power::Start).unwrap();
+
+    sweep(&host, &json!({"clone": [id, "copy", {}]}));
+    assert_eq!(host.read_in_container("copy", "data"), "web");
+    assert_eq!(host.read_in_container("copy", "etc/hostname"), "copy\n");
+}
+
+#[test]
+fn change_is_atomic() {
+    let host = container_host();
+    let id = host.create_container("web");
+    sweep(&host, &json!({"change": [id, {"name": "shop", "cores": 2}]}));
+    assert_eq!(host.read_in_container("shop", "data"), "web");
+}
+
+#[test]
+fn move_of_the_disk_is_atomic() {
+    let host = container_host();
+    let id = host.create_container("web");
+    sweep(
+        &host,
+        &json!({"change": [id, {"move_disks": [{"disk": "disk0", "storage": "second"}]}]}),
+    );
+    assert_eq!(host.container("web").unwrap().spec.root.storage, "second");
+    assert_eq!(host.read_in_container("web", "data"), "web");
+}
+
+#[test]
+fn snapshot_is_atomic() {
+    let host = container_host();
+    let id = host.create_container("web");
+    sweep(
+        &host,
+        &json!({"change_snapshots": [id, {"add": {"name": "one", "description": "", "memory": false}}]}),
+    );
+    assert_eq!(host.container("web").unwrap().snapshots.len(), 1);
+}
+
+#[test]
+fn removal_is_atomic() {
+    let host = container_host();
+    let id = host.create_container("web");
+    let data = host.container_file("web", "data");
+    sweep(&host, &json!({"remove": [id, "web"]}));
+    assert!(host.container("web").is_none() && !fs::exists(data).unwrap());
+}
