@@ -257,8 +257,9 @@ impl Sweep<'_> {
         if path.contains("/state/") && path.ends_with(".json") {
             self.describe_record(serde_json::from_slice(bytes).unwrap(), state)
         } else if path.ends_with(".seed.img") {
-            // Its meta-data names the revision. Other files have random salts and MAC addresses.
-            text_in_seed(bytes, "{\n").expect("the seed has meta-data")
+            // Its meta-data names the revision. The rest has random salts and MAC addresses.
+            let meta_data = text_in_seed(bytes, "{\n").expect("the seed has meta-data");
+            meta_data.lines().filter(|line| !line.contains("peerage_network")).collect()
         } else if path.ends_with(".container") {
             let mut record: ContainerRecord = serde_json::from_slice(bytes).unwrap();
             for snapshot in &mut record.snapshots {
