@@ -69,3 +69,8 @@ pub(crate) fn damaged(name: &str, error: io::Error) -> VmError {
     VmErrorKind::Invalid
         .error(format_args!("{name} is damaged or incomplete ({why}): copy or export it again"))
 }
+
+/// Returns the error for a command of peerage that libvirt runs, if its arguments are wrong.
+pub(crate) fn invalid_arguments() -> VmError {
+    VmErrorKind::Invalid.error("only libvirt runs this command")
+}

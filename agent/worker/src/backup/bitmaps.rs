@@ -4,8 +4,10 @@
 //! *tracked* while its bitmap is valid. It can then be the *base* of a backup of only the changes.
 
 use peerage_guest::vm::BackupName;
+use peerage_guest::vm::ByteSize;
 use peerage_vm::backup::{CHAIN_LENGTH_MAX, Catalog, Manifest};
 use peerage_vm::spec::{Disk, VmSpec};
+use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
 
 use crate::storage::disk_metadata::{BITMAP_PREFIX, BitmapSupport, DiskEditor, DiskMetadata};
@@ -46,8 +48,9 @@ impl<'a> DiskBitmaps<'a> {
     /// Returns a random name for a new bitmap, or `None` if the disks cannot have one.
     pub(super) fn generate_name(&self) -> Option<String> {
         // A template's disks cannot be changed, because its linked clones keep them locked.
-        let lacks_support = |disk: &DiskMetadata| disk.bitmap_support == BitmapSupport::None;
-        if self.spec.template || self.metadata.iter().any(lacks_support) {
+        if self.spec.template
+            || self.metadata.iter().any(|disk| disk.bitmap_support == BitmapSupport::None)
+        {
             return None;
         }
         let prefix = &self.storage_prefix;
@@ -135,6 +138,9 @@ impl<'a> DiskBitmaps<'a> {
 }
 
 fn has_same_disks(old: &[Disk], new: &[Disk]) -> bool {
-    let layout = |disk: &Disk| (disk.index, disk.volume_id(), disk.chain.size);
     old.iter().map(layout).eq(new.iter().map(layout))
+}
+
+fn layout(disk: &Disk) -> (u8, VolumeId, ByteSize) {
+    (disk.index, disk.volume_id(), disk.chain.size)
 }

@@ -6,7 +6,6 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::Shutdown;
-use std::os::unix::net::UnixStream;
 use std::sync::mpsc::Receiver;
 
 use peerage_guest::vm::{
@@ -147,21 +146,16 @@ fn restore_with(
 
 fn unpack(worker: &Worker, id: &BackupRef, data: Data, root: &Root) -> Result<()> {
     let name = id.to_string();
-    let unpack_from = |input: &mut (dyn Read + Send), size| {
-        let input = ProgressReader::new(&worker.channel, input, size);
-        let input = decompress(input).map_err(|error| damaged(&name, error))?;
-        root.unpack(&worker.channel, &name, input, Layout::Plain)
-    };
-    match data {
-        Data::File { mut file, _storage } => {
+    let (input, size, _storage): (Box<dyn Read + Send>, _, _) = match data {
+        Data::File { file, _storage } => {
             let size = file.metadata().at(&name)?.len();
-            unpack_from(&mut file, Some(size))
+            (Box::new(file), Some(size), Some(_storage))
         }
-        Data::OtherNode => {
-            let mut stream: UnixStream = worker.channel.open_stream()?;
-            unpack_from(&mut stream, None)
-        }
-    }
+        Data::OtherNode => (Box::new(worker.channel.open_stream()?), None, None),
+    };
+    let input = ProgressReader::new(&worker.channel, input, size);
+    let input = decompress(input).map_err(|error| damaged(&name, error))?;
+    root.unpack(&worker.channel, &name, input, Layout::Plain)
 }
 
 /// Locks the container that a backup was made of, and checks that it may be replaced.

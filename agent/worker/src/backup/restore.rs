@@ -120,8 +120,13 @@ fn restore_with(
                 .push(format!("disk{index} was excluded from this backup, so the new VM lacks it"));
         }
         let final_state = FinalState::started_if(options.start);
-        let write_firmware = |spec: &VmSpec| firmware.replace_firmware(worker, spec);
-        return build(worker, &host, plan, write_firmware, final_state);
+        return build(
+            worker,
+            &host,
+            plan,
+            |spec| firmware.replace_firmware(worker, spec),
+            final_state,
+        );
     };
     let details = replace_vm(worker, &host, current, plan, firmware)?;
 

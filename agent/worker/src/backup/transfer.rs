@@ -107,17 +107,19 @@ impl NewBackup<'_> {
         spec: &VmSpec,
     ) -> Result<BTreeMap<String, BackupFile>> {
         let firmware = StateFiles::read_firmware(self.worker, spec)?.into_named();
-        let check_space = || export.check_scratch_space();
         let backup = self.name.clone();
-        self.storage.run_while(check_space, move |repository| {
-            repository.begin(&backup)?;
-            let mut files = BTreeMap::new();
-            for (file_name, bytes) in firmware {
-                let file = repository.write(&backup, file_name, &bytes)?;
-                files.insert(file_name.to_owned(), file);
-            }
-            Ok(files)
-        })
+        self.storage.run_while(
+            || export.check_scratch_space(),
+            move |repository| {
+                repository.begin(&backup)?;
+                let mut files = BTreeMap::new();
+                for (file_name, bytes) in firmware {
+                    let file = repository.write(&backup, file_name, &bytes)?;
+                    files.insert(file_name.to_owned(), file);
+                }
+                Ok(files)
+            },
+        )
     }
 
     fn copy_on_storage_thread(
@@ -126,10 +128,11 @@ impl NewBackup<'_> {
         disk_copy: DiskCopy,
     ) -> Result<BackupFile> {
         let disk = disk_copy.disk.clone();
-        let check_space = || export.check_scratch_space();
         export.read_disk(&disk, |stream, names| {
-            self.storage
-                .run_while(check_space, move |repository| disk_copy.run(repository, stream, &names))
+            self.storage.run_while(
+                || export.check_scratch_space(),
+                move |repository| disk_copy.run(repository, stream, &names),
+            )
         })
     }
 

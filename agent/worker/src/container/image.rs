@@ -60,7 +60,6 @@ pub(crate) fn extension_of(head: &[u8]) -> Option<&'static str> {
     for _ in 0..ENTRIES_MAX {
         let entry = archive.next_entry().ok()??;
         let names = entry.components();
-        let is_top_dir = |name: &[u8]| TOP_DIRS.iter().any(|dir| dir.as_bytes() == name);
         if names.first().is_some_and(|first| *first == b"rootfs" || is_top_dir(first)) {
             return Some(extension);
         }
@@ -73,13 +72,7 @@ pub(crate) fn check(worker: &Worker, name: &str, file: File) -> Result<()> {
     if is_squashfs(&file) {
         return Ok(());
     }
-    let read = || -> io::Result<()> {
-        let input = decompress(ProgressReader::new(&worker.channel, file, None))?;
-        let mut archive = TarReader::new(input, |_, _| None);
-        while archive.next_entry()?.is_some() {}
-        io::copy(&mut archive.into_inner(), &mut io::sink()).map(drop)
-    };
-    read().map_err(|error| damaged(name, error))
+    read_to_end(worker, file).map_err(|error| damaged(name, error))
 }
 
 /// Fills an empty root from an image.
@@ -139,4 +132,16 @@ fn confine(image: &File, root: &Root) -> std::result::Result<(), RulesetError> {
         .add_rule(PathBeneath::new(root.dir.as_fd(), all))?
         .restrict_self()
         .map(drop)
+}
+
+fn is_top_dir(name: &[u8]) -> bool {
+    TOP_DIRS.iter().any(|dir| dir.as_bytes() == name)
+}
+
+/// Reads an archive to its end, where the checksum of its compression is.
+fn read_to_end(worker: &Worker, file: File) -> io::Result<()> {
+    let input = decompress(ProgressReader::new(&worker.channel, file, None))?;
+    let mut archive = TarReader::new(input, |_, _| None);
+    while archive.next_entry()?.is_some() {}
+    io::copy(&mut archive.into_inner(), &mut io::sink()).map(drop)
 }

@@ -62,12 +62,7 @@ pub(super) fn set_leftovers_aside(
     let leftovers = dir.file(Location::SUBDIRECTORY);
     let path = leftovers.path();
     let found = fs::metadata(&path).at(&path)?;
-    let is_same = |source: &&&String| {
-        Path::new(source).is_absolute()
-            && fs::metadata(source)
-                .is_ok_and(|used| (used.dev(), used.ino()) == (found.dev(), found.ino()))
-    };
-    if let Some(source) = used_sources.iter().find(is_same) {
+    if let Some(source) = used_sources.iter().find(|source| is_same_directory(source, &found)) {
         fail!(
             Refused,
             "{path} is the same directory as {source}, which Incus or LXD already uses: give the \
@@ -109,4 +104,10 @@ fn check_no_container_needs(worker: &Worker, dir: &StorageDir) -> Result<()> {
 /// Returns the path of a container's instance, relative to its storage's directory.
 fn instance_dir(spec: &ContainerSpec) -> String {
     format!("{}/{}", Location::SUBDIRECTORY, volume_path(&spec.instance_name()))
+}
+
+fn is_same_directory(source: &str, found: &fs::Metadata) -> bool {
+    Path::new(source).is_absolute()
+        && fs::metadata(source)
+            .is_ok_and(|used| (used.dev(), used.ino()) == (found.dev(), found.ino()))
 }

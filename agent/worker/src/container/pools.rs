@@ -127,10 +127,11 @@ impl Containers<'_> {
     fn find_pool(&self, location: &Location) -> Result<Option<String>> {
         let pools = self.pools()?;
         let source = location.source();
-        let is_ours = |pool: &Pool| {
+        let Some(pool) = pools.into_iter().find(|pool| {
             pool.name.starts_with(PROJECT) && pool.config.get("source") == Some(&source)
+        }) else {
+            return Ok(None);
         };
-        let Some(pool) = pools.into_iter().find(is_ours) else { return Ok(None) };
 
         if let Location::Lvm { group, pool: thin_pool } = location
             && pool.config.get("lvm.thinpool_name") != thin_pool.as_ref()
@@ -169,19 +170,20 @@ impl Containers<'_> {
         Ok(name)
     }
 
+    fn is_open(&self, pool: &str) -> Result<bool> {
+        let pool: Option<Value> = self.engine.get(&format!("/1.0/storage-pools/{pool}"))?;
+        Ok(pool.is_none_or(|pool| pool["status"] != "Unavailable"))
+    }
+
     fn wait_until_open(&self, pool: &str, storage: &str) -> Result<()> {
-        let is_open = || -> Result<bool> {
-            let pool: Option<Value> = self.engine.get(&format!("/1.0/storage-pools/{pool}"))?;
-            Ok(pool.is_none_or(|pool| pool["status"] != "Unavailable"))
-        };
-        if is_open()? {
+        if self.is_open(pool)? {
             return Ok(());
         }
 
         let channel = &self.worker.channel;
         channel.report(format_args!("waiting up to a minute until Incus or LXD opens {storage}"));
         let deadline = Instant::now() + REOPEN_TIMEOUT;
-        while !is_open()? {
+        while !self.is_open(pool)? {
             channel.check_cancelled()?;
             if Instant::now() > deadline {
                 fail!(
@@ -248,8 +250,9 @@ impl Containers<'_> {
         let Some(pool) = self.find_pool(location)? else { return Ok(None) };
         let path = format!("/1.0/storage-pools/{pool}/resources");
         let resources: Value = self.engine.get(&path)?.unwrap_or_default();
-        let bytes = |key: &str| resources["space"][key].as_u64().unwrap_or_default();
-        Ok(Some(bytes("total").saturating_sub(bytes("used"))))
+        let total = resources["space"]["total"].as_u64().unwrap_or_default();
+        let used = resources["space"]["used"].as_u64().unwrap_or_default();
+        Ok(Some(total.saturating_sub(used)))
     }
 
     /// Checks that a new disk with this much data fits on its storage.

@@ -190,11 +190,7 @@ impl Containers<'_> {
     /// The engine would refuse that only after the commit.
     pub(crate) fn check_macs_are_free(&self, spec: &ContainerSpec) -> Result<()> {
         for other in self.all_specs()?.iter().filter(|other| other.id != spec.id) {
-            let is_taken = |card: &&Card| {
-                let mut cards = other.cards.iter();
-                cards.any(|taken| taken.mac == card.mac && taken.network == card.network)
-            };
-            if let Some(card) = spec.cards.iter().find(is_taken) {
+            if let Some(card) = spec.cards.iter().find(|card| has_mac_of(other, card)) {
                 fail!(
                     Exists,
                     "the container {other} already has the MAC address {mac} on {network}: change \
@@ -227,6 +223,11 @@ impl Containers<'_> {
         self.check_macs_are_free(spec)?;
         check_vm_limit(self.worker, state.list(CONTAINER_EXTENSION)?.len())
     }
+}
+
+fn has_mac_of(other: &ContainerSpec, card: &Card) -> bool {
+    let mut cards = other.cards.iter();
+    cards.any(|taken| taken.mac == card.mac && taken.network == card.network)
 }
 
 #[cfg(test)]

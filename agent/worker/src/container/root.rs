@@ -112,13 +112,14 @@ impl Containers<'_> {
 
 /// Returns the engine's `forkfile` process whose root is this directory.
 fn find_file_server(rootfs: &Stat) -> Option<Pid> {
-    let serves_rootfs = |pid: &i32| {
-        let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        arguments.split(|byte| *byte == 0).nth(1) == Some(b"forkfile")
-            && stat(format!("/proc/{pid}/root"))
-                .is_ok_and(|root| root.st_dev == rootfs.st_dev && root.st_ino == rootfs.st_ino)
-    };
     let entries = fs::read_dir("/proc").ok()?.flatten();
     let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    Pid::from_raw(pids.find(serves_rootfs)?)
+    Pid::from_raw(pids.find(|pid| is_file_server_of(*pid, rootfs))?)
+}
+
+fn is_file_server_of(pid: i32, rootfs: &Stat) -> bool {
+    let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    arguments.split(|byte| *byte == 0).nth(1) == Some(b"forkfile")
+        && stat(format!("/proc/{pid}/root"))
+            .is_ok_and(|root| root.st_dev == rootfs.st_dev && root.st_ino == rootfs.st_ino)
 }

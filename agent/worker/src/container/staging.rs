@@ -218,7 +218,15 @@ fn empty_image() -> io::Result<Vec<u8>> {
     const METADATA: &str = "architecture: x86_64\ncreation_date: 1\n";
     let size = METADATA.len() as u64;
     let file = EntryKind::File { size, extents: vec![Extent { offset: 0, length: size }] };
-    let entry = |path: &str, kind| Entry {
+    let mut archive = TarWriter::new(Vec::new());
+    archive.begin(&entry("metadata.yaml", file))?;
+    archive.write_all(METADATA.as_bytes())?;
+    archive.begin(&entry("rootfs/", EntryKind::Directory))?;
+    archive.finish()
+}
+
+fn entry(path: &str, kind: EntryKind) -> Entry {
+    Entry {
         path: path.into(),
         kind,
         mode: 0o755,
@@ -227,10 +235,5 @@ fn empty_image() -> io::Result<Vec<u8>> {
         modified_s: 1,
         modified_ns: 0,
         attributes: Vec::new(),
-    };
-    let mut archive = TarWriter::new(Vec::new());
-    archive.begin(&entry("metadata.yaml", file))?;
-    archive.write_all(METADATA.as_bytes())?;
-    archive.begin(&entry("rootfs/", EntryKind::Directory))?;
-    archive.finish()
+    }
 }

@@ -43,8 +43,8 @@ pub(crate) struct Host<'w> {
 impl<'w> Host<'w> {
     pub(crate) fn new(worker: &'w Worker) -> Result<Self> {
         let xml = worker.hypervisor.capabilities()?;
-        let domain_capabilities = |kind: &str| worker.hypervisor.domain_capabilities(kind);
-        let mut capabilities = Capabilities::parse(&xml, domain_capabilities)?;
+        let mut capabilities =
+            Capabilities::parse(&xml, |kind| worker.hypervisor.domain_capabilities(kind))?;
         if let Some(cpu_xml) = &capabilities.host_model_xml {
             // Without the flags, only the levels of x86-64 and moving the host's CPU are refused.
             match worker.hypervisor.expand_cpu(domain_type(&capabilities), cpu_xml) {

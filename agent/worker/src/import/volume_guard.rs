@@ -151,7 +151,6 @@ pub(super) struct Writers(Vec<(PathBuf, OsString)>);
 
 impl Writers {
     pub(super) fn scan() -> Self {
-        let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
         let mut writers = Vec::new();
         for descriptor in
             entries("/proc".as_ref()).flat_map(|process| entries(&process.path().join("fd")))
@@ -189,4 +188,9 @@ fn byte_lock(kind: i32, byte: i64) -> libc::flock {
 
 fn in_use<T>(path: &str) -> Result<T> {
     fail!(Refused, "{path} is in use: stop the VM, and whatever else has it open or mounted")
+}
+
+/// Lists a directory, which may have gone with its process.
+fn entries(path: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(path).into_iter().flatten().flatten()
 }

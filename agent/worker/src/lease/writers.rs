@@ -57,17 +57,11 @@ impl Processes {
 
     /// Returns the writers of a VM. A QEMU that is exiting counts, unless libvirt knows it as another's.
     pub(crate) fn writers(&self, pattern: &WriterPattern<'_>) -> Vec<Pid> {
-        let is_vm_file = |path: &PathBuf| {
-            let is_in_vm_dir = path.parent().is_some_and(|dir| dir.ends_with(pattern.id.as_str()));
-            (is_in_vm_dir && path.starts_with(pattern.storage_root))
-                || pattern.lock_path.as_ref() == Some(path)
-        };
-        let is_writer = |process: &&Process| {
-            (process.is_exiting_qemu && !is_qemu_of_another(process.pid, pattern.id))
-                || process.uuid.as_deref() == Some(pattern.id.as_str())
-                || process.written_files.iter().any(is_vm_file)
-        };
-        self.0.iter().filter(is_writer).map(|process| process.pid).collect()
+        self.0
+            .iter()
+            .filter(|process| pattern.is_writer(process))
+            .map(|process| process.pid)
+            .collect()
     }
 }
 
@@ -104,6 +98,20 @@ fn is_exiting(dir: &Path) -> Option<bool> {
     let flags: u64 = fields.get(6)?.parse().ok()?;
     let threads: u64 = fields.get(17)?.parse().ok()?;
     Some(flags & EXITING != 0 && (!is_zombie || threads > 1))
+}
+
+impl WriterPattern<'_> {
+    fn is_writer(&self, process: &Process) -> bool {
+        (process.is_exiting_qemu && !is_qemu_of_another(process.pid, self.id))
+            || process.uuid.as_deref() == Some(self.id.as_str())
+            || process.written_files.iter().any(|path| self.is_vm_file(path))
+    }
+
+    fn is_vm_file(&self, path: &Path) -> bool {
+        let is_in_vm_dir = path.parent().is_some_and(|dir| dir.ends_with(self.id.as_str()));
+        (is_in_vm_dir && path.starts_with(self.storage_root))
+            || self.lock_path.as_deref() == Some(path)
+    }
 }
 
 #[cfg(test)]

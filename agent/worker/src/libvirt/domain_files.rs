@@ -15,21 +15,25 @@ pub(super) const STATUSES: &str = "/run/libvirt/qemu";
 
 /// Returns whether the files of the domain `name` show that it names none of `paths`.
 pub(super) fn rule_out(definitions: &Path, statuses: &Path, name: &str, paths: &[String]) -> bool {
-    let is_plain = |c: char| !c.is_control() && !"<>&'\"".contains(c);
     if !paths.iter().all(|path| path.chars().all(is_plain)) {
         return false;
     }
 
     // A volume of a pool has no path in the XML.
-    let names_none = |xml: &str| {
-        !xml.contains(" pool=") && !paths.iter().any(|path| xml.contains(path.as_str()))
-    };
-    let read = |directory: &Path| fs::read_to_string(directory.join(format!("{name}.xml")));
-    read(definitions).is_ok_and(|xml| names_none(&xml))
-        && match read(statuses) {
-            Ok(xml) => names_none(&xml),
+    let file = format!("{name}.xml");
+    fs::read_to_string(definitions.join(&file)).is_ok_and(|xml| names_none(&xml, paths))
+        && match fs::read_to_string(statuses.join(&file)) {
+            Ok(xml) => names_none(&xml, paths),
             Err(error) => error.kind() == ErrorKind::NotFound && statuses.is_dir(),
         }
+}
+
+fn is_plain(c: char) -> bool {
+    !c.is_control() && !"<>&'\"".contains(c)
+}
+
+fn names_none(xml: &str, paths: &[String]) -> bool {
+    !xml.contains(" pool=") && !paths.iter().any(|path| xml.contains(path.as_str()))
 }
 
 #[cfg(test)]

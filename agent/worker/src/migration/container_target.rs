@@ -19,8 +19,10 @@ use super::container_source::first_journal;
 use super::link::{Link, Message};
 use super::side::Side;
 use super::target_transfer::{abort, unexpected_message_error};
+use crate::channel::Channel;
 use crate::channel::cancelled;
 use crate::container::Containers;
+use crate::container::Root;
 use crate::container::record::{Record, staging_name};
 use crate::container::tree::Layout;
 use crate::state::migration_journal as journal;
@@ -147,29 +149,37 @@ fn transfer(
     let spec = &record.spec;
     let mut root = containers.stage_empty(spec)?;
     link.send(&Message::Report(Some(MigrationPhase::Receiving)));
-    let receive_tree = |root: &crate::container::Root| {
-        link.send(&Message::Listening);
-        loop {
-            channel.check_cancelled()?;
-            match streams.recv_timeout(POLL_INTERVAL) {
-                Ok(stream) => return root.unpack(channel, &spec.name, stream, Layout::Plain),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return Err(cancelled()),
-            }
-        }
-    };
 
     for snapshot in &record.snapshots {
-        receive_tree(&root)?;
+        receive_tree(channel, link, streams, &spec.name, &root)?;
         drop(root);
         containers.engine.take_snapshot(&staging_name(&spec.id), snapshot.name.as_str())?;
         root = containers.open_staging(spec)?;
         root.clear()?;
     }
-    receive_tree(&root)?;
+    receive_tree(channel, link, streams, &spec.name, &root)?;
     root.sync()?;
     match link.receive()? {
         Message::Complete { .. } => Ok(()),
         message => Err(unexpected_message_error(message)),
+    }
+}
+
+/// Asks the source for the next tree of files, and unpacks it.
+fn receive_tree(
+    channel: &Channel,
+    link: &Link,
+    streams: &Receiver<UnixStream>,
+    name: &str,
+    root: &Root,
+) -> Result<()> {
+    link.send(&Message::Listening);
+    loop {
+        channel.check_cancelled()?;
+        match streams.recv_timeout(POLL_INTERVAL) {
+            Ok(stream) => return root.unpack(channel, name, stream, Layout::Plain),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return Err(cancelled()),
+        }
     }
 }

@@ -208,13 +208,14 @@ fn find_device<'i>(interfaces: &'i [InterfaceAddress], name: &str) -> Option<&'i
 
 /// Returns the host's IPv4 addresses on the bridge of a port.
 fn subnets(interfaces: &[InterfaceAddress], port: &TapPort) -> Vec<Ipv4Net> {
-    let to_subnet = |interface: &InterfaceAddress| {
-        let address = interface.address.as_ref()?.as_sockaddr_in()?.ip();
-        let netmask = interface.netmask.as_ref()?.as_sockaddr_in()?.ip();
-        Ipv4Net::with_netmask(address, netmask).ok()
-    };
     let on_bridge = interfaces
         .iter()
         .filter(|interface| port.bridge.as_ref() == Some(&interface.interface_name));
     on_bridge.filter_map(to_subnet).collect()
+}
+
+fn to_subnet(interface: &InterfaceAddress) -> Option<Ipv4Net> {
+    let address = interface.address.as_ref()?.as_sockaddr_in()?.ip();
+    let netmask = interface.netmask.as_ref()?.as_sockaddr_in()?.ip();
+    Ipv4Net::with_netmask(address, netmask).ok()
 }

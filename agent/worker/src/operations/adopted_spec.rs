@@ -62,8 +62,9 @@ pub(super) fn derive_spec(
         template: old.is_some_and(|old| old.template),
         cloud_init,
     };
-    let find_image = |path: &str| cd_images.iter().find(|image| image.path() == path).cloned();
-    domain.copy_cd_drives(&mut spec, find_image);
+    domain.copy_cd_drives(&mut spec, |path| {
+        cd_images.iter().find(|image| image.path() == path).cloned()
+    });
     if let Some(old) = old {
         domain.complete_from(&mut spec, old);
     }

@@ -154,11 +154,7 @@ fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<
 }
 
 fn locate_zvol(worker: &Worker, dataset: &str, name: &str) -> Result<Volume> {
-    let has_dataset = |storage: &&VmStorage| match &storage.backend {
-        StorageBackend::Zfs { dataset: own, .. } => own == dataset,
-        _ => false,
-    };
-    let storage = worker.context.storages.iter().find(has_dataset);
+    let storage = worker.context.storages.iter().find(|storage| has_dataset(storage, dataset));
     let mut volume = ZfsVolume {
         storage: storage.map(|storage| storage.id.clone()),
         dataset: dataset.to_owned(),
@@ -230,4 +226,11 @@ fn check_canonical(path: &str, canonical: &str) -> Result<()> {
         fail!(Refused, "{path} is another name of {canonical}: use that in `virsh edit`");
     }
     Ok(())
+}
+
+fn has_dataset(storage: &VmStorage, dataset: &str) -> bool {
+    match &storage.backend {
+        StorageBackend::Zfs { dataset: own, .. } => own == dataset,
+        _ => false,
+    }
 }

@@ -74,8 +74,10 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     plan.warnings.extend(warnings);
     plan.warnings.extend(direct_io::turn_off_on_zfs(worker.system.as_ref(), old, &mut plan.spec));
     plan.warnings.extend(selinux::boolean_warnings(worker.system.as_ref(), &plan.spec));
-    let has_records = |disk: &Disk| worker.driver(&disk.chain.volume).owner_records(id).is_some();
-    if changes.store_secrets == Some(true) && !plan.spec.disks.iter().any(has_records) {
+    let mut volumes = plan.spec.disks.iter().map(|disk| &disk.chain.volume);
+    if changes.store_secrets == Some(true)
+        && volumes.all(|volume| worker.driver(volume).owner_records(id).is_none())
+    {
         let warning =
             "the secrets are stored only once the VM has a disk on a directory, a share or RBD";
         plan.warnings.push(warning.to_owned());

@@ -49,8 +49,9 @@ pub(crate) fn clone(
     let host = Host::new(worker)?;
     let mut plan = plan_clone(&host, &source.spec, name, options)?;
     let mut exported = source.spec.clone();
-    let is_open = |disk: &Disk| source.live.as_ref().is_some_and(|live| live.uses(disk));
-    exported.disks.retain(|disk| !disk.is_detached && is_open(disk));
+    exported.disks.retain(|disk| {
+        !disk.is_detached && source.live.as_ref().is_some_and(|live| live.uses(disk))
+    });
     for (index, fill) in &mut plan.fills {
         if let Some(disk) = exported.disks.iter().find(|disk| disk.index == *index) {
             let allocated = worker.driver(&disk.chain.volume).allocated_bytes(&disk.chain)?;
@@ -64,8 +65,14 @@ pub(crate) fn clone(
         Some(Box::new(move |clone| copy_open_disks(worker, &exported, clone)))
     };
     let final_state = FinalState::started_if(options.start);
-    let last_step = |clone: &VmSpec| copy_nvram(worker, &source.spec, clone);
-    build_and_fill(worker, &host, plan, filler, last_step, final_state)
+    build_and_fill(
+        worker,
+        &host,
+        plan,
+        filler,
+        |clone| copy_nvram(worker, &source.spec, clone),
+        final_state,
+    )
 }
 
 /// Copies the disks of `source`, which its QEMU has open, to the empty volumes of `clone`.

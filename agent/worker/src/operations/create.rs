@@ -22,8 +22,7 @@ pub(crate) fn create(worker: &Worker, name: &VmName, options: &VmOptions) -> Res
     let mut plan = plan_creation(&host, name, options)?;
     plan.warnings.extend(secure_boot::certificate_warning(worker.system.root(), &plan.spec));
     let final_state = FinalState::started_if(options.start);
-    let no_last_step = |_: &VmSpec| Ok(());
-    build(worker, &host, plan, no_last_step, final_state)
+    build(worker, &host, plan, |_| Ok(()), final_state)
 }
 
 /// Checks the plan of a new VM and, unless this is a dry run, creates the VM and starts it if

@@ -63,8 +63,9 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
                 continue;
             }
         };
-        let is_missing = |network: &&String| bridges.iter().all(|bridge| bridge.name != **network);
-        let missing_network = spec.cards.iter().map(|card| &card.network).find(is_missing);
+        let mut networks = spec.cards.iter().map(|card| &card.network);
+        let missing_network =
+            networks.find(|name| bridges.iter().all(|bridge| bridge.name != **name));
         let mut guest = ManagedVm {
             locations: spec.root.location.dir().map(|dir| dir.root.clone()).into_iter().collect(),
             obstacle: missing_network.map(|network| describe_missing_network(network)),

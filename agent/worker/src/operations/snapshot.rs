@@ -312,8 +312,9 @@ fn roll_back(
         worker.channel.report(format_args!("the later snapshot {later} is destroyed"));
     }
     let own = libvirt_snapshots(worker, id)?;
-    let is_own = |later: &String| own.iter().any(|entry| entry.snapshot.name == *later);
-    let (discard, foreign) = destroyed.into_iter().partition(is_own);
+    let (discard, foreign) = destroyed
+        .into_iter()
+        .partition(|later| own.iter().any(|entry| entry.snapshot.name == *later));
     intent::begin(worker, id, &Intent { discard, foreign, ..Intent::new(Action::Rollback, name) })?;
     // The owner record shows a takeover whether the disks may be from different times.
     if let Err(error) = publish(worker, &vm.spec) {

@@ -158,8 +158,12 @@ impl Pool {
 
     /// Blocklists the clients that may still write, and that are not `own_host`'s.
     fn block_others(&self, own_host: &str, unrecorded: &[Client]) -> Result<()> {
-        let is_open = |client: &&Client| client.state == State::Open && client.host != own_host;
-        let clients: Vec<&Client> = self.clients.iter().filter(is_open).chain(unrecorded).collect();
+        let clients: Vec<&Client> = self
+            .clients
+            .iter()
+            .filter(|client| client.state == State::Open && client.host != own_host)
+            .chain(unrecorded)
+            .collect();
         if clients.is_empty() {
             return Ok(());
         }
@@ -320,13 +324,7 @@ pub(crate) fn fence(
 /// Notes that this host's QEMU for a VM is gone, after the VM has left. A failure is only logged: the
 /// clients then end up on the blocklist, where they do no harm.
 pub(crate) fn release(state: &StateDir, id: &VmId, disks: &[Disk]) {
-    let release_all = || -> Result<()> {
-        for pool in Pool::read_all(id, disks)? {
-            pool.release_own(&own_host(state)?, &BTreeMap::new())?;
-        }
-        Ok(())
-    };
-    if let Err(error) = release_all() {
+    if let Err(error) = release_in_all_pools(state, id, disks) {
         warn!(vm = %id, %error, "cannot release the RBD clients");
     }
 }
@@ -367,6 +365,13 @@ fn unblock(pool: &Pool, client: &Client) -> Result<()> {
         Err(error) => return Err(error),
     }
     pool.remove(client)
+}
+
+fn release_in_all_pools(state: &StateDir, id: &VmId, disks: &[Disk]) -> Result<()> {
+    for pool in Pool::read_all(id, disks)? {
+        pool.release_own(&own_host(state)?, &BTreeMap::new())?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -49,8 +49,12 @@ impl Stamps {
         let mut claims = Vec::new();
         for disk in &spec.disks {
             if let Volume::Rbd(image) = &disk.chain.volume {
-                let read = || Rbd::new(image)?.read_object(CLAIMS);
-                claims.push(self.0.entry(disk.volume_id().location).or_insert_with(read).clone()?);
+                claims.push(
+                    self.0
+                        .entry(disk.volume_id().location)
+                        .or_insert_with(|| Rbd::new(image)?.read_object(CLAIMS))
+                        .clone()?,
+                );
             }
         }
         let state = &worker.state;

@@ -73,7 +73,6 @@ impl HostUse {
 fn has_hidden_interface(device: &Path) -> bool {
     let Ok(listing) = fs::read_dir(device) else { return false };
     // No link is followed, so this ends.
-    let is_directory = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
     listing.flatten().filter(is_directory).any(|entry| {
         if entry.file_name() == "net" {
             fs::read_dir(entry.path()).is_ok_and(|mut interfaces| interfaces.next().is_none())
@@ -99,8 +98,7 @@ fn interface_use(path: &Path) -> Option<String> {
 
 /// Returns the directories that tie a block device to hardware. A loop or LVM device has none.
 fn physical_places(block_device: &Path) -> Result<Vec<PathBuf>> {
-    let is_below = |name: &str| block_device.iter().any(|component| component == name);
-    if !is_below("virtual") {
+    if !is_below(block_device, "virtual") {
         return Ok(vec![block_device.to_owned()]);
     }
 
@@ -216,6 +214,14 @@ fn find_writers(root: &Path) -> Result<BTreeMap<String, String>> {
         }
     }
     Ok(writers)
+}
+
+fn is_directory(entry: &fs::DirEntry) -> bool {
+    entry.file_type().is_ok_and(|kind| kind.is_dir())
+}
+
+fn is_below(block_device: &Path, name: &str) -> bool {
+    block_device.iter().any(|component| component == name)
 }
 
 #[cfg(test)]

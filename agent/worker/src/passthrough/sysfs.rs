@@ -40,8 +40,10 @@ pub(crate) fn read_named(root: &Path, mappings: &DeviceMappings) -> Result<Inven
         }
     }
     let named: Vec<PathBuf> = links.iter().filter_map(|link| link.canonicalize().ok()).collect();
-    let is_relevant = |disk: &Path| named.iter().any(|device| disk.starts_with(device));
-    read_with_use(root, &HostUse::read(root, is_relevant)?)
+    read_with_use(
+        root,
+        &HostUse::read(root, |disk| named.iter().any(|device| disk.starts_with(device)))?,
+    )
 }
 
 fn read_with_use(root: &Path, host_use: &HostUse) -> Result<Inventory> {

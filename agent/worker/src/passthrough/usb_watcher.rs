@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use peerage_base::transient_unit::installed_binary;
+use peerage_guest::vm::VmId;
 use peerage_guest::vm::passthrough::{DeviceKind, DeviceMapping, DeviceMappings};
-use peerage_guest::vm::{VmErrorKind, VmId};
 use peerage_helper::vms::read_devices;
 use peerage_vm::domain::Domain;
 use peerage_vm::passthrough::{DomainDevices, Inventory, Peripheral, UsbHostdev};
@@ -20,6 +20,7 @@ use rustix::process::{Pid, test_kill_process};
 use tracing::{info, warn};
 
 use super::sysfs::{read_named, read_usb_addresses};
+use crate::error::invalid_arguments;
 use crate::error::{AtPath as _, run};
 use crate::hypervisor::{Hypervisor as _, LiveChanges as _};
 use crate::libvirt::{Libvirt, qemu_pid};
@@ -68,10 +69,9 @@ pub(crate) fn spawn(state: &StateDir, id: &VmId, domain: &Domain) -> Result<()> 
 /// The arguments are invalid.
 pub fn usb_watcher_main(arguments: &[String]) -> Result<()> {
     log::begin(io::stderr);
-    let invalid = || VmErrorKind::Invalid.error("only libvirt runs this command");
-    let [state_path, id, pid] = arguments else { return Err(invalid()) };
-    let id: VmId = id.parse().map_err(|_| invalid())?;
-    let qemu = pid.parse().ok().and_then(Pid::from_raw).ok_or_else(invalid)?;
+    let [state_path, id, pid] = arguments else { return Err(invalid_arguments()) };
+    let id: VmId = id.parse().map_err(|_| invalid_arguments())?;
+    let qemu = pid.parse().ok().and_then(Pid::from_raw).ok_or_else(invalid_arguments)?;
 
     let mut watcher = Watcher { id, seen: None, retry_at: None };
     while test_kill_process(qemu).is_ok() {

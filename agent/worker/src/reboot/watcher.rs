@@ -8,12 +8,12 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use peerage_guest::vm::{VmErrorKind, VmId};
+use peerage_guest::vm::VmId;
 use peerage_vm::domain::Domain;
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
-use crate::error::AtPath as _;
+use crate::error::{AtPath as _, invalid_arguments};
 use crate::hypervisor::Hypervisor as _;
 use crate::libvirt::Libvirt;
 use crate::log;
@@ -28,9 +28,8 @@ const START_INTERVAL: Duration = Duration::from_secs(5);
 /// The arguments are invalid, or libvirt fails.
 pub fn reboot_watcher_main(arguments: &[String]) -> Result<()> {
     log::begin(io::stderr);
-    let invalid = || VmErrorKind::Invalid.error("only libvirt runs this command");
-    let [id, path] = arguments else { return Err(invalid()) };
-    let id: VmId = id.parse().map_err(|_| invalid())?;
+    let [id, path] = arguments else { return Err(invalid_arguments()) };
+    let id: VmId = id.parse().map_err(|_| invalid_arguments())?;
     let libvirt = Libvirt::new()?;
     if !has_temporary_disk(&libvirt, &id, path)? {
         return Ok(());

@@ -64,9 +64,6 @@ pub(crate) fn withdraw(worker: &Worker, id: &VmId) -> Result<()> {
 /// repeated at the end, because the last one that is recorded becomes current.
 pub(crate) fn in_order(mut waiting: Vec<Snapshot>, current: Option<&str>) -> Vec<Snapshot> {
     let mut ordered: Vec<Snapshot> = Vec::new();
-    let has_parent_in = |list: &[Snapshot], child: &Snapshot| {
-        list.iter().any(|other| Some(&other.name) == child.parent.as_ref())
-    };
     while !waiting.is_empty() {
         let ready = waiting.iter().position(|snapshot| !has_parent_in(&waiting, snapshot));
         // Only a forged cycle has none that is ready.
@@ -109,4 +106,8 @@ fn give_to_libvirt(worker: &Worker, id: &VmId, record: &StagedRecord) -> Result<
         }
         result => result,
     }
+}
+
+fn has_parent_in(list: &[Snapshot], child: &Snapshot) -> bool {
+    list.iter().any(|other| Some(&other.name) == child.parent.as_ref())
 }

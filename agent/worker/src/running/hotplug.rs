@@ -113,14 +113,9 @@ pub(crate) fn preview(
     }
     for mac in &intent.cards {
         let configured = spec.nics.iter().find(|nic| nic.mac == *mac);
-        let is_complete = |step: &CardStep| match (step, configured) {
-            (CardStep::Plug(port) | CardStep::Reconnect(port), Some(nic)) => {
-                port.nic.model == nic.model && port.nic.queues == nic.queues
-            }
-            _ => true,
-        };
         let steps = card_steps(spec, live, mac);
-        let result = steps.map(|steps| steps.last().is_some_and(is_complete));
+        let result =
+            steps.map(|steps| steps.last().is_some_and(|step| completes_card(step, configured)));
         results.push((card_name(spec, live, mac), result));
     }
 
@@ -353,4 +348,14 @@ fn with_link(port: &Port, link: Link) -> Port {
 
 fn find_port<'d>(live: &'d Domain, mac: &str) -> Option<&'d Port> {
     live.ports.iter().find(|port| port.nic.mac == mac)
+}
+
+/// Returns whether a card is as it is `configured` after this step.
+fn completes_card(step: &CardStep, configured: Option<&Nic>) -> bool {
+    match (step, configured) {
+        (CardStep::Plug(port) | CardStep::Reconnect(port), Some(nic)) => {
+            port.nic.model == nic.model && port.nic.queues == nic.queues
+        }
+        _ => true,
+    }
 }

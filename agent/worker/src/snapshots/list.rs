@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::Firmware;
 use peerage_guest::vm::snapshot::{SNAPSHOTS_MAX, Snapshot, SnapshotList};
-use peerage_vm::spec::Disk;
 use peerage_vm::storage::SnapshotMethod;
 use peerage_vm::{Result, fail};
 
@@ -73,8 +72,9 @@ fn check_can_take_snapshot(vm: &Vm, count: usize) -> Result<()> {
              VM first"
         );
     }
-    let lacks_snapshots = |disk: &&Disk| disk.capabilities().snapshots == SnapshotMethod::None;
-    if let Some(disk) = vm.used_disks().find(lacks_snapshots) {
+    if let Some(disk) =
+        vm.used_disks().find(|disk| disk.capabilities().snapshots == SnapshotMethod::None)
+    {
         fail!(
             Refused,
             "{} is not a qcow2 file, and its storage takes no snapshots: move it to another storage, \

@@ -24,7 +24,6 @@ pub(crate) fn decompress<'i>(
     input: impl Read + Send + 'i,
 ) -> io::Result<Box<dyn Read + Send + 'i>> {
     let (start, input) = peek(input)?;
-    let buffered = |input| BufReader::with_capacity(COMPRESSED_BUFFER_BYTES, input);
     Ok(match Packing::of(&start) {
         Some(Packing::Zstd) => Box::new(zstd(buffered(input))?),
         Some(Packing::Gzip) => Box::new(gzip(buffered(input))),
@@ -48,4 +47,8 @@ pub(crate) fn zstd(input: impl BufRead) -> io::Result<impl Read> {
 
 pub(crate) fn bzip2(input: impl BufRead) -> impl Read {
     MultiBzDecoder::new(input)
+}
+
+fn buffered<R: Read>(input: R) -> BufReader<R> {
+    BufReader::with_capacity(COMPRESSED_BUFFER_BYTES, input)
 }

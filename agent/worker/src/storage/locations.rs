@@ -8,6 +8,7 @@ use std::path::Path;
 
 use peerage_guest::vm::{ImageRef, RbdBackend, StorageBackend, StorageUse, VmId, VmStorage};
 use peerage_helper::files::nofollow::resolve_configured_path;
+use peerage_helper::vms::VmPolicy;
 use peerage_vm::spec::{FileRef, LogicalVolume, StorageDir, Volume, ZfsVolume};
 use peerage_vm::{Result, fail};
 
@@ -91,7 +92,6 @@ fn check_purpose_allowed(
 /// policy allows a storage of that type there.
 fn allowed_location<'s>(worker: &Worker, storage: &'s VmStorage) -> Option<&'s str> {
     let policy = &worker.policy;
-    let allows_type = |name: &str| policy.types.iter().any(|allowed| allowed == name);
     match &storage.backend {
         StorageBackend::Directory { path, .. } => {
             let path = path.trim_end_matches('/');
@@ -99,21 +99,22 @@ fn allowed_location<'s>(worker: &Worker, storage: &'s VmStorage) -> Option<&'s s
             let has_allowed_parent =
                 policy.folders.iter().any(|folder| parent == Some(folder.as_path()));
             let is_plain = path.strip_prefix('/')?.split('/').all(is_plain_name);
-            let is_allowed = has_allowed_parent && is_plain && allows_type(&storage.type_name);
+            let is_allowed =
+                has_allowed_parent && is_plain && allows_type(policy, &storage.type_name);
             if is_allowed { Some(path) } else { None }
         }
         StorageBackend::Lvm { group, pool } => {
             let is_plain = is_plain_name(group) && pool.as_deref().is_none_or(is_plain_name);
             let type_name = if pool.is_some() { "lvmthin" } else { "lvm" };
-            if is_plain && allows_type(type_name) { Some(group.as_str()) } else { None }
+            if is_plain && allows_type(policy, type_name) { Some(group.as_str()) } else { None }
         }
         StorageBackend::Zfs { dataset, .. } => {
             let is_plain = dataset.split(['/', ':']).all(is_plain_name);
-            if is_plain && allows_type("zfspool") { Some(dataset.as_str()) } else { None }
+            if is_plain && allows_type(policy, "zfspool") { Some(dataset.as_str()) } else { None }
         }
         StorageBackend::Rbd(RbdBackend { pool, data_pool, .. }) => {
             let is_plain = is_plain_name(pool) && data_pool.as_deref().is_none_or(is_plain_name);
-            if is_plain && allows_type("rbd") { Some(pool.as_str()) } else { None }
+            if is_plain && allows_type(policy, "rbd") { Some(pool.as_str()) } else { None }
         }
         StorageBackend::Unsupported => None,
     }
@@ -219,4 +220,8 @@ pub(crate) fn resolve_parent(path: &str) -> Result<String> {
     let (parent, name) = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
     let real_parent = resolve_configured_path(parent.as_ref()).at(parent)?;
     Ok(real_parent.join(name).to_string_lossy().into_owned())
+}
+
+fn allows_type(policy: &VmPolicy, name: &str) -> bool {
+    policy.types.iter().any(|allowed| allowed == name)
 }

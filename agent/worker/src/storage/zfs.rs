@@ -58,7 +58,6 @@ fn zfs(volume: &ZfsVolume, arguments: &[&str]) -> Result<String> {
 /// Like [`zfs`], for a command that fails while udev has the device open.
 fn zfs_when_idle(volume: &ZfsVolume, arguments: &[&str]) -> Result<()> {
     let deadline = Instant::now() + UDEV_TIMEOUT;
-    let is_busy = |error: &VmError| error.message.contains("dataset is busy");
     loop {
         match zfs(volume, arguments) {
             Err(error) if is_busy(&error) && Instant::now() < deadline => {
@@ -210,4 +209,8 @@ pub(crate) fn roll_back(volume: &ZfsVolume, name: &str) -> Result<()> {
 /// Destroys a snapshot, at once or together with its last clone.
 pub(crate) fn destroy_snapshot(volume: &ZfsVolume, name: &str) -> Result<()> {
     zfs_when_idle(volume, &["destroy", "-d", &volume.snapshot_name(name)])
+}
+
+fn is_busy(error: &VmError) -> bool {
+    error.message.contains("dataset is busy")
 }

@@ -42,9 +42,6 @@ fn parse_bridge(device: &Value) -> Option<HostBridge> {
 pub(crate) fn has_uplink(bridge: &str) -> Result<bool> {
     let output = run(&["ip", "-json", "-details", "link", "show", "master", bridge])?;
     let ports: Vec<Value> = serde_json::from_str(&output).at("ip")?;
-    let is_of_guest = |port: &Value| {
-        port["linkinfo"]["info_kind"] == "tun" || port["ifname"].as_str().is_some_and(is_port_name)
-    };
     Ok(!ports.iter().all(is_of_guest))
 }
 
@@ -70,4 +67,8 @@ impl HostBridge {
         run(&["bridge", "vlan", "add", "dev", port, "vid", &tag.to_string(), "pvid", "untagged"])?;
         Ok(())
     }
+}
+
+fn is_of_guest(port: &Value) -> bool {
+    port["linkinfo"]["info_kind"] == "tun" || port["ifname"].as_str().is_some_and(is_port_name)
 }

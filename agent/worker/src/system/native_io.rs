@@ -25,11 +25,8 @@ pub(crate) fn reserve_contexts() {
 }
 
 fn raise_limit(directory: &Path) -> io::Result<()> {
-    let read = |name| -> io::Result<u64> {
-        fs::read_to_string(directory.join(name))?.trim().parse().map_err(io::Error::other)
-    };
-    let used = read("aio-nr")?;
-    let limit = read("aio-max-nr")?;
+    let used = read_number(directory, "aio-nr")?;
+    let limit = read_number(directory, "aio-max-nr")?;
     if limit.saturating_sub(used) >= EVENTS_NEEDED {
         return Ok(());
     }
@@ -37,6 +34,10 @@ fn raise_limit(directory: &Path) -> io::Result<()> {
     fs::write(directory.join("aio-max-nr"), raised.to_string())?;
     info!(limit = raised, "raised fs.aio-max-nr");
     Ok(())
+}
+
+fn read_number(directory: &Path, name: &str) -> io::Result<u64> {
+    fs::read_to_string(directory.join(name))?.trim().parse().map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -73,11 +73,10 @@ pub(crate) fn boolean_warnings(system: &dyn HostSystem, spec: &VmSpec) -> Vec<St
         booleans.extend(missing_boolean(system.root(), mount.type_name));
     }
 
-    let to_warning = |boolean| {
+    booleans.into_iter().map(|boolean| {
         format!(
             "SELinux keeps the VM from its files on a share: as root on its node, run `setsebool \
              -P {boolean} on`"
         )
-    };
-    booleans.into_iter().map(to_warning).collect()
+    }).collect()
 }

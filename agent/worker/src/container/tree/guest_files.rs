@@ -33,8 +33,10 @@ impl Root {
     /// Opens a path, unless it does not exist.
     fn open(&self, path: &str, flags: OFlags) -> Result<Option<OwnedFd>> {
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let attempt = || openat2(&self.dir, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve);
-        let mut attempts = std::iter::repeat_with(attempt).take(ATTEMPTS_MAX);
+        let mut attempts = std::iter::repeat_with(|| {
+            openat2(&self.dir, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve)
+        })
+        .take(ATTEMPTS_MAX);
         match attempts.find(|opened| !matches!(opened, Err(Errno::AGAIN))) {
             Some(Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP)) => Ok(None),
             opened => opened.unwrap_or(Err(Errno::AGAIN)).map(Some).at(shown(path.as_bytes())),

@@ -377,15 +377,7 @@ fn times_of(entry: &Entry) -> Timestamps {
 
 /// A change of the owner clears the set-ID bits and the capabilities, so it comes first.
 fn set_metadata(file: impl AsFd, entry: &Entry) -> Result<()> {
-    let set = || -> rustix::io::Result<()> {
-        fchown(&file, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
-        fchmod(&file, entry.mode.into())?;
-        for (name, value) in entry.attributes.iter().filter(|(name, _)| is_kept_attribute(name)) {
-            fsetxattr(&file, name.as_slice(), value, XattrFlags::empty())?;
-        }
-        futimens(&file, &times_of(entry))
-    };
-    match set() {
+    match try_set_metadata(&file, entry) {
         Ok(()) => Ok(()),
         Err(Errno::NOTSUP) => fail!(
             Refused,
@@ -405,4 +397,13 @@ fn set_metadata_at(dir: BorrowedFd<'_>, name: &[u8], entry: &Entry) -> rustix::i
         chmodat(dir, name, entry.mode.into(), AtFlags::empty())?;
     }
     utimensat(dir, name, &times_of(entry), AtFlags::SYMLINK_NOFOLLOW)
+}
+
+fn try_set_metadata(file: impl AsFd, entry: &Entry) -> rustix::io::Result<()> {
+    fchown(&file, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
+    fchmod(&file, entry.mode.into())?;
+    for (name, value) in entry.attributes.iter().filter(|(name, _)| is_kept_attribute(name)) {
+        fsetxattr(&file, name.as_slice(), value, XattrFlags::empty())?;
+    }
+    futimens(&file, &times_of(entry))
 }

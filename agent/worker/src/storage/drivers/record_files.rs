@@ -84,7 +84,6 @@ impl RecordStore for RecordFiles {
 pub(super) fn find_spec_copies(usual_disk: &FileRef) -> Result<Vec<(VmId, Volume)>> {
     let dir = &usual_disk.dir;
     let images = usual_disk.file.rsplitn(3, '/').last().unwrap_or_default();
-    let join = |parent: &str, name: &str| format!("{parent}/{name}").trim_matches('/').to_owned();
     let mut subdirs = BTreeSet::new();
     for parent in ["", images] {
         subdirs.insert(parent.to_owned());
@@ -108,4 +107,8 @@ pub(super) fn find_spec_copies(usual_disk: &FileRef) -> Result<Vec<(VmId, Volume
     }
     found.dedup();
     Ok(found)
+}
+
+fn join(parent: &str, name: &str) -> String {
+    format!("{parent}/{name}").trim_matches('/').to_owned()
 }
