@@ -5,8 +5,10 @@ use std::str::FromStr;
 
 use peerage_types::links::{LinkError, is_reserved};
 
+use super::ValueError;
+
 /// The UDP port of the mesh.
-const PORT: u16 = 4747;
+pub(super) const PORT: u16 = 4747;
 
 /// Where the agent listens for other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,14 +36,13 @@ impl Listen {
 }
 
 impl FromStr for Listen {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let address: SocketAddr = text.parse().map_err(|_| {
-            format!("expected ADDRESS:PORT, such as 0.0.0.0:{PORT} or [::]:{PORT}, not {text:?}")
-        })?;
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let address: SocketAddr =
+            text.parse().map_err(|_| ValueError::Listen { text: text.to_owned() })?;
         if is_reserved(address.ip()) {
-            return Err(LinkError::Reserved(text.to_owned()).to_string());
+            return Err(LinkError::Reserved(text.to_owned()).into());
         }
         Ok(Self::At(address))
     }
@@ -78,18 +79,16 @@ impl WebListen {
 }
 
 impl FromStr for WebListen {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         match text {
             "off" => Ok(Self::Off),
             Self::DEFAULT => Ok(Self::BesideMesh),
-            _ => text.parse().map(Self::At).map_err(|_| {
-                format!(
-                    "expected ADDRESS:PORT such as [::]:{}, auto or off, not {text:?}",
-                    PORT + 1
-                )
-            }),
+            _ => text
+                .parse()
+                .map(Self::At)
+                .map_err(|_| ValueError::WebListen { text: text.to_owned() }),
         }
     }
 }
@@ -103,7 +102,8 @@ mod tests {
         assert_eq!(Listen::Default.candidates()[0].to_string(), Listen::DEFAULT);
         assert_eq!(Listen::Default.candidates()[1].to_string(), "0.0.0.0:4747");
         assert!("4747".parse::<Listen>().is_err());
-        assert!("240.0.0.1:4747".parse::<Listen>().unwrap_err().contains("240.0.0.0/4"));
+        let reserved = "240.0.0.1:4747".parse::<Listen>().unwrap_err();
+        assert!(reserved.to_string().contains("240.0.0.0/4"));
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod former_key;
 mod guests;
 mod layers;
 mod links;
+mod value_error;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,13 +24,14 @@ use ipnet::IpNet;
 use layers::DEFAULTS;
 use links::RawLink;
 use peerage_api::SOCKET_PATH_BYTES_MAX;
-use peerage_cluster::roster::{NameError, NodeName};
+use peerage_cluster::roster::NodeName;
 use peerage_inventory::Engine;
 use peerage_swim::overlay::{ACTIVE_VIEW_MAX, ACTIVE_VIEW_MIN};
 use peerage_types::links::Link;
 use peerage_types::redact::redact;
 use serde::Deserialize;
 use tower_http::csrf::CsrfLayer;
+pub use value_error::ValueError;
 
 /// The default configuration file, which need not exist.
 pub const FILE: &str = "/etc/peerage/peerage.toml";
@@ -341,14 +343,9 @@ impl Config {
 
     fn parse(figment: &Figment) -> Result<Self, ConfigError> {
         let raw: UnvalidatedConfig = figment.extract().map_err(to_config_error)?;
-        let invalid = |key: &str, message: String| ConfigError::Invalid {
-            key: key.to_owned(),
-            source_name: source_name_of_key(figment, key),
-            message,
-        };
         let listen = match source_name_of_key(figment, "listen").as_str() {
             DEFAULTS => Listen::Default,
-            _ => raw.listen.parse().map_err(|message| invalid("listen", message))?,
+            _ => raw.listen.parse().map_err(|error| invalid(figment, "listen", error))?,
         };
         let links = links::parse_configured_links(figment, &raw.advertise, raw.link)?;
         let join = match (raw.join, raw.join_file) {
@@ -361,12 +358,12 @@ impl Config {
             (Some(token), None) => Some(JoinSource::Token(token)),
             (None, file) => file.map(JoinSource::File),
         };
-        let name = raw
-            .name
-            .map(|name| name.parse().map_err(|e: NameError| invalid("name", e.to_string())));
+        let name =
+            raw.name.map(|name| name.parse().map_err(|error| invalid(figment, "name", error)));
+
         for (key, path) in [("data_dir", &raw.data_dir), ("socket", &raw.socket)] {
             if path.as_os_str().is_empty() {
-                return Err(invalid(key, "it is empty".to_owned()));
+                return Err(invalid(figment, key, "it is empty"));
             }
         }
         let length = raw.socket.as_os_str().len();
@@ -376,32 +373,26 @@ impl Config {
                  {SOCKET_PATH_BYTES_MAX}: use a shorter one, for the agent and the CLI (--socket \
                  or PEERAGE_SOCKET)"
             );
-            return Err(invalid("socket", message));
+            return Err(invalid(figment, "socket", message));
         }
-        let parse_proxy = |text: &String| {
-            let text = text.trim();
-            let address = || {
-                text.trim_matches(['[', ']']).parse::<IpAddr>().map(|ip| ip.to_canonical().into())
-            };
-            text.parse::<IpNet>().or_else(|_| address()).map_err(|_| {
-                let message =
-                    format!("{text:?} is not an IP address, or a network such as 10.0.0.0/24");
-                invalid("web_trusted_proxies", message)
-            })
-        };
-        let proxies =
-            raw.web_trusted_proxies.iter().map(parse_proxy).collect::<Result<Vec<IpNet>, _>>()?;
+
+        let proxies = raw
+            .web_trusted_proxies
+            .iter()
+            .map(|text| parse_proxy(text.trim()))
+            .collect::<Result<Vec<IpNet>, _>>()
+            .map_err(|error| invalid(figment, "web_trusted_proxies", error))?;
         let single_proxies = proxies.iter().filter(|net| net.prefix_len() == net.max_prefix_len());
         let web = WebConfig {
-            listen: raw.web.parse().map_err(|message| invalid("web", message))?,
+            listen: raw.web.parse().map_err(|error| invalid(figment, "web", error))?,
             certificate: match (raw.web_certificate, raw.web_key) {
                 (None, None) => None,
                 (Some(certificate), Some(key)) => Some((certificate, key)),
                 (Some(_), None) => {
-                    return Err(invalid("web_certificate", "web_key must be set too".into()));
+                    return Err(invalid(figment, "web_certificate", "web_key must be set too"));
                 }
                 (None, Some(_)) => {
-                    return Err(invalid("web_key", "web_certificate must be set too".into()));
+                    return Err(invalid(figment, "web_key", "web_certificate must be set too"));
                 }
             },
             trusted_origins: raw.web_trusted_origins,
@@ -411,8 +402,9 @@ impl Config {
         if let Some(origin) = web.trusted_origins.iter().find(|origin| !is_web_origin(origin)) {
             let message =
                 format!("{origin:?} is not a valid origin, such as https://dc.example.org");
-            return Err(invalid("web_trusted_origins", message));
+            return Err(invalid(figment, "web_trusted_origins", message));
         }
+
         let libraries = Some(raw.web_libraries.clone());
         for (key, dir) in [
             ("mirror", &raw.mirror),
@@ -421,9 +413,10 @@ impl Config {
         ] {
             if let Some(dir) = dir.as_ref().filter(|dir| !dir.is_absolute()) {
                 let message = format!("{dir:?} is not an absolute path");
-                return Err(invalid(key, message));
+                return Err(invalid(figment, key, message));
             }
         }
+
         let secrets = raw.mirror_secrets;
         Ok(Self {
             data_dir: raw.data_dir,
@@ -440,17 +433,17 @@ impl Config {
             credentials: raw.credentials,
             helper: raw.helper,
             connections: parse_connections(&raw.connections)
-                .map_err(|message| invalid("connections", message))?,
+                .map_err(|error| invalid(figment, "connections", error))?,
             guests: guests::parse_engine_sockets(raw.guests)
-                .map_err(|message| invalid("guests", message))?,
+                .map_err(|error| invalid(figment, "guests", error))?,
             entries: display_entries(figment),
             unknown_variables: Vec::new(),
             trusted_proxy_networks: proxies,
             task_log_limits: (
                 parse_limit(&raw.task_log_days, 3650)
-                    .map_err(|message| invalid("task_log_days", message))?,
+                    .map_err(|error| invalid(figment, "task_log_days", error))?,
                 parse_limit(&raw.task_log_mb, 1000)
-                    .map_err(|message| invalid("task_log_mb", message))?
+                    .map_err(|error| invalid(figment, "task_log_mb", error))?
                     * 1_000_000,
             ),
             web_libraries: raw.web_libraries,
@@ -631,19 +624,36 @@ struct UnvalidatedConfig {
 }
 
 /// Parses the connection limit, which is a string if it comes from the environment.
-fn parse_connections(value: &Value) -> Result<usize, String> {
+fn parse_connections(value: &Value) -> Result<usize, ValueError> {
     let number = value.as_str().map_or(value.deserialize().ok(), |text| text.parse().ok());
-    let fits = |number: &usize| (ACTIVE_VIEW_MIN..=ACTIVE_VIEW_MAX).contains(number);
     number
-        .filter(fits)
-        .ok_or_else(|| format!("use a number from {ACTIVE_VIEW_MIN} to {ACTIVE_VIEW_MAX}"))
+        .filter(|number| (ACTIVE_VIEW_MIN..=ACTIVE_VIEW_MAX).contains(number))
+        .ok_or(ValueError::Connections)
 }
 
-fn parse_limit(value: &Value, max: u64) -> Result<u64, String> {
+fn parse_limit(value: &Value, max: u64) -> Result<u64, ValueError> {
     let number = value.as_str().map_or(value.deserialize().ok(), |text| text.parse().ok());
-    number
-        .filter(|number| (1..=max).contains(number))
-        .ok_or_else(|| format!("use a number from 1 to {max}"))
+    number.filter(|number| (1..=max).contains(number)).ok_or(ValueError::Limit { max })
+}
+
+/// Parses a network, or a single address.
+fn parse_proxy(text: &str) -> Result<IpNet, ValueError> {
+    if let Ok(network) = text.parse() {
+        return Ok(network);
+    }
+    match text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => Ok(ip.to_canonical().into()),
+        Err(_) => Err(ValueError::Proxy { text: text.to_owned() }),
+    }
+}
+
+/// Returns the error for an invalid value of `key`, naming the layer that set it.
+fn invalid(figment: &Figment, key: &str, cause: impl ToString) -> ConfigError {
+    ConfigError::Invalid {
+        key: key.to_owned(),
+        source_name: source_name_of_key(figment, key),
+        message: cause.to_string(),
+    }
 }
 
 /// Returns whether `text` is a web origin: a scheme, a host and an optional port.
