@@ -250,11 +250,14 @@ impl<S: AdmissionTransport> Admitter<S> {
             async move { transport.dial_back(joiner, address).await }
         };
         let reached = dial_back(&request.addresses, *remote, &self.names, dial).await;
-        let format_address = |at: &Address| at.clone().canonical().to_string();
-        reached.map_err(|cause| Refusal::Unreachable {
+        reached.map_err(|error| Refusal::Unreachable {
             member: self.roster().name_of(&self.me),
-            addresses: request.addresses.iter().map(format_address).collect(),
-            cause,
+            addresses: request
+                .addresses
+                .iter()
+                .map(|at| at.clone().canonical().to_string())
+                .collect(),
+            cause: error.to_string(),
         })
     }
 

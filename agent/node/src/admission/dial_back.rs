@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 use std::time::Duration;
+use std::{fmt, io};
 
 use peerage_base::resolver::Resolver;
 use peerage_cluster::roster::{ADDRESSES_MAX, SEEN_MAX};
@@ -32,28 +33,27 @@ enum DialBackCandidate {
     Observed(SocketAddr),
 }
 
-/// Why a joiner was not reached at its advertised addresses.
-#[derive(Debug, Default)]
-struct DialBackCauses {
+/// Why a joiner was not reached at any address.
+#[derive(Debug, Default, thiserror::Error)]
+pub(super) struct UnreachableError {
     /// The errors for names that do not resolve.
     unresolved: Vec<String>,
     /// The last dial error.
     last_dial_error: Option<String>,
+    /// The first source address of its packets that was tried.
+    observed: Option<SocketAddr>,
 }
 
 /// Dials a joiner at its advertised and observed addresses. Succeeds once it responds anywhere, and
 /// returns the observed addresses at which it responded.
-///
-/// # Errors
-/// A description of why no address worked.
 pub(super) async fn dial_back<F>(
     advertised: &[Address],
     remote: SocketAddr,
     resolver: &Resolver,
     dial: impl Fn(SocketAddr) -> F + Clone + Send + Sync + 'static,
-) -> Result<Vec<SocketAddr>, String>
+) -> Result<Vec<SocketAddr>, UnreachableError>
 where
-    F: Future<Output = Result<(), String>> + Send,
+    F: Future<Output = io::Result<()>> + Send,
 {
     let sources = observed_candidates(advertised, remote);
     let mut dialling = JoinSet::new();
@@ -73,13 +73,14 @@ where
         let dial = dial.clone();
         dialling.spawn(async move {
             let dialled = dial_with_timeout(source, &dial).await;
-            (DialBackCandidate::Observed(source), dialled.map_err(DialBackError::Silent))
+            let outcome = dialled.map_err(|error| DialBackError::Silent(error.to_string()));
+            (DialBackCandidate::Observed(source), outcome)
         });
     }
     let mut is_reached = false;
     let mut responding_sources = Vec::new();
     let mut open = sources.len();
-    let mut causes = DialBackCauses::default();
+    let mut causes = UnreachableError { observed: sources.first().copied(), ..Default::default() };
     let mut until = None;
     while !(is_reached && open == 0) {
         let next = match until {
@@ -107,7 +108,7 @@ where
         }
     }
     if !is_reached {
-        return Err(describe_failure(causes, &sources));
+        return Err(causes);
     }
     // Drop observed addresses that an advertised name resolves to, because a stored IP address
     // would go stale after a DNS change. First wait for the lookups, which can be slower than the
@@ -134,7 +135,7 @@ async fn dial_advertised<F>(
     dial: impl Fn(SocketAddr) -> F,
 ) -> Result<(), DialBackError>
 where
-    F: Future<Output = Result<(), String>> + Send,
+    F: Future<Output = io::Result<()>> + Send,
 {
     let resolved = match &address {
         Address::Ip(address) => vec![*address],
@@ -154,7 +155,7 @@ where
     while let Some((at, outcome)) = futures_util::StreamExt::next(&mut dialling).await {
         silent = match (outcome, address.name()) {
             (Ok(()), _) => return Ok(()),
-            (Err(cause), None) => cause,
+            (Err(cause), None) => cause.to_string(),
             (Err(cause), Some(name)) => {
                 format!("the admitting node resolves {name} to {}: {cause}", at.ip())
             }
@@ -163,13 +164,16 @@ where
     Err(DialBackError::Silent(silent))
 }
 
-async fn dial_with_timeout<F>(at: SocketAddr, dial: &impl Fn(SocketAddr) -> F) -> Result<(), String>
+async fn dial_with_timeout<F>(at: SocketAddr, dial: &impl Fn(SocketAddr) -> F) -> io::Result<()>
 where
-    F: Future<Output = Result<(), String>> + Send,
+    F: Future<Output = io::Result<()>> + Send,
 {
-    let silent = || format!("no answer within {}", HumanDuration(DIAL_BACK_TIMEOUT));
-    let dialled = timeout(DIAL_BACK_TIMEOUT, dial(at)).await;
-    dialled.unwrap_or_else(|_| Err(small_mtu_hint(at).unwrap_or_else(silent)))
+    if let Ok(dialled) = timeout(DIAL_BACK_TIMEOUT, dial(at)).await {
+        return dialled;
+    }
+    let cause = small_mtu_hint(at)
+        .unwrap_or_else(|| format!("no answer within {}", HumanDuration(DIAL_BACK_TIMEOUT)));
+    Err(io::Error::new(io::ErrorKind::TimedOut, cause))
 }
 
 /// Returns the addresses to try besides the advertised ones: the source address `remote`, and the
@@ -192,16 +196,18 @@ fn observed_candidates(advertised: &[Address], remote: SocketAddr) -> Vec<Socket
     sources
 }
 
-fn describe_failure(causes: DialBackCauses, sources: &[SocketAddr]) -> String {
-    let DialBackCauses { unresolved, last_dial_error: silent } = causes;
-    let mut causes: Vec<String> = silent.into_iter().chain(unresolved).collect();
-    if causes.is_empty() {
-        causes.push("it has not advertised an address".to_owned());
+impl fmt::Display for UnreachableError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut causes: Vec<String> =
+            self.last_dial_error.iter().chain(&self.unresolved).cloned().collect();
+        if causes.is_empty() {
+            causes.push("it has not advertised an address".to_owned());
+        }
+        if let Some(source) = self.observed {
+            causes.push(format!("it does not respond at its source address {source} either"));
+        }
+        f.write_str(&causes.join("; "))
     }
-    if let Some(source) = sources.first() {
-        causes.push(format!("it does not respond at its source address {source} either"));
-    }
-    causes.join("; ")
 }
 
 #[cfg(test)]
@@ -243,13 +249,13 @@ mod tests {
                         tokio::time::sleep(Duration::from_millis(ms)).await;
                         Ok(())
                     }
-                    None => Err(format!("{to} is silent")),
+                    None => Err(io::Error::other(format!("{to} is silent"))),
                 }
             }
         };
         let reached = dial_back(advertised, socket_addr(remote), &zone.resolver(), dial).await;
         let tried = tried.lock().unwrap().clone();
-        (reached, tried)
+        (reached.map_err(|error| error.to_string()), tried)
     }
 
     const ADVERTISED: &str = "10.0.0.5:4747";

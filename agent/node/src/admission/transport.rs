@@ -1,6 +1,7 @@
 //! The network interface that admission depends on.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::SocketAddr;
 
 use peerage_cluster::admission::exchange::{InviteUsageRequest, InviteUsageResponse};
@@ -14,7 +15,7 @@ pub trait AdmissionTransport: Send + Sync + 'static {
         &self,
         node: NodeId,
         address: SocketAddr,
-    ) -> impl Future<Output = Result<(), String>> + Send;
+    ) -> impl Future<Output = io::Result<()>> + Send;
 
     /// Asks a member how often an invitation has been used. Returns `None` if it does not respond.
     fn ask_uses(

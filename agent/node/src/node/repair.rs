@@ -9,7 +9,7 @@
 use peerage_cluster::roster::{
     MembershipState, NodeName, Roster, datacenter_path, departure_proof, member_path,
 };
-use peerage_crdt::{Actor, Edit, Outputs, Path, StoreOp};
+use peerage_crdt::{Actor, Edit, Outputs, Path, StoreOp, WriteError};
 use peerage_host::links::META_LINKS;
 use peerage_store::{DataDir, NodeInfoFile, RecoveredCluster, RecoveredState, StoreError, Write};
 use peerage_types::address::Address;
@@ -56,7 +56,7 @@ pub async fn repair_data_dir(
     };
     let plan = found
         .plan_repair(&mut image, clusters, name, ended)
-        .map_err(|lost| data_dir.data_loss_error(&lost))?;
+        .map_err(|lost| data_dir.data_loss_error(&lost.to_string()))?;
     data_dir.store.commit(plan.writes).await?;
     if let (true, Some(about)) = (data_dir.is_behind, &data_dir.about) {
         // Rewrite the `node.about` file, which still describes the journal as it was before it lost
@@ -68,6 +68,33 @@ pub async fn repair_data_dir(
     }
     data_dir.image = image;
     Ok(plan.messages)
+}
+
+/// What is irrecoverably lost, so that the node cannot be repaired.
+#[derive(Debug, thiserror::Error)]
+enum DataLossError {
+    #[error("all its data of the cluster ({}) is lost", .0.short())]
+    ClusterData(DataCenterId),
+    #[error(
+        "the end of the journal is lost, including this node's move from the cluster {} to {}",
+        .from.short(),
+        .to.short()
+    )]
+    Move { from: DataCenterId, to: DataCenterId },
+    #[error("this node's cluster membership and all its cluster data are lost")]
+    Membership,
+    #[error("this node has data of several clusters, and the record of the current one is lost")]
+    CurrentCluster,
+    #[error("its cluster has no members left, including this node")]
+    AllMembers,
+    #[error("this node has no name")]
+    Name,
+    #[error(
+        "this node's admission record was damaged, and no other member is left to admit it again"
+    )]
+    Admission,
+    #[error(transparent)]
+    Rewrite(#[from] WriteError),
 }
 
 /// The inputs to a repair from outside the journal.
@@ -108,15 +135,15 @@ impl RepairContext<'_> {
         self.key.node_id()
     }
 
-    /// Returns the repair plan, or a description of what is irrecoverably lost. `find_in_archives`
-    /// searches the archived data for a record of how the last membership ended.
+    /// Returns the repair plan. `find_in_archives` searches the archived data for a record of how
+    /// the last membership ended.
     fn plan_repair(
         &self,
         image: &mut RecoveredState,
         mut clusters: Vec<RecoveredCluster>,
         name: Option<NodeName>,
         find_in_archives: impl FnOnce() -> Option<LastMembership>,
-    ) -> Result<RepairPlan, String> {
+    ) -> Result<RepairPlan, DataLossError> {
         let mut plan = RepairPlan::default();
         if !image.damage.is_none() {
             plan.add_message(format!(
@@ -138,12 +165,7 @@ impl RepairContext<'_> {
             clusters.iter().position(|cluster| Some(cluster.replica.datacenter()) == datacenter);
         let own = index.map(|index| clusters.remove(index));
         if let Some(datacenter) = datacenter {
-            let Some(mut cluster) = own else {
-                return Err(format!(
-                    "all its data of the cluster ({}) is lost",
-                    datacenter.short()
-                ));
-            };
+            let mut cluster = own.ok_or(DataLossError::ClusterData(datacenter))?;
             self.repair_own_membership(image, &mut cluster, name, &mut plan)?;
             self.repair_addresses(image, &cluster, &mut plan);
             drop_foreign_changes(&clusters, &mut plan);
@@ -183,7 +205,7 @@ impl RepairContext<'_> {
         image: &mut RecoveredState,
         clusters: &[RecoveredCluster],
         plan: &mut RepairPlan,
-    ) -> Result<Option<DataCenterId>, String> {
+    ) -> Result<Option<DataCenterId>, DataLossError> {
         let stated = image.meta.get(META_DATACENTER);
         let stated = stated.and_then(|id| id.as_slice().try_into().ok()).map(DataCenterId);
         let labelled = self.about.and_then(|about| about.label.datacenter.as_ref());
@@ -194,12 +216,9 @@ impl RepairContext<'_> {
                 cluster.replica.datacenter() == stated && cluster.roster.is_current(&self.own_id())
             };
             return match labelled {
-                Some(later) if later != stated && self.is_behind => Err(format!(
-                    "the end of the journal is lost, including this node's move from the cluster \
-                     {} to {}",
-                    stated.short(),
-                    later.short()
-                )),
+                Some(later) if later != stated && self.is_behind => {
+                    Err(DataLossError::Move { from: stated, to: later })
+                }
                 None if self.is_behind || !clusters.iter().any(stands) => {
                     plan.delete_meta(image, META_DATACENTER);
                     plan.add_message(
@@ -233,10 +252,7 @@ impl RepairContext<'_> {
                     let is_known =
                         self.about.is_some() || self.find_ended_membership(clusters).is_some();
                     if !is_known {
-                        return Err(
-                            "this node's cluster membership and all its cluster data are lost"
-                                .into(),
-                        );
+                        return Err(DataLossError::Membership);
                     }
                     plan.add_message(
                         "the record of this node's cluster was damaged; the node is now standalone",
@@ -253,7 +269,7 @@ impl RepairContext<'_> {
         &self,
         clusters: &'t [RecoveredCluster],
         labelled: Option<DataCenterId>,
-    ) -> Result<Option<&'t RecoveredCluster>, String> {
+    ) -> Result<Option<&'t RecoveredCluster>, DataLossError> {
         let me = self.own_id();
         // The `node.about` file names no cluster. Trust it, because it is at least as recent as a
         // journal that lost its tail.
@@ -268,15 +284,11 @@ impl RepairContext<'_> {
         match (&current[..], named) {
             ([one], _) => Ok(Some(one)),
             ([_, ..], Some(named)) if named.roster.is_current(&me) => Ok(Some(named)),
-            ([_, ..], _) => Err("this node has data of several clusters, and the record of the \
-                 current one is lost"
-                .into()),
+            ([_, ..], _) => Err(DataLossError::CurrentCluster),
             // The node's own admission is among the lost changes.
             ([], Some(named)) if !is_ended(named) => Ok(Some(named)),
             ([], None) => match (labelled, clusters) {
-                (Some(datacenter), _) => {
-                    Err(format!("all its data of the cluster ({}) is lost", datacenter.short()))
-                }
+                (Some(datacenter), _) => Err(DataLossError::ClusterData(datacenter)),
                 (None, [one]) if self.about.is_none() && !is_ended(one) => Ok(Some(one)),
                 (None, _) => Ok(None),
             },
@@ -292,7 +304,7 @@ impl RepairContext<'_> {
         cluster: &mut RecoveredCluster,
         name: Option<NodeName>,
         plan: &mut RepairPlan,
-    ) -> Result<(), String> {
+    ) -> Result<(), DataLossError> {
         let me = self.own_id();
         let label = self.about.map(|about| &about.label);
         let datacenter = cluster.replica.datacenter();
@@ -300,19 +312,16 @@ impl RepairContext<'_> {
         if cluster.roster.current().next().is_none() && cluster.roster.member(&me).is_none() {
             let only_that = image.damage.changes.len() == 1 && image.damage.unnamed == 0;
             if !only_that || self.is_behind {
-                return Err("its cluster has no members left, including this node".into());
+                return Err(DataLossError::AllMembers);
             }
             let name = label
                 .and_then(|label| label.name.parse().ok())
                 .or(name)
                 .or_else(|| format!("node-{}", me.short()).parse().ok())
-                .ok_or("this node has no name")?;
+                .ok_or(DataLossError::Name)?;
             let record = cluster.replica.document(&datacenter_path());
             let founded = record.and_then(|record| record.value("founded_ms")?.as_u64());
-            let at_ms = founded.filter(by_me).ok_or(
-                "this node's admission record was damaged, and no other member is left to admit \
-                 it again",
-            )?;
+            let at_ms = founded.filter(by_me).ok_or(DataLossError::Admission)?;
             let admission = cluster.roster.admission(&me, &name, &[], None, at_ms);
             self.write_change(image, cluster, member_path(&me), admission, plan)?;
             plan.add_message(
@@ -343,11 +352,10 @@ impl RepairContext<'_> {
         path: Path,
         edit: Edit,
         plan: &mut RepairPlan,
-    ) -> Result<(), String> {
+    ) -> Result<(), WriteError> {
         let actor = Actor::agent();
-        let written = cluster.replica.write(&path, edit, actor, rand::random(), self.now);
-        let (_, outputs) = written.map_err(|error| error.to_string())?;
-        let Outputs { commit, .. } = outputs;
+        let (_, Outputs { commit, .. }) =
+            cluster.replica.write(&path, edit, actor, rand::random(), self.now)?;
         for op in &commit.ops {
             if let StoreOp::Put(change) = op {
                 image.changes.push(change.bytes());

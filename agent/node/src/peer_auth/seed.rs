@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,15 +111,15 @@ struct MeshAdmissionTransport {
 impl AdmissionTransport for MeshAdmissionTransport {
     /// Dials from a new socket. The joiner has already sent packets to this node's usual port, so a
     /// stateful firewall would let a dial from there through.
-    async fn dial_back(&self, node: NodeId, address: SocketAddr) -> Result<(), String> {
+    async fn dial_back(&self, node: NodeId, address: SocketAddr) -> io::Result<()> {
         let any = match address {
             SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         };
-        let underlay = (self.bind)((any, 0).into()).map_err(|e| e.to_string())?;
-        let nowhere = |_: NodeId| Vec::new();
-        let temporary_mesh = Mesh::start(&self.key, underlay, ClosedGate, nowhere, Router::new());
-        let temporary_mesh = temporary_mesh.map_err(|e| e.to_string())?;
+        let underlay = (self.bind)((any, 0).into())?;
+        let temporary_mesh =
+            Mesh::start(&self.key, underlay, ClosedGate, |_: NodeId| Vec::new(), Router::new())?;
+
         let (result_tx, result_rx) = oneshot::channel();
         // Spawned so that the temporary mesh is shut down even if the caller stops waiting. The
         // shutdown also takes a round trip that the joiner need not wait for.
@@ -128,11 +129,11 @@ impl AdmissionTransport for MeshAdmissionTransport {
                 connection.close(CloseCode::Done.number().into(), b"reached");
             }
             // Ignore the send error, which only means that the caller has stopped waiting.
-            let _ = result_tx.send(dialled.map(drop).map_err(|error| error.to_string()));
+            let _ = result_tx.send(dialled.map(drop).map_err(io::Error::other));
             temporary_mesh.shutdown(CloseCode::Done, "done").await;
         });
         result_rx.await.unwrap_or_else(|_| {
-            Err("the check whether the joining node is reachable was interrupted".into())
+            Err(io::Error::other("the check whether the joining node is reachable was interrupted"))
         })
     }
 

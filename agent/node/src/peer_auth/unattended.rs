@@ -4,6 +4,7 @@
 //! or invalid, and waits for new Join Information after a refusal. The current obstacle is shown as
 //! a notice until the node has joined.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -147,7 +148,7 @@ async fn load_token(source: &JoinSource) -> Result<String, (Obstacle, String)> {
         JoinSource::File(path) => path,
     };
     let (obstacle, why) = match read_join_file(path).await {
-        Err(why) => (Obstacle::Unreadable, why),
+        Err(error) => (Obstacle::Unreadable, error.to_string()),
         Ok(text) if text::join_wrapped_token(&text).is_empty() => {
             (Obstacle::Empty, "it is empty".to_owned())
         }
@@ -159,12 +160,11 @@ async fn load_token(source: &JoinSource) -> Result<String, (Obstacle, String)> {
     Err((obstacle, format!("{}{why}", error_prefix(source))))
 }
 
-async fn read_join_file(path: &Path) -> Result<String, String> {
-    let file = tokio::fs::File::open(path).await.map_err(|error| error.to_string())?;
+async fn read_join_file(path: &Path) -> io::Result<String> {
+    let file = tokio::fs::File::open(path).await?;
     let mut bytes = Vec::new();
-    let read = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).await;
-    read.map_err(|error| error.to_string())?;
-    text::decode_text(&bytes).map_err(|error| error.to_string())
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).await?;
+    Ok(text::decode_text(&bytes)?)
 }
 
 /// Returns whether a retry could succeed without any change on this host.
