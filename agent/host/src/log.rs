@@ -74,10 +74,9 @@ pub fn check_filter(filter: &str) -> Result<(), FilterError> {
 
 /// Parses a log filter.
 fn parse_filter(filter: &str) -> Result<Targets, FilterError> {
-    let is_level = |word: &str| word.is_empty() || word.parse::<LevelFilter>().is_ok();
     let bare_words = filter.split(',').map(str::trim).filter(|part| !part.contains('='));
     for word in bare_words {
-        if !is_level(word) {
+        if !word.is_empty() && word.parse::<LevelFilter>().is_err() {
             return Err(FilterError::NoLevel(word.to_owned()));
         }
     }

@@ -1,6 +1,6 @@
 //! The layers of the configuration, each with the name of its source.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 use figment::value::{Dict, Map, Value};
@@ -75,9 +75,8 @@ pub(super) fn config_file_layer(
 
 pub(super) fn read_toml_layer(path: &Path) -> Result<Layer, ConfigError> {
     let source = path.display().to_string();
-    let unreadable = |error| ConfigError::Unreadable { file: path.to_owned(), source: error };
     let text = fs::read(path).and_then(|bytes| Ok(text::decode_text(&bytes)?));
-    let text = text.map_err(unreadable)?;
+    let text = text.map_err(|source| ConfigError::Unreadable { file: path.to_owned(), source })?;
     let mut values: Dict = toml::from_str(&text).map_err(|error| ConfigError::Malformed {
         source_name: source.clone(),
         message: describe_syntax_error(&error, &text),
@@ -98,11 +97,12 @@ fn key_for_variable(name: &str) -> String {
 /// Returns the variables that have our prefix but match no key. They may be misspelt, or set by an
 /// orchestrator for a service called peerage (`PEERAGE_PORT_4747_UDP`).
 pub(super) fn unknown_variables(environment: &Environment) -> Vec<String> {
-    let is_unknown = |variable: &&String| {
-        let key = variable.strip_prefix(ENVIRONMENT_PREFIX).map(key_for_variable);
-        *variable != FILE_VARIABLE && key.is_some_and(|key| !KEYS.contains(&key.as_str()))
-    };
-    environment.keys().filter(is_unknown).cloned().collect()
+    environment.keys().filter(|variable| is_unknown_variable(variable)).cloned().collect()
+}
+
+fn is_unknown_variable(variable: &str) -> bool {
+    let key = variable.strip_prefix(ENVIRONMENT_PREFIX).map(key_for_variable);
+    variable != FILE_VARIABLE && key.is_some_and(|key| !KEYS.contains(&key.as_str()))
 }
 
 /// Returns one layer per variable, so that an error can name the variable. Skips empty and unknown
@@ -144,32 +144,31 @@ pub(super) fn environment_layers(environment: &Environment) -> Result<Vec<Layer>
 
 /// Returns one layer per flag that was given.
 pub(super) fn flag_layers(flags: &Flags) -> Vec<Layer> {
-    let path =
-        |path: &Option<PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
-    let texts = [
-        ("data_dir", path(&flags.data_dir)),
-        ("socket", path(&flags.socket)),
-        ("listen", flags.listen.clone()),
-        ("name", flags.name.clone()),
-        ("join", flags.join.clone()),
-        ("join_file", path(&flags.join_file)),
-        ("web", flags.web.clone()),
+    let values = [
+        ("data_dir", flags.data_dir.as_deref().map(path_value)),
+        ("socket", flags.socket.as_deref().map(path_value)),
+        ("listen", flags.listen.clone().map(Value::from)),
+        ("name", flags.name.clone().map(Value::from)),
+        ("join", flags.join.clone().map(Value::from)),
+        ("join_file", flags.join_file.as_deref().map(path_value)),
+        ("web", flags.web.clone().map(Value::from)),
+        ("replace", flags.replace.then(|| Value::from(true))),
+        ("advertise", (!flags.advertise.is_empty()).then(|| Value::from(flags.advertise.clone()))),
     ];
-    let layer = |key: &str, value: Value| Layer {
-        source: format!("the flag --{}", key.replace('_', "-")),
-        values: Dict::from([(key.to_owned(), value)]),
-    };
-    let mut layers: Vec<Layer> = texts
-        .into_iter()
-        .filter_map(|(key, text)| text.map(|text| layer(key, Value::from(text))))
-        .collect();
-    if flags.replace {
-        layers.push(layer("replace", Value::from(true)));
-    }
-    if !flags.advertise.is_empty() {
-        layers.push(layer("advertise", Value::from(flags.advertise.clone())));
+
+    let mut layers = Vec::new();
+    for (key, value) in values {
+        let Some(value) = value else { continue };
+        layers.push(Layer {
+            source: format!("the flag --{}", key.replace('_', "-")),
+            values: Dict::from([(key.to_owned(), value)]),
+        });
     }
     layers
+}
+
+fn path_value(path: &Path) -> Value {
+    Value::from(path.to_string_lossy().into_owned())
 }
 
 /// Says where the error is without quoting the line, which can hold the Join Information.

@@ -56,11 +56,11 @@ pub(super) fn parse_configured_links(
         // `[[link]]` tables can only come from the file. If `advertise` is set too, it comes from
         // the environment or a flag, which takes precedence.
         (false, _) => {
-            let link = |(index, text): (usize, &String)| {
+            let links = advertise.iter().enumerate().map(|(index, text)| {
                 let priority = Priority::from_index(index);
                 Ok(Link { address: text.parse()?, priority, name: None })
-            };
-            ("advertise", of_list, advertise.iter().enumerate().map(link).collect())
+            });
+            ("advertise", of_list, links.collect())
         }
     };
     match links.and_then(validate_and_sort) {

@@ -376,12 +376,9 @@ impl Config {
             return Err(invalid(figment, "socket", message));
         }
 
-        let proxies = raw
-            .web_trusted_proxies
-            .iter()
-            .map(|text| parse_proxy(text.trim()))
-            .collect::<Result<Vec<IpNet>, _>>()
-            .map_err(|error| invalid(figment, "web_trusted_proxies", error))?;
+        let proxies = raw.web_trusted_proxies.iter().map(|text| parse_proxy(text.trim()));
+        let proxies: Result<Vec<IpNet>, _> = proxies.collect();
+        let proxies = proxies.map_err(|error| invalid(figment, "web_trusted_proxies", error))?;
         let single_proxies = proxies.iter().filter(|net| net.prefix_len() == net.max_prefix_len());
         let web = WebConfig {
             listen: raw.web.parse().map_err(|error| invalid(figment, "web", error))?,
@@ -480,20 +477,21 @@ impl Config {
     }
 
     fn keys_needing_restart(&self, new: &Self) -> Vec<&'static str> {
-        let value = |config: &Self, key: &str| {
-            config.entries.iter().find(|entry| entry.key == key).map(|entry| entry.value.clone())
-        };
-        // The display entries hide the join token, so the tokens themselves are compared to detect
-        // a change.
-        let secret = |key: &str| match (&self.join, &new.join) {
-            (Some(JoinSource::Token(old)), Some(JoinSource::Token(new))) => {
-                key == "join" && old != new
-            }
-            _ => false,
-        };
-        let changed = |key: &str| value(self, key) != value(new, key) || secret(key);
+        KEYS.into_iter().filter(|key| *key != "log" && self.differs_in(key, new)).collect()
+    }
 
-        KEYS.into_iter().filter(|key| *key != "log").filter(|key| changed(key)).collect()
+    fn differs_in(&self, key: &str, new: &Self) -> bool {
+        match (key, &self.join, &new.join) {
+            // The display entries hide the join token, so the tokens themselves are compared.
+            ("join", Some(JoinSource::Token(old)), Some(JoinSource::Token(new))) if old != new => {
+                true
+            }
+            _ => self.displayed_value(key) != new.displayed_value(key),
+        }
+    }
+
+    fn displayed_value(&self, key: &str) -> Option<&[String]> {
+        Some(&self.entries.iter().find(|entry| entry.key == key)?.value)
     }
 
     /// Returns a warning about environment variables with our prefix that match no key, if there
@@ -666,34 +664,35 @@ fn source_name_of_key(figment: &Figment, key: &str) -> String {
 }
 
 fn display_entries(figment: &Figment) -> Vec<ConfigEntry> {
-    let row = |key: &'static str| {
-        let value = match figment.find_value(key) {
-            Ok(_) if key == "join" => vec![HIDDEN.to_owned()],
-            Ok(Value::Array(_, items)) if key == "link" => items
-                .iter()
-                .filter_map(|item| item.deserialize::<RawLink>().ok()?.into_display_string())
-                .collect(),
-            Ok(Value::Array(_, items)) => {
-                items.iter().filter_map(|item| item.as_str().map(str::to_owned)).collect()
-            }
-            Ok(Value::Dict(_, table)) => table
-                .iter()
-                .filter_map(|(key, value)| Some(format!("{key}={}", value.as_str()?)))
-                .collect(),
-            Ok(Value::Bool(_, flag)) => vec![flag.to_string()],
-            Ok(value @ Value::Num(..)) => {
-                value.deserialize::<i64>().iter().map(i64::to_string).collect()
-            }
-            Ok(value) => value.as_str().map(str::to_owned).into_iter().collect(),
-            Err(_) if key == "name" => {
-                let source = "the host name, unless the node already has a name".to_owned();
-                return ConfigEntry { key, value: vec![host_name()], source };
-            }
-            Err(_) => return ConfigEntry { key, value: vec![], source: DEFAULTS.to_owned() },
-        };
-        ConfigEntry { key, value, source: source_name_of_key(figment, key) }
+    KEYS.into_iter().map(|key| display_entry(figment, key)).collect()
+}
+
+fn display_entry(figment: &Figment, key: &'static str) -> ConfigEntry {
+    let value = match figment.find_value(key) {
+        Ok(_) if key == "join" => vec![HIDDEN.to_owned()],
+        Ok(Value::Array(_, items)) if key == "link" => items
+            .iter()
+            .filter_map(|item| item.deserialize::<RawLink>().ok()?.into_display_string())
+            .collect(),
+        Ok(Value::Array(_, items)) => {
+            items.iter().filter_map(|item| item.as_str().map(str::to_owned)).collect()
+        }
+        Ok(Value::Dict(_, table)) => table
+            .iter()
+            .filter_map(|(key, value)| Some(format!("{key}={}", value.as_str()?)))
+            .collect(),
+        Ok(Value::Bool(_, flag)) => vec![flag.to_string()],
+        Ok(value @ Value::Num(..)) => {
+            value.deserialize::<i64>().iter().map(i64::to_string).collect()
+        }
+        Ok(value) => value.as_str().map(str::to_owned).into_iter().collect(),
+        Err(_) if key == "name" => {
+            let source = "the host name, unless the node already has a name".to_owned();
+            return ConfigEntry { key, value: vec![host_name()], source };
+        }
+        Err(_) => return ConfigEntry { key, value: vec![], source: DEFAULTS.to_owned() },
     };
-    KEYS.into_iter().map(row).collect()
+    ConfigEntry { key, value, source: source_name_of_key(figment, key) }
 }
 
 fn to_config_error(error: figment::Error) -> ConfigError {

@@ -127,11 +127,12 @@ pub(super) fn query_devices() -> io::Result<Vec<Device>> {
 /// # Errors
 /// The netlink request failed.
 pub fn learned_macs() -> io::Result<BTreeSet<(u32, String)>> {
-    let parse = |message: &[u8]| {
-        let (fixed, attributes) = message.split_first_chunk::<NEIGHBOUR_LEN>()?;
-        Some((parse_number(&fixed[4..8])?, format_mac(find_attribute(attributes, NDA_LLADDR)?)?))
-    };
-    Ok(dump(RTM_GETNEIGH, AddressFamily::BRIDGE, parse)?.into_iter().collect())
+    Ok(dump(RTM_GETNEIGH, AddressFamily::BRIDGE, parse_neighbour)?.into_iter().collect())
+}
+
+fn parse_neighbour(message: &[u8]) -> Option<(u32, String)> {
+    let (fixed, attributes) = message.split_first_chunk::<NEIGHBOUR_LEN>()?;
+    Some((parse_number(&fixed[4..8])?, format_mac(find_attribute(attributes, NDA_LLADDR)?)?))
 }
 
 /// Requests all objects of one kind, and parses each.
@@ -155,8 +156,8 @@ fn dump<T>(
     let mut objects = Vec::new();
     for _ in 0..RESPONSES_MAX {
         let (length, _) = recv(&socket, &mut response[..], RecvFlags::empty())?;
-        let add = |message: &[u8]| objects.extend(parse(message));
-        if parse_response(&response[..length.min(RESPONSE_BYTES)], add)? {
+        let received = &response[..length.min(RESPONSE_BYTES)];
+        if parse_response(received, |message| objects.extend(parse(message)))? {
             break;
         }
     }
@@ -181,25 +182,24 @@ fn parse_response(mut response: &[u8], mut add: impl FnMut(&[u8])) -> io::Result
 fn parse_device(message: &[u8]) -> Option<Device> {
     let (fixed, attributes) = message.split_first_chunk::<INTERFACE_LEN>()?;
     let flags = parse_number(&fixed[8..12])?;
-    let attribute = |kind| find_attribute(attributes, kind);
-    let info = attribute(IFLA_LINKINFO).unwrap_or_default();
-    // Strings are NUL-terminated.
-    let text = |bytes: &[u8]| {
-        Some(String::from_utf8_lossy(bytes.split(|byte| *byte == 0).next()?).into_owned())
-    };
+    let info = find_attribute(attributes, IFLA_LINKINFO).unwrap_or_default();
     Some(Device {
         index: parse_number(&fixed[4..8])?,
-        name: attribute(IFLA_IFNAME).and_then(text).unwrap_or_default(),
-        master: attribute(IFLA_MASTER).and_then(parse_number),
-        kind: find_attribute(info, IFLA_INFO_KIND).and_then(text),
-        mtu: attribute(IFLA_MTU).and_then(parse_number).unwrap_or_default(),
-        mac: attribute(IFLA_ADDRESS).and_then(format_mac),
+        name: find_attribute(attributes, IFLA_IFNAME).and_then(parse_c_string).unwrap_or_default(),
+        master: find_attribute(attributes, IFLA_MASTER).and_then(parse_number),
+        kind: find_attribute(info, IFLA_INFO_KIND).and_then(parse_c_string),
+        mtu: find_attribute(attributes, IFLA_MTU).and_then(parse_number).unwrap_or_default(),
+        mac: find_attribute(attributes, IFLA_ADDRESS).and_then(format_mac),
         addresses: Vec::new(),
         is_up: flags & IFF_UP != 0,
         has_carrier: flags & IFF_RUNNING != 0,
         is_loopback: flags & IFF_LOOPBACK != 0,
-        group: attribute(IFLA_GROUP).and_then(parse_number).unwrap_or_default(),
+        group: find_attribute(attributes, IFLA_GROUP).and_then(parse_number).unwrap_or_default(),
     })
+}
+
+fn parse_c_string(bytes: &[u8]) -> Option<String> {
+    Some(String::from_utf8_lossy(bytes.split(|byte| *byte == 0).next()?).into_owned())
 }
 
 fn parse_number(bytes: &[u8]) -> Option<u32> {

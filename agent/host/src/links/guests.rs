@@ -35,11 +35,14 @@ pub(super) fn query_guest_interfaces() -> io::Result<GuestInterfaces> {
 }
 
 fn guest_only_bridges(devices: &[Device]) -> BTreeSet<u32> {
-    let is_guest_only = |bridge: &&Device| {
+    let mut bridges = BTreeSet::new();
+    for bridge in devices.iter().filter(|device| device.is_bridge()) {
         let mut ports = devices.iter().filter(|port| port.master == Some(bridge.index));
-        bridge.is_bridge() && ports.all(|port| port.is_guest_port_of(bridge))
-    };
-    devices.iter().filter(is_guest_only).map(|bridge| bridge.index).collect()
+        if ports.all(|port| port.is_guest_port_of(bridge)) {
+            bridges.insert(bridge.index);
+        }
+    }
+    bridges
 }
 
 #[cfg(test)]

@@ -76,17 +76,20 @@ pub fn host_addresses() -> Vec<HostAddress> {
 /// Returns the source addresses of this host's default routes, IPv4 first. Empty if there is no
 /// default route. Sends no packets.
 pub fn default_route_addresses() -> Vec<IpAddr> {
-    let own = |any: IpAddr, far: SocketAddr| -> io::Result<IpAddr> {
-        let socket = UdpSocket::bind((any, 0))?;
-        socket.connect(far)?;
-        Ok(socket.local_addr()?.ip())
-    };
     // The destinations are documentation addresses (RFC 5737, RFC 3849), so only the default route
     // matches them.
-    let v4 = own(Ipv4Addr::UNSPECIFIED.into(), (Ipv4Addr::new(203, 0, 113, 1), 9).into());
+    let v4 =
+        source_address(Ipv4Addr::UNSPECIFIED.into(), (Ipv4Addr::new(203, 0, 113, 1), 9).into());
     let far = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1);
-    let v6 = own(Ipv6Addr::UNSPECIFIED.into(), (far, 9).into());
+    let v6 = source_address(Ipv6Addr::UNSPECIFIED.into(), (far, 9).into());
     [v4, v6].into_iter().flatten().filter(|ip| !ip.is_loopback()).collect()
+}
+
+/// Returns the source address that the kernel picks for `destination`. Sends nothing.
+fn source_address(any: IpAddr, destination: SocketAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(destination)?;
+    Ok(socket.local_addr()?.ip())
 }
 
 /// Returns the link state of the interfaces that have an externally reachable address.
@@ -109,7 +112,13 @@ fn network_state_from_addresses(addresses_found: Vec<HostAddress>) -> Network {
 
 fn list_addresses(ipv6_flags: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddress>> {
     let for_guests = query_guest_interfaces().unwrap_or_default();
-    let address = |interface: if_addrs::Interface| HostAddress {
+    // A vnet's gateway address is on other nodes too, and its tunnel runs over this host's links.
+    let mut all = if_addrs::get_if_addrs()?;
+    all.retain(|interface| {
+        interface.index.is_none_or(|index| !for_guests.of_vnets.contains(&index))
+    });
+
+    let addresses = all.into_iter().map(|interface| HostAddress {
         ip: interface.ip().to_canonical(),
         is_guest_bridge: interface
             .index
@@ -119,13 +128,8 @@ fn list_addresses(ipv6_flags: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddre
         flags: ipv6_flags.get(&interface.ip()).copied().unwrap_or(0),
         is_up: interface.is_oper_up(),
         interface: interface.name,
-    };
-    // A vnet's gateway address is on other nodes too, and its tunnel runs over this host's links.
-    let mut all = if_addrs::get_if_addrs()?;
-    all.retain(|interface| {
-        interface.index.is_none_or(|index| !for_guests.of_vnets.contains(&index))
     });
-    Ok(all.into_iter().map(address).collect())
+    Ok(addresses.collect())
 }
 
 fn filter_and_sort_addresses(
@@ -147,33 +151,36 @@ fn filter_and_sort_addresses(
 }
 
 fn is_reachable_from_other_hosts(address: &HostAddress) -> bool {
-    let v4 = |ip: Ipv4Addr| {
-        !ip.is_loopback() && !ip.is_link_local() && !ip.is_unspecified() && !is_reserved(ip.into())
-    };
-    let v6 =
-        |ip: Ipv6Addr| !ip.is_loopback() && !ip.is_unicast_link_local() && !ip.is_unspecified();
     let usable = address.flags & (DUPLICATE | TENTATIVE) == 0;
     match address.ip {
-        IpAddr::V4(ip) => v4(ip),
-        IpAddr::V6(ip) => v6(ip) && usable,
+        IpAddr::V4(ip) => {
+            !ip.is_loopback()
+                && !ip.is_link_local()
+                && !ip.is_unspecified()
+                && !is_reserved(ip.into())
+        }
+        IpAddr::V6(ip) => {
+            !ip.is_loopback() && !ip.is_unicast_link_local() && !ip.is_unspecified() && usable
+        }
     }
 }
 
 fn is_guest_interface(interface: &str) -> bool {
     let (start, digits) = DOCKER_BRIDGE;
-    let hex = |rest: &str| rest.len() == digits && rest.chars().all(|c| c.is_ascii_hexdigit());
     GUEST_INTERFACE_PREFIXES.iter().any(|start| interface.starts_with(start))
-        || interface.strip_prefix(start).is_some_and(hex)
+        || interface
+            .strip_prefix(start)
+            .is_some_and(|id| id.len() == digits && id.chars().all(|c| c.is_ascii_hexdigit()))
 }
 
 /// Returns the preference rank of an address. Lower is better.
 fn address_rank(address: &HostAddress) -> u8 {
-    let shared = |ip: Ipv4Addr| ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64;
     match address.ip {
         _ if address.is_guest_bridge => 4,
         IpAddr::V6(_) if address.flags & (TEMPORARY | DEPRECATED) != 0 => 3,
         _ if address.tunnel => 2,
-        IpAddr::V4(ip) if shared(ip) => 2,
+        // The shared address space, 100.64.0.0/10 (RFC 6598).
+        IpAddr::V4(ip) if matches!(ip.octets(), [100, 64..=127, ..]) => 2,
         IpAddr::V4(ip) if ip.is_private() => 0,
         IpAddr::V6(ip) if ip.is_unique_local() => 0,
         _ => 1,
@@ -183,13 +190,14 @@ fn address_rank(address: &HostAddress) -> u8 {
 /// Parses the IPv6 flags from the table. The columns are address, interface, prefix, scope, flags
 /// and name; all but the last are hexadecimal. Malformed lines are skipped.
 fn parse_ipv6_flags(table: &str) -> BTreeMap<IpAddr, u8> {
-    let line = |line: &str| {
-        let mut words = line.split_ascii_whitespace();
-        let ip = u128::from_str_radix(words.next()?, 16).ok()?;
-        let ipv6_flags = u8::from_str_radix(words.nth(3)?, 16).ok()?;
-        Some((IpAddr::from(Ipv6Addr::from_bits(ip)), ipv6_flags))
-    };
-    table.lines().filter_map(line).collect()
+    table.lines().filter_map(parse_ipv6_flags_line).collect()
+}
+
+fn parse_ipv6_flags_line(line: &str) -> Option<(IpAddr, u8)> {
+    let mut words = line.split_ascii_whitespace();
+    let ip = u128::from_str_radix(words.next()?, 16).ok()?;
+    let ipv6_flags = u8::from_str_radix(words.nth(3)?, 16).ok()?;
+    Some((IpAddr::from(Ipv6Addr::from_bits(ip)), ipv6_flags))
 }
 
 #[cfg(test)]
@@ -268,12 +276,11 @@ mod tests {
     /// Twenty guest bridges must not push the real network address out of the truncated list.
     #[test]
     fn guest_bridges_rank_last_regardless_of_name() {
-        let bridge = |n: u32| HostAddress {
+        let bridges = (1..=20).map(|n| HostAddress {
             is_guest_bridge: true,
             ..test_address(&format!("10.10.{n}.1"), &format!("lan{n}"), n)
-        };
-        let addresses_found =
-            (1..=20).map(bridge).chain([test_address("192.0.2.9", "eth9", 42)]).collect();
+        });
+        let addresses_found = bridges.chain([test_address("192.0.2.9", "eth9", 42)]).collect();
         let ranked = ranked_ip_strings(addresses_found);
         assert_eq!((ranked.len(), ranked[0].as_str()), (ADDRESSES_MAX, "192.0.2.9"));
         assert_eq!(ranked[1], "10.10.1.1");
@@ -318,8 +325,10 @@ nonsense
         let pulled = HostAddress { is_up: false, ..test_address("10.0.0.7", "eth0", 2) };
         let both = HostAddress { is_up: false, ..test_address("fd00::7", "eth0", 2) };
         let addresses_found = vec![pulled, both, test_address("10.0.1.7", "eth1", 3)];
-        let card = |name: &str, is_up| NetworkCard { name: name.into(), is_up };
-        let cards = vec![card("eth0", false), card("eth1", true)];
+        let cards = vec![
+            NetworkCard { name: "eth0".into(), is_up: false },
+            NetworkCard { name: "eth1".into(), is_up: true },
+        ];
         assert_eq!(network_state_from_addresses(addresses_found), Network::Cards(cards));
         let alone = vec![test_address("127.0.0.1", "lo", 1), test_address("fe80::7", "eth0", 2)];
         assert_eq!(network_state_from_addresses(alone), Network::Gone);

@@ -151,73 +151,63 @@ impl LinkSources {
 
     /// Returns this node's links, given the host's current addresses.
     fn effective_links(&self, host: &[HostAddress]) -> OwnLinks {
-        let port = self.bound.port();
-        let interface = |address: &Address| {
-            let ip = address.ip()?.ip();
-            host.iter().find(|found| found.ip == ip).map(|found| found.interface.clone())
-        };
-        let link = |(address, priority, name): (Address, Priority, Option<String>)| OwnLink {
-            interface: interface(&address),
-            address,
-            priority,
-            name,
-        };
-        let to_own_links = |links: &[Link]| {
-            let each =
-                links.iter().map(|l| (l.address.with_port(port), l.priority, l.name.clone()));
-            // An address without a port gets the listen port. That can produce duplicates, which
-            // are dropped.
-            let mut links: Vec<OwnLink> = Vec::new();
-            for next in each.map(link) {
-                if links.iter().all(|earlier| earlier.address != next.address) {
-                    links.push(next);
-                }
+        let mut overruled = None;
+        let (origin, links) = match (&self.set, &self.configured) {
+            (Some(links), configured) => {
+                overruled = configured.as_ref().map(|(_, source)| source.clone());
+                (Origin::Set, self.explicit_links(links, host))
             }
-            links
-        };
-        let overruled = self.configured.as_ref().map(|(_, source)| source.clone());
-        match (&self.set, &self.configured) {
-            (Some(links), _) => OwnLinks {
-                origin: Origin::Set,
-                links: to_own_links(links),
-                overruled,
-                tried_until_ms: None,
-            },
             (None, Some((links, source))) => {
-                let origin = Origin::Configured(source.clone());
-                OwnLinks {
-                    origin,
-                    links: to_own_links(links),
-                    overruled: None,
-                    tried_until_ms: None,
-                }
+                (Origin::Configured(source.clone()), self.explicit_links(links, host))
             }
             (None, None) if self.bound.ip().is_unspecified() => {
-                let ips = host.iter().map(|found| found.ip);
-                let mut ips: Vec<_> =
-                    ips.filter(|ip| self.bound.is_ipv6() || ip.is_ipv4()).collect();
-                if ips.is_empty() {
-                    // The host has no usable address. Advertise loopback, so that at least agents
-                    // on the same host can connect.
-                    ips.push(Ipv4Addr::LOCALHOST.into());
-                }
-                let each = ips.into_iter().enumerate();
-                let each = each
-                    .map(|(i, ip)| (Address::Ip((ip, port).into()), Priority::from_index(i), None));
-                let links = each.map(link).collect();
-                OwnLinks {
-                    origin: Origin::Interfaces,
-                    links,
-                    overruled: None,
-                    tried_until_ms: None,
-                }
+                (Origin::Interfaces, self.interface_links(host))
             }
             (None, None) => {
-                let links = vec![link((self.bound.into(), Priority::default(), None))];
-                OwnLinks { origin: Origin::Listen, links, overruled: None, tried_until_ms: None }
+                (Origin::Listen, vec![own_link(self.bound.into(), Priority::default(), None, host)])
+            }
+        };
+        OwnLinks { origin, links, overruled, tried_until_ms: None }
+    }
+
+    /// Gives the listen port to each address without a port, and drops the resulting duplicates.
+    fn explicit_links(&self, links: &[Link], host: &[HostAddress]) -> Vec<OwnLink> {
+        let mut own: Vec<OwnLink> = Vec::new();
+        for link in links {
+            let address = link.address.with_port(self.bound.port());
+            if own.iter().all(|earlier| earlier.address != address) {
+                own.push(own_link(address, link.priority, link.name.clone(), host));
             }
         }
+        own
     }
+
+    fn interface_links(&self, host: &[HostAddress]) -> Vec<OwnLink> {
+        let ips = host.iter().map(|found| found.ip);
+        let mut ips: Vec<_> = ips.filter(|ip| self.bound.is_ipv6() || ip.is_ipv4()).collect();
+        if ips.is_empty() {
+            // The host has no usable address. Advertise loopback, so that at least agents on the
+            // same host can connect.
+            ips.push(Ipv4Addr::LOCALHOST.into());
+        }
+
+        let links = ips.into_iter().enumerate().map(|(index, ip)| {
+            let address = Address::Ip((ip, self.bound.port()).into());
+            own_link(address, Priority::from_index(index), None, host)
+        });
+        links.collect()
+    }
+}
+
+/// Builds a link, naming the interface of `host` that has its address.
+fn own_link(
+    address: Address,
+    priority: Priority,
+    name: Option<String>,
+    host: &[HostAddress],
+) -> OwnLink {
+    let found = address.ip().and_then(|at| host.iter().find(|found| found.ip == at.ip()));
+    OwnLink { interface: found.map(|found| found.interface.clone()), address, priority, name }
 }
 
 enum LinksTaskCommand {
