@@ -90,8 +90,9 @@ impl PreauthLimiter {
 
     /// Whether a caller from this address must first validate it with a QUIC Retry.
     pub(super) fn needs_address_validation(&self, address: IpAddr) -> bool {
-        let taken = |waiting: &SlotPool| waiting.lock().slots.taken();
-        taken(&self.shared_slots) + taken(&self.member_slots) >= RETRY_THRESHOLD
+        let shared = self.shared_slots.lock().slots.taken();
+        let of_members = self.member_slots.lock().slots.taken();
+        shared + of_members >= RETRY_THRESHOLD
             || lock_ignoring_poison(&self.handshakes).needs_address_validation(address.into())
     }
 

@@ -449,9 +449,10 @@ impl Dialler {
         at: Path,
         transport: &Arc<TransportConfig>,
     ) -> Result<Connection, DialError> {
-        let unreachable = |error: String| DialError::Lost(error);
-        let (crypto, wrong_key) =
-            self.identity.client_config(peer, alpn).map_err(|e| unreachable(e.to_string()))?;
+        let (crypto, wrong_key) = self
+            .identity
+            .client_config(peer, alpn)
+            .map_err(|error| DialError::Lost(error.to_string()))?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(transport.clone());
         if alpn == ALPN_BULK {
@@ -461,14 +462,14 @@ impl Dialler {
             .endpoint
             // The server name is not sent: keys identify nodes, and SNI is off.
             .connect_with(config, address, "peerage")
-            .map_err(|e| unreachable(e.to_string()))?;
+            .map_err(|error| DialError::Lost(error.to_string()))?;
         connecting.await.map_err(|error| match wrong_key.get() {
             Some(wrong_key) => {
                 let is_self = self.identity.is_self(wrong_key.found);
                 DialError::WrongKey { at, found: wrong_key.found, is_self }
             }
             None if is_refused_for_capacity(&error) => DialError::Full,
-            None => unreachable(error.to_string()),
+            None => DialError::Lost(error.to_string()),
         })
     }
 }
@@ -492,17 +493,19 @@ mod tests {
     /// unreachable.
     #[test]
     fn full_node_is_distinguished_from_unreachable() {
-        let closed = |error_code| {
+        for (error_code, is_full) in [
+            (TransportErrorCode::CONNECTION_REFUSED, true),
+            (TransportErrorCode::PROTOCOL_VIOLATION, false),
+        ] {
             let close =
                 ConnectionClose { error_code, frame_type: None, reason: Default::default() };
-            ConnectionError::ConnectionClosed(close)
-        };
-        assert!(is_refused_for_capacity(&closed(TransportErrorCode::CONNECTION_REFUSED)));
-        assert!(!is_refused_for_capacity(&closed(TransportErrorCode::PROTOCOL_VIOLATION)));
+            assert_eq!(is_refused_for_capacity(&ConnectionError::ConnectionClosed(close)), is_full);
+        }
         assert!(!is_refused_for_capacity(&ConnectionError::TimedOut));
         let failure = |addresses: &[&str]| {
-            let candidate = |address: &&str| DialCandidate::Direct(address.parse().unwrap(), None);
-            let mut race = DialRace::new(&addresses.iter().map(candidate).collect::<Vec<_>>());
+            let candidates =
+                addresses.iter().map(|at| DialCandidate::Direct(at.parse().unwrap(), None));
+            let mut race = DialRace::new(&candidates.collect::<Vec<_>>());
             while let Some((index, _)) = race.start_next_candidate() {
                 race.on_failed(index, DialError::Full);
             }

@@ -48,8 +48,9 @@ pub(crate) async fn accept_connections(pool: Arc<Pool>, accept_config: AcceptCon
         // A relayed connection counts as coming from a member, because only members can send
         // packets through a relay.
         let is_relayed = pool.relays.by_address(incoming.remote_address()).is_some();
-        let is_from_member = || is_relayed || pool.gate.is_member_address(address);
-        match limiter.admit_handshake(address, is_from_member).filter(|_| has_capacity) {
+        let admitted =
+            limiter.admit_handshake(address, || is_relayed || pool.gate.is_member_address(address));
+        match admitted.filter(|_| has_capacity) {
             Some((permit, guard)) => {
                 pool.counters.handshakes_in.add(1);
                 let settings = accept_config.for_connection(guard.clone(), &incoming);

@@ -11,7 +11,6 @@ use std::time::Duration;
 use peerage_base::task::spawn;
 use peerage_cluster::mesh::{Attempts, Path, PathAction, UPGRADE_DELAY_MAX};
 use peerage_cluster::wire::CloseCode;
-use peerage_types::address::Address;
 use peerage_types::id::NodeId;
 use quinn::Connection;
 use tokio::sync::Notify;
@@ -99,12 +98,11 @@ impl Pool {
     }
 
     fn path_action(&self, table: &PoolState, peer: &Peer) -> PathAction {
-        let resolve = |addresses: &[Address]| self.dialler.resolver.resolve_cached(addresses);
         table.routes.path_action(
             peer.id,
             peer.path_condition(),
             self.addresses.of(peer.id),
-            resolve,
+            |addresses| self.dialler.resolver.resolve_cached(addresses),
         )
     }
 

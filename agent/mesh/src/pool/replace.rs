@@ -6,7 +6,6 @@ use std::time::Duration;
 use peerage_base::task::spawn;
 use peerage_cluster::mesh::{ExistingConnection, Precedence};
 use peerage_cluster::wire::CloseCode;
-use peerage_types::address::Address;
 use quinn::ConnectionError;
 use tokio::time::{Instant, sleep};
 
@@ -42,14 +41,13 @@ impl Pool {
         let current = old.clone().filter(|_| !is_new).unwrap_or_else(|| new.clone());
         table.peers.insert(new.id, current.clone());
         if precedence != Some(Precedence::Stale) {
-            let resolve = |addresses: &[Address]| self.dialler.resolver.resolve_cached(addresses);
             let roster = self.addresses.of(new.id);
             table.routes.record_hello(
                 new.id,
                 &new.hello.addresses,
                 roster,
                 new.path_condition(),
-                resolve,
+                |addresses| self.dialler.resolver.resolve_cached(addresses),
             );
         }
         table.errors.remove(&new.id);
@@ -111,10 +109,10 @@ impl Pool {
         spawn(async move {
             let until = Instant::now() + RETIREMENT_MAX;
             loop {
-                let received = || peer.connection.stats().udp_rx.datagrams;
-                let before = received();
+                let before = peer.connection.stats().udp_rx.datagrams;
                 sleep(RETIREMENT).await;
-                let is_done = received() == before && peer.outbox_bytes() == 0;
+                let after = peer.connection.stats().udp_rx.datagrams;
+                let is_done = after == before && peer.outbox_bytes() == 0;
                 if is_done
                     || peer.is_suspect()
                     || Instant::now() > until

@@ -107,18 +107,12 @@ async fn detect_stall(pool: &Pool, peer: &Peer) -> Option<Instant> {
 /// Pauses the sending of large data until a large probe succeeds or the connection closes.
 async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
     let black_hole = &peer.black_hole;
-    let small_only = |small_only| {
-        if let Some(observer) = AckObserver::for_connection(&peer.connection) {
-            observer.set_small_only(small_only);
-            observer.clear_unacked();
-        }
-    };
     black_hole.set_send_timeout(pool.black_hole_timeout(peer) * 2);
     black_hole.pause_large_data();
     // Yield so that the sending tasks reset their streams first. Otherwise more large packets would
     // fill the congestion window that the small ones need.
     yield_now().await;
-    small_only(true);
+    set_small_only(peer, true);
     pool.counters.stalls.add(1);
     tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "nothing large gets through");
     let mut probes = BlackHoleProbes::new(Duration::ZERO);
@@ -137,7 +131,7 @@ async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, si
             () = trial => {}
             _ = &mut closed => return,
         }
-        small_only(!large);
+        set_small_only(peer, !large);
         if large {
             break;
         }
@@ -159,4 +153,11 @@ async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, si
     tracing::debug!(peer = %peer.id.short(), "what is large gets through again");
     black_hole.resume_large_data();
     let _ = pool.events.send(Event::Released { peer: peer.id });
+}
+
+fn set_small_only(peer: &Peer, small_only: bool) {
+    if let Some(observer) = AckObserver::for_connection(&peer.connection) {
+        observer.set_small_only(small_only);
+        observer.clear_unacked();
+    }
 }

@@ -334,9 +334,12 @@ mod tests {
     #[test]
     fn ipv4_fallback_applies_only_if_ipv6_is_unavailable() {
         use rustix::io::Errno;
-        let lacks = |errno: Errno| is_ipv6_unavailable(&io::Error::from(errno));
-        assert!(lacks(Errno::AFNOSUPPORT) && lacks(Errno::ADDRNOTAVAIL));
-        assert!(!lacks(Errno::ADDRINUSE) && !lacks(Errno::ACCESS) && !lacks(Errno::MFILE));
+        for errno in [Errno::AFNOSUPPORT, Errno::ADDRNOTAVAIL] {
+            assert!(is_ipv6_unavailable(&errno.into()), "{errno}");
+        }
+        for errno in [Errno::ADDRINUSE, Errno::ACCESS, Errno::MFILE] {
+            assert!(!is_ipv6_unavailable(&errno.into()), "{errno}");
+        }
     }
 
     #[test]

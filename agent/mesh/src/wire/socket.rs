@@ -161,10 +161,9 @@ impl AsyncUdpSocket for IcmpAwareSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         self.batching.record_sent_packet(transmit.segment_size.unwrap_or(transmit.contents.len()));
-        let full = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
         for _ in 1..SEND_TRIES_MAX {
             match self.state.try_send((&*self.io).into(), transmit) {
-                Err(error) if !full(&error) => {}
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => {}
                 result => {
                     self.is_send_buffer_full.store(result.is_err(), Ordering::Relaxed);
                     return result;
@@ -173,7 +172,7 @@ impl AsyncUdpSocket for IcmpAwareSocket {
         }
         // If the last try fails too, the packet counts as lost.
         let result = match self.state.try_send((&*self.io).into(), transmit) {
-            Err(error) if !full(&error) => {
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
                 self.send_errors.log_send_error(transmit.destination, &error);
                 Ok(())
             }
@@ -201,8 +200,10 @@ impl AsyncUdpSocket for IcmpAwareSocket {
             if ready?.is_error() {
                 self.drain_error_queue();
             }
-            let receive = || self.state.recv((&*self.io).into(), bufs, meta);
-            match self.io.try_io(Interest::READABLE, receive) {
+            match self
+                .io
+                .try_io(Interest::READABLE, || self.state.recv((&*self.io).into(), bufs, meta))
+            {
                 Ok(count) => return Poll::Ready(Ok(count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // A receive error is usually the ICMP error of a packet sent earlier, so retry.
