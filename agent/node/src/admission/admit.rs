@@ -17,10 +17,9 @@ use peerage_cluster::admission::verdict::ValidatedJoin;
 use peerage_cluster::preauth::Source;
 use peerage_cluster::roster::{Roster, VIA_JOIN, member_path};
 use peerage_crdt::sync::{ProvenVector, chunks, watermark_fragments};
-use peerage_crdt::{Actor, Replica, ReplicaSnapshot};
+use peerage_crdt::{Actor, ReplicaSnapshot};
 use peerage_host::clock::Clock;
 use peerage_mesh::{PendingJoin, widen_window_for_snapshot};
-use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::time::timeout;
@@ -34,7 +33,7 @@ use super::exchange::{
 use super::pending::{PendingAdmissionGuard, PendingAdmissions};
 use super::transport::AdmissionTransport;
 use super::validate::{AdmissionContext, JoinAttempt};
-use crate::replica::{ReplicaHandle, TransactionError, Views};
+use crate::replica::{ReplicaHandle, TransactionError};
 
 /// The server side of the join protocol: admits joining nodes to this member's cluster.
 pub struct Admitter<S> {
@@ -139,8 +138,7 @@ impl<S: AdmissionTransport> Admitter<S> {
         pending_join: PendingJoin,
     ) -> Result<String, Refusal> {
         let validated = self.validate_attempt(attempt)?;
-        let busy = || Refusal::Busy("too many nodes are joining right now".to_owned());
-        let _join_permit = pending_join.wait_for_join_permit().await.ok_or_else(busy)?;
+        let _join_permit = pending_join.wait_for_join_permit().await.ok_or_else(too_many_joins)?;
         self.check_replaced_member_is_gone(&validated).await?;
         self.check_joiner_reachable(attempt).await?;
         Ok(self.roster().name_of(&self.me))
@@ -156,8 +154,7 @@ impl<S: AdmissionTransport> Admitter<S> {
     ) -> Result<ValidatedJoin, AdmitAbort> {
         let joiner = attempt.joiner;
         let validated = self.validate_attempt(attempt)?;
-        let busy = || Refusal::Busy("too many nodes are joining right now".to_owned());
-        let _join_permit = pending_join.wait_for_join_permit().await.ok_or_else(busy)?;
+        let _join_permit = pending_join.wait_for_join_permit().await.ok_or_else(too_many_joins)?;
         let _pending = PendingAdmissionGuard {
             pending: &self.pending,
             invite: validated.terms.invite,
@@ -170,14 +167,14 @@ impl<S: AdmissionTransport> Admitter<S> {
         }
         self.check_replaced_member_is_gone(&validated).await?;
         let observed_addresses = self.check_joiner_reachable(attempt).await?;
+
         let skips_batching = validated.terms.needs_usage_query(self.me);
         let batch_ticket = (!skips_batching).then(|| self.pending.batch.add_joiner());
         let member = self.roster().name_of(&self.me);
         widen_window_for_snapshot(connection);
         write_member_frame(send, &MemberFrame::Welcome { member }).await?;
-        let take_snapshot = |replica: &Replica| (replica.snapshot(), replica.gc_round_count());
         let (ReplicaSnapshot { changes, vector, tallies, floor }, gc_rounds_at_snapshot) =
-            self.replica.read(take_snapshot).await?;
+            self.replica.read(|replica| (replica.snapshot(), replica.gc_round_count())).await?;
         for changes in chunks(&changes) {
             write_member_frame(send, &MemberFrame::Changes(changes)).await?;
         }
@@ -188,6 +185,7 @@ impl<S: AdmissionTransport> Admitter<S> {
         if read_joiner_frame(recv).await? != JoinerFrame::Ready {
             return Err(AdmissionError::Joiner("sent an unexpected message").into());
         }
+
         if let Some(batch_ticket) = batch_ticket {
             batch_ticket.wait_for_batch(join_batch_delay(self.roster().count())).await;
             // Stop if the joining node closed the connection during the wait.
@@ -202,6 +200,7 @@ impl<S: AdmissionTransport> Admitter<S> {
         let validated = self
             .write_admission(validated, attempt, &observed_addresses, gc_rounds_at_snapshot)
             .await?;
+
         // The removal of the replaced member is sent too, so that the joining node sees that the
         // name is now its own.
         let records =
@@ -245,11 +244,11 @@ impl<S: AdmissionTransport> Admitter<S> {
         let JoinAttempt { request, joiner, remote, .. } = attempt;
         let transport = self.surroundings.clone();
         let joiner = *joiner;
-        let dial = move |address| {
+        let reached = dial_back(&request.addresses, *remote, &self.names, move |address| {
             let transport = transport.clone();
             async move { transport.dial_back(joiner, address).await }
-        };
-        let reached = dial_back(&request.addresses, *remote, &self.names, dial).await;
+        })
+        .await;
         reached.map_err(|error| Refusal::Unreachable {
             member: self.roster().name_of(&self.me),
             addresses: request
@@ -277,7 +276,8 @@ impl<S: AdmissionTransport> Admitter<S> {
         let replaces = validated.replaces;
         let observed_addresses = observed_addresses.to_vec();
         let actor = Actor { who: validated.terms.issuer_name.clone(), via: VIA_JOIN.into() };
-        let decide = move |replica: &Replica, views: &Views| {
+
+        let transaction = self.replica.transact(actor, false, move |replica, views| {
             let validated = context.validate_attempt(&views.roster, &attempt)?;
             if validated.replaces != replaces {
                 // The requested name now belongs to a different member, which has not been checked
@@ -304,9 +304,8 @@ impl<S: AdmissionTransport> Admitter<S> {
                 edits.extend(retarget_edits(replica, &former.name, validated.name.as_str()));
             }
             Ok((validated, edits))
-        };
-        let written = self.replica.transact(actor, false, decide).await;
-        let (validated, _) = written.map_err(|why| match why {
+        });
+        let (validated, _) = transaction.await.map_err(|why| match why {
             TransactionError::Decided(refusal) => AdmitAbort::Refused(refusal),
             TransactionError::Failed(failure) => AdmitAbort::Failed(AdmissionError::Own(failure)),
         })?;
@@ -315,4 +314,8 @@ impl<S: AdmissionTransport> Admitter<S> {
         }
         Ok(validated)
     }
+}
+
+fn too_many_joins() -> Refusal {
+    Refusal::Busy("too many nodes are joining right now".to_owned())
 }

@@ -145,12 +145,12 @@ where
             found.into_iter().map(|ip| (ip, *port).into()).collect()
         }
     };
-    let dial = |at| {
+    let mut dialling = futures_util::stream::FuturesUnordered::new();
+    for at in resolved {
         let dialled = dial_with_timeout(at, &dial);
-        async move { (at, dialled.await) }
-    };
-    let mut dialling: futures_util::stream::FuturesUnordered<_> =
-        resolved.into_iter().map(dial).collect();
+        dialling.push(async move { (at, dialled.await) });
+    }
+
     let mut silent = String::new();
     while let Some((at, outcome)) = futures_util::StreamExt::next(&mut dialling).await {
         silent = match (outcome, address.name()) {
@@ -184,14 +184,14 @@ fn observed_candidates(advertised: &[Address], remote: SocketAddr) -> Vec<Socket
     if !is_dialable(remote.ip()) || remote.ip().is_loopback() {
         return Vec::new();
     }
-    let is_advertised = |at: &SocketAddr| {
-        advertised.iter().filter_map(Address::ip).any(|advertised| canonical(advertised) == *at)
-    };
+
     let mut sources = vec![remote];
     let at_advertised_port =
         advertised.first().map(|first| SocketAddr::from((remote.ip(), first.port())));
     sources.extend(at_advertised_port.filter(|at| *at != remote && at.port() != 0));
-    sources.retain(|at| !is_advertised(at));
+    sources.retain(|at| {
+        !advertised.iter().filter_map(Address::ip).any(|known| canonical(known) == *at)
+    });
     sources.truncate(SEEN_MAX);
     sources
 }

@@ -41,8 +41,8 @@ pub enum AdmissionError {
 /// # Errors
 /// [`Refusal::Busy`] if the TLS session exports no keying material.
 pub fn binding(connection: &Connection) -> Result<Binding, Refusal> {
-    let none = || Refusal::Busy("the TLS session cannot export keying material".into());
-    joining_binding(connection).ok_or_else(none)
+    joining_binding(connection)
+        .ok_or_else(|| Refusal::Busy("the TLS session cannot export keying material".into()))
 }
 
 /// A joiner's initial request, or the reason for rejecting it.

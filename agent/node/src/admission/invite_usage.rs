@@ -51,10 +51,11 @@ impl<S: AdmissionTransport> Admitter<S> {
         while let Some(Ok(response)) = queries.join_next().await {
             responses.push(response);
         }
-        let silent = |(member, response): &(NodeId, Option<InviteUsageResponse>)| {
-            *member == terms.issuer && response.is_none()
-        };
-        if terms.strict && responses.iter().any(silent) {
+
+        let is_issuer_silent = responses
+            .iter()
+            .any(|(member, response)| *member == terms.issuer && response.is_none());
+        if terms.strict && is_issuer_silent {
             return Err(Refusal::IssuerSilent { issuer: terms.issuer_name.clone() });
         }
         let responses: Vec<_> =

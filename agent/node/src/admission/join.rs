@@ -214,11 +214,11 @@ impl Joiner {
     ) -> Result<Admission, JoinError> {
         let until = Instant::now() + BUSY_FOR;
         let invitation = &information.invitation;
-        let exchange = |connection: Connection| async move {
-            self.join_through_seed(invitation, secret, &connection).await
-        };
         loop {
-            let failed_round = match self.try_seeds(invitation, dialler, exchange).await {
+            let round = self.try_seeds(invitation, dialler, |connection| async move {
+                self.join_through_seed(invitation, secret, &connection).await
+            });
+            let failed_round = match round.await {
                 Ok(admission) => return Ok(admission),
                 Err(failed_round) => failed_round,
             };
@@ -242,12 +242,10 @@ impl Joiner {
         dialler: &impl Dialler,
     ) -> Result<String, JoinError> {
         let invitation = &information.invitation;
-        let exchange = |connection: Connection| async move {
+        let round = self.try_seeds(invitation, dialler, |connection| async move {
             Ok(self.send_join_request(invitation, secret, &connection, true).await?.seed)
-        };
-        self.try_seeds(invitation, dialler, exchange)
-            .await
-            .map_err(|failed_round| failed_round.error)
+        });
+        round.await.map_err(|failed_round| failed_round.error)
     }
 
     /// Runs `exchange` against each seed member in order until one succeeds.
@@ -300,8 +298,8 @@ impl Joiner {
         connection: &Connection,
         is_dry_run: bool,
     ) -> Result<SeedSession, JoinError> {
-        let refused = |refusal| JoinError::Refused { member: "this node".into(), refusal };
-        let binding = binding(connection).map_err(refused)?;
+        let binding = binding(connection)
+            .map_err(|refusal| JoinError::Refused { member: "this node".into(), refusal })?;
         let terms = invitation.terms();
         let me = self.key.node_id();
         let request = JoinRequest {
@@ -410,32 +408,12 @@ async fn dial_seed(
     dialler: &impl Dialler,
     tried: &mut Vec<String>,
 ) -> Option<Connection> {
-    let dial = |address: Address| async move {
-        // A host name gets a longer limit, so that the dialler's own timeout fires first. Its error
-        // lists the resolved addresses.
-        let time_limit = if address.ip().is_some() { DIAL_TIMEOUT } else { 2 * DIAL_TIMEOUT };
-        let mut full = 0..FULL_TRIES;
-        let dialling = async {
-            loop {
-                match dialler.dial(seed.node, address.clone()).await {
-                    // The seed has no free handshake slot. Slots free up quickly, so retry after a
-                    // short wait.
-                    Err(SeedDialError::Full) if full.next().is_some() => {
-                        let wait = rand::rng().random_range(BUSY_WAIT_MS);
-                        tokio::time::sleep(Duration::from_millis(wait)).await;
-                    }
-                    dialled => return dialled,
-                }
-            }
-        };
-        let dialled = timeout(time_limit, dialling).await;
-        let silent = || format!("no answer within {}", HumanDuration(DIAL_TIMEOUT));
-        let why = || address.ip().and_then(small_mtu_hint).unwrap_or_else(silent);
-        let dialled = dialled.unwrap_or_else(|_| Err(SeedDialError::Failed(why())));
-        (address.canonical(), dialled)
-    };
-    let mut dialling: futures_util::stream::FuturesUnordered<_> =
-        seed.addresses.iter().cloned().map(dial).collect();
+    let mut dialling = futures_util::stream::FuturesUnordered::new();
+    for address in &seed.addresses {
+        dialling.push(async move {
+            (address.clone().canonical(), dial_seed_at(seed, address, dialler).await)
+        });
+    }
     while let Some((address, outcome)) = futures_util::StreamExt::next(&mut dialling).await {
         match outcome {
             Ok(connection) => return Some(connection),
@@ -443,6 +421,37 @@ async fn dial_seed(
         }
     }
     None
+}
+
+async fn dial_seed_at(
+    seed: &Seed,
+    address: &Address,
+    dialler: &impl Dialler,
+) -> Result<Connection, SeedDialError> {
+    // A host name gets a longer limit, so that the dialler's own timeout fires first. Its error
+    // lists the resolved addresses.
+    let time_limit = if address.ip().is_some() { DIAL_TIMEOUT } else { 2 * DIAL_TIMEOUT };
+    let mut full = 0..FULL_TRIES;
+    let dialling = async {
+        loop {
+            match dialler.dial(seed.node, address.clone()).await {
+                // The seed has no free handshake slot. Slots free up quickly, so retry after a
+                // short wait.
+                Err(SeedDialError::Full) if full.next().is_some() => {
+                    let wait = rand::rng().random_range(BUSY_WAIT_MS);
+                    tokio::time::sleep(Duration::from_millis(wait)).await;
+                }
+                dialled => return dialled,
+            }
+        }
+    };
+    if let Ok(dialled) = timeout(time_limit, dialling).await {
+        return dialled;
+    }
+
+    let hint = address.ip().and_then(small_mtu_hint);
+    let cause = hint.unwrap_or_else(|| format!("no answer within {}", HumanDuration(DIAL_TIMEOUT)));
+    Err(SeedDialError::Failed(cause))
 }
 
 fn describe_seed_by_address(connection: &Connection) -> String {
@@ -465,14 +474,14 @@ async fn write_joiner_frame(send: &mut SendStream, frame: &JoinerFrame) -> Resul
 }
 
 async fn read_member_frame(recv: &mut RecvStream) -> Result<MemberFrame, JoinError> {
-    let broke = |cause: String| JoinError::BrokeOff(cause);
-    let frame = timeout(FRAME_TIMEOUT, read_frame(recv, FRAME_BYTES_MAX)).await;
-    let frame = frame.map_err(|_| broke("the admitting node stopped responding".into()))?;
-    let frame = frame.map_err(|e| broke(e.to_string()))?;
-    let frame = frame.ok_or_else(|| broke("the admitting node closed the connection".into()))?;
+    let frame = timeout(FRAME_TIMEOUT, read_frame(recv, FRAME_BYTES_MAX))
+        .await
+        .map_err(|_| JoinError::BrokeOff("the admitting node stopped responding".into()))?
+        .map_err(|error| JoinError::BrokeOff(error.to_string()))?
+        .ok_or_else(|| JoinError::BrokeOff("the admitting node closed the connection".into()))?;
     MemberFrame::decode(&frame).map_err(|error| match error {
         DecodeError::Unknown(_) => JoinError::Newer(error),
-        _ => broke(error.to_string()),
+        _ => JoinError::BrokeOff(error.to_string()),
     })
 }
 

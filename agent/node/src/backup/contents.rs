@@ -9,7 +9,6 @@ impl Backup {
     pub fn contents(&self) -> BackupContents {
         let Self { file, replica, roster, access } = self;
         let invitations = roster.invites().filter(|invite| !invite.revoked);
-        let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         BackupContents {
             datacenter: roster.datacenter_name.clone(),
             datacenter_id: replica.datacenter().to_string(),
@@ -22,10 +21,10 @@ impl Backup {
             users: sorted_names(access.accounts().map(|account| &*account.name.shown)),
             groups: sorted_names(access.groups().map(|group| &*group.name.shown)),
             roles: sorted_names(access.custom_roles().map(|role| &*role.name.shown)),
-            grants: count(access.grants().count()),
+            grants: access.grants().count() as u64,
             tokens: sorted_names(access.tokens().map(|token| &*token.name.shown)),
-            documents: count(replica.count()),
-            changes: count(file.image.changes.len()),
+            documents: replica.count() as u64,
+            changes: file.image.changes.len() as u64,
             bytes: file.bytes,
             damage: file.damage.clone(),
         }

@@ -48,18 +48,13 @@ impl Backup {
             to_copy.extend(self.replica.conflicts().map(|(path, _)| path.clone()));
             edits.retain(|(path, _)| to_copy.binary_search(path).is_err());
         }
-        let mut write = |edits: &[(Path, Edit)]| {
-            let written =
-                replica.write_all(edits.to_vec(), stamp.actor.clone(), new_incarnation(), now)?;
-            import.outputs.extend(written.1);
-            Ok(())
-        };
+
         for batch in edits.chunks(DOCUMENTS_PER_BATCH) {
-            if write(batch).is_ok() {
+            if import.write(replica, batch, stamp, new_incarnation(), now).is_ok() {
                 continue;
             }
             for edit in batch {
-                match write(slice::from_ref(edit)) {
+                match import.write(replica, slice::from_ref(edit), stamp, new_incarnation(), now) {
                     Ok(()) => {}
                     Err(error) if edit.0.is_reserved() => return Err(error),
                     // A copy consists of the original changes, each of which was within the limits.
@@ -68,6 +63,7 @@ impl Backup {
                 }
             }
         }
+
         let incarnation = new_incarnation();
         for path in to_copy {
             let Some(document) = self.replica.document(&path) else { continue };
@@ -77,5 +73,22 @@ impl Backup {
             }
         }
         Ok(import)
+    }
+}
+
+impl Import {
+    /// Writes all of `edits` or none, and keeps the outputs.
+    fn write(
+        &mut self,
+        replica: &mut Replica,
+        edits: &[(Path, Edit)],
+        stamp: &AuditStamp,
+        incarnation: u64,
+        now: Now,
+    ) -> Result<(), WriteError> {
+        let (_, outputs) =
+            replica.write_all(edits.to_vec(), stamp.actor.clone(), incarnation, now)?;
+        self.outputs.extend(outputs);
+        Ok(())
     }
 }

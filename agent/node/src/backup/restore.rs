@@ -38,18 +38,18 @@ impl Backup {
         audit_stamp: &AuditStamp,
         secrets: ResealedSecrets,
     ) -> ClusterRestorePlan {
-        let to_edit = |(path, document): (&Path, &Document)| {
-            let fields = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
-            (path.clone(), Edit { set: fields.collect(), ..Edit::default() })
-        };
         let old_member = find_matching_old_member(&self.roster, me, name);
-        let takes_place = |node: &NodeId| (Some(*node) == old_member).then_some(me);
-        let access = Access::plan_restore(&self.access, &self.roster, takes_place, audit_stamp);
+        let access = Access::plan_restore(
+            &self.access,
+            &self.roster,
+            |node| (Some(*node) == old_member).then_some(me),
+            audit_stamp,
+        );
         let mut edits = Vec::from_iter(
             ["", peerage_network::RECORDS, record_keys::RECORDS]
                 .into_iter()
                 .flat_map(|prefix| self.replica.documents(prefix))
-                .map(to_edit)
+                .map(|(path, document)| (path.clone(), edit_setting_all_fields(document)))
                 .chain(access.edits),
         );
         for (path, edit) in &mut edits {
@@ -60,9 +60,11 @@ impl Backup {
                 }
             }
         }
-        let resealed = |path: &_, field: &_| secrets.value(path, field).cloned();
-        edits.extend(approval::export_approval_records(&self.replica, resealed));
+        edits.extend(approval::export_approval_records(&self.replica, |path, field| {
+            secrets.value(path, field).cloned()
+        }));
         edits.extend(secrets.records);
+
         let conflicts = self.replica.conflicts().filter(|_| !self.restores_conflicts());
         let lost = conflicts.map(|(path, conflicts)| {
             let fields: Vec<&str> = conflicts.iter().map(|c| c.field.as_str()).collect();
@@ -79,6 +81,7 @@ impl Backup {
                 schedule.storage
             )
         });
+
         let jobs = BackupJob::all(&self.replica);
         for (id, job) in &jobs {
             let mut job = BackupJob { enabled: false, requested_ms: 0, ..job.clone() };
@@ -100,6 +103,7 @@ impl Backup {
         let jobs = jobs.iter().filter(|job| job.1.enabled).map(|(id, _)| {
             format!("the backup job {id} is disabled; `peerage guest backup-job set {id} --enable` enables it")
         });
+
         // The other hosts get new IDs, or have yet to join.
         let limited = documents_with_nodes(&self.replica)
             .filter(|(_, nodes)| nodes.iter().any(|node| *node != me));
@@ -112,7 +116,14 @@ impl Backup {
     }
 }
 
+fn edit_setting_all_fields(document: &Document) -> Edit {
+    let fields = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
+    Edit { set: fields.collect(), ..Edit::default() }
+}
+
 fn find_matching_old_member(roster: &Roster, me: NodeId, name: &str) -> Option<NodeId> {
-    let by_name = || roster.current().find(|member| is_same_name(&member.name, name));
-    roster.member(&me).or_else(by_name).map(|member| member.id)
+    let member = roster
+        .member(&me)
+        .or_else(|| roster.current().find(|member| is_same_name(&member.name, name)))?;
+    Some(member.id)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peerage_access_proto::Access;
-use peerage_cluster::roster::{MembershipStamp, Roster, RosterEvent};
+use peerage_cluster::roster::{Member, MembershipStamp, Roster, RosterEvent};
 use peerage_crdt::{Path, SignedChange};
 use peerage_swim::liveness::{LivenessEvent, RecoveryKind, State, StateReason};
 use peerage_types::id::NodeId;
@@ -43,18 +43,12 @@ impl FeedEvent {
 
     /// Creates the event for a roster change.
     pub fn of_roster(event: &RosterEvent, roster: &Roster) -> Self {
-        let named = |kind, name: &str, id: NodeId, message| Self {
-            kind,
-            node: Some(name.to_owned()),
-            message,
-            data: json!({ "id": id }),
-        };
         match event {
             RosterEvent::Joined(member) => {
                 let by = roster.name_of(&member.admitted_by);
                 let message = format!("{} joined, admitted by {by}", member.name);
                 let data = json!({ "id": member.id, "stamp": member.admitted.to_string() });
-                Self { data, ..named("joined", &member.name, member.id, message) }
+                Self::of_member("joined", member, message, data)
             }
             RosterEvent::Left(member, ending) => {
                 let node_name = roster.name_of(&ending.by);
@@ -63,7 +57,7 @@ impl FeedEvent {
                     member.name, ending.who
                 );
                 let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
-                Self { data, ..named("left", &member.name, member.id, message) }
+                Self::of_member("left", member, message, data)
             }
             RosterEvent::Removed(member, ending) => {
                 let node_name = roster.name_of(&ending.by);
@@ -72,7 +66,7 @@ impl FeedEvent {
                     member.name, ending.who
                 );
                 let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
-                Self { data, ..named("removed", &member.name, member.id, message) }
+                Self::of_member("removed", member, message, data)
             }
             RosterEvent::Objected(member, removal_request) => {
                 let name = &member.name;
@@ -81,7 +75,7 @@ impl FeedEvent {
                     "{who} asked to remove {name}, but it is online and objects: it stays a \
                      member until another member runs `peerage node confirm {name}`"
                 );
-                named("objected", name, member.id, message)
+                Self::of_member("objected", member, message, json!({ "id": member.id }))
             }
             RosterEvent::DataCenterRenamed(before) => {
                 let message =
@@ -100,7 +94,7 @@ impl FeedEvent {
                         member.name
                     ),
                 };
-                named("renamed", &member.name, member.id, message)
+                Self::of_member("renamed", member, message, json!({ "id": member.id }))
             }
             RosterEvent::Unaccepted(member) => {
                 let name = &member.name;
@@ -110,7 +104,7 @@ impl FeedEvent {
                      accept {name}` to keep it, or `peerage node remove {name}`",
                     why.unwrap_or_default()
                 );
-                named("unaccepted", name, member.id, message)
+                Self::of_member("unaccepted", member, message, json!({ "id": member.id }))
             }
             RosterEvent::Accepted(member) => {
                 let message = match &member.accepted {
@@ -123,9 +117,13 @@ impl FeedEvent {
                         member.name
                     ),
                 };
-                named("accepted", &member.name, member.id, message)
+                Self::of_member("accepted", member, message, json!({ "id": member.id }))
             }
         }
+    }
+
+    fn of_member(kind: &'static str, member: &Member, message: String, data: Value) -> Self {
+        Self { kind, node: Some(member.name.to_string()), message, data }
     }
 
     /// Creates the event for a liveness change.
@@ -227,7 +225,8 @@ impl FeedEvent {
         for change in changes {
             *counts.entry((change.dot.writer.node, &change.actor.who)).or_default() += 1;
         }
-        let to_event = |((node, who), count): ((NodeId, &str), usize)| {
+
+        let events = counts.into_iter().map(|((node, who), count)| {
             let node_name = roster.name_of(&node);
             let message = format!("{who} changed or removed {count} documents on {node_name}");
             Self {
@@ -236,8 +235,8 @@ impl FeedEvent {
                 message,
                 data: json!({ "documents": count }),
             }
-        };
-        counts.into_iter().map(to_event).collect()
+        });
+        events.collect()
     }
 }
 

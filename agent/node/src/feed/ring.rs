@@ -142,27 +142,30 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// Publishes a batch like [`publish_all`](Self::publish_all), but also accepts items that are
     /// built on first read.
     pub fn publish_all_lazy(&self, items: impl IntoIterator<Item = FeedItem<T>>, at_ms: u64) {
-        let weight = |held: &FeedItem<T>| match held {
-            FeedItem::Made(item) => (self.weight)(item),
-            FeedItem::Lazy(_) => LAZY_BYTES_MAX,
-        };
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let first = ring.next;
         for item in items {
             let number = ring.next;
             ring.next += 1;
-            ring.bytes += weight(&item);
+            ring.bytes += self.weight_of(&item);
             ring.items.push_back((number, at_ms, Arc::new(item)));
         }
         while ring.oldest_number() < first
             && (ring.items.len() > RING_MAX || ring.bytes > RING_BYTES_MAX)
         {
             let Some((_, _, oldest)) = ring.items.pop_front() else { break };
-            ring.bytes -= weight(&oldest);
+            ring.bytes -= self.weight_of(&oldest);
         }
         let latest = ring.next - 1;
         drop(ring);
         self.published_count.send_replace(latest);
+    }
+
+    fn weight_of(&self, item: &FeedItem<T>) -> usize {
+        match item {
+            FeedItem::Made(item) => (self.weight)(item),
+            FeedItem::Lazy(_) => LAZY_BYTES_MAX,
+        }
     }
 
     /// Returns the number of items published since the agent started.
@@ -181,12 +184,11 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         let items: Vec<_> = ring.items.iter().rev().cloned().collect();
         drop(ring);
         let boot = self.boot;
-        let numbered = move |(number, at_ms, item)| FeedEntry {
+        items.into_iter().map(move |(number, at_ms, item)| FeedEntry {
             id: format!("{boot}-{number}"),
             at_ms,
             thing: item,
-        };
-        items.into_iter().map(numbered)
+        })
     }
 
     /// Returns the cursor of the latest item.
@@ -250,10 +252,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// Parses a cursor and returns the number after which to resume, plus a gap if the next item is
     /// no longer in the ring.
     fn resume_point(&self, id: &str) -> Result<(u64, Option<Gap>), InvalidCursorError> {
-        let invalid_cursor = || InvalidCursorError(id.chars().take(64).collect());
-        let (boot, number) = id.split_once('-').ok_or_else(invalid_cursor)?;
-        let boot: u64 = boot.parse().map_err(|_| invalid_cursor())?;
-        let number: u64 = number.parse().map_err(|_| invalid_cursor())?;
+        let (boot, number) =
+            parse_cursor(id).ok_or_else(|| InvalidCursorError(id.chars().take(64).collect()))?;
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let before = ring.oldest_number() - 1;
         let from = id.to_owned();
@@ -304,6 +304,12 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     }
 }
 
+/// Parses a cursor into its boot and its number.
+fn parse_cursor(id: &str) -> Option<(u64, u64)> {
+    let (boot, number) = id.split_once('-')?;
+    Some((boot.parse().ok()?, number.parse().ok()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -317,11 +323,12 @@ mod tests {
     }
 
     async fn collect_items(subscription: FeedSubscription<u64>) -> Vec<u64> {
-        let number = |next| match next {
-            FeedMessage::Thing(numbered) => numbered.thing,
-            FeedMessage::Gap(gap) => panic!("{gap:?}"),
-        };
-        collect_messages(subscription).await.into_iter().map(number).collect()
+        let numbers =
+            collect_messages(subscription).await.into_iter().map(|message| match message {
+                FeedMessage::Thing(numbered) => numbered.thing,
+                FeedMessage::Gap(gap) => panic!("{gap:?}"),
+            });
+        numbers.collect()
     }
 
     #[tokio::test]
@@ -343,14 +350,14 @@ mod tests {
     async fn lazy_item_is_built_once_and_only_when_read() {
         let feed = Feed::new(7, |_| 8);
         let built = Arc::new(Mutex::new(Vec::new()));
-        let lazy = |n| {
+        let items = (1..=3).map(|n| {
             let built = built.clone();
             FeedItem::lazy(move || {
                 built.lock().unwrap().push(n);
                 n
             })
-        };
-        feed.publish_all_lazy((1..=3).map(lazy), 0);
+        });
+        feed.publish_all_lazy(items, 0);
         for _ in 0..2 {
             assert_eq!(collect_items(feed.follow(Some("7-1"), false).unwrap()).await, [2, 3]);
         }

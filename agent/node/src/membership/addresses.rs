@@ -46,10 +46,11 @@ pub(super) async fn publish_addresses(
 /// happens just after the host boots. The recorded addresses are then kept, since no other host can
 /// use a loopback address.
 fn has_no_network(members: &Members, addresses: &[Address]) -> bool {
-    let is_loopback_only = |addresses: &[Address]| addresses.iter().all(Address::is_loopback);
     let roster = members.roster();
-    is_loopback_only(addresses)
-        && roster.member(&members.me).is_some_and(|me| !is_loopback_only(&me.addresses))
+    addresses.iter().all(Address::is_loopback)
+        && roster
+            .member(&members.me)
+            .is_some_and(|me| !me.addresses.iter().all(Address::is_loopback))
 }
 
 /// Writes these addresses into this node's record in the roster, unless it holds them already.

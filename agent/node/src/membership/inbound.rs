@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use peerage_cluster::roster::Member;
 use peerage_cluster::wire::CloseCode;
 use peerage_mesh::{Datagram, Frame, Mesh, Message, PerPeerLimits, Session};
 use tokio::sync::{Mutex, Semaphore, mpsc};
@@ -80,8 +79,11 @@ pub(super) async fn receive_pushes(
     while let Some(Frame { from, bytes, place: permit }) = frames.recv().await {
         // Pushes are also accepted from a peer that was just removed, as long as it can still
         // contest its removal.
-        let is_allowed = |peer: &Member| peer.is_current() || peer.can_refute();
-        if !members.roster().member(&from).is_some_and(is_allowed) {
+        if !members
+            .roster()
+            .member(&from)
+            .is_some_and(|peer| peer.is_current() || peer.can_refute())
+        {
             continue;
         }
         let sessions = sessions.clone();

@@ -72,16 +72,19 @@ impl Members {
     /// Returns the other current members that are believed to be alive.
     pub fn alive(&self) -> BTreeSet<NodeId> {
         let statuses = self.statuses();
-        let alive = |id: &NodeId| statuses.get(id).is_some_and(|s| s.state == State::Alive);
-        self.roster().others(self.me).filter(alive).collect()
+        self.roster()
+            .others(self.me)
+            .filter(|id| statuses.get(id).is_some_and(|status| status.state == State::Alive))
+            .collect()
     }
 
     /// Returns the other current members that are not known to be down or stopped.
     pub fn reachable_members(&self) -> BTreeSet<NodeId> {
         let statuses = self.statuses();
-        let is_away = |id: &NodeId| {
-            statuses.get(id).is_some_and(|s| matches!(s.state, State::Down | State::Left))
-        };
-        self.roster().others(self.me).filter(|id| !is_away(id)).collect()
+        let mut reachable: BTreeSet<NodeId> = self.roster().others(self.me).collect();
+        reachable.retain(|id| {
+            statuses.get(id).is_none_or(|status| !matches!(status.state, State::Down | State::Left))
+        });
+        reachable
     }
 }

@@ -153,12 +153,10 @@ impl PeerEventHandler {
     fn report_path_change(&self, peer: NodeId, from: Path, to: Path) {
         let roster = self.members.roster();
         let name = roster.name_of(&peer);
-        let way = |path: Path| match path {
+        let [from, to] = [from, to].map(|path| match path {
             Path::Direct(address) => address.to_string(),
             Path::Through(other) => format!("through {}", roster.name_of(&other)),
-        };
-        let from = way(from);
-        let to = way(to);
+        });
         let message = format!("the path to {name} changed to {to} (previously {from})");
         info!("{message}");
         self.events.publish_member_event(&name, "path", message);

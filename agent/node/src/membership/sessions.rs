@@ -8,8 +8,8 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use peerage_base::log_throttle::KeyedLogThrottle;
 use peerage_cluster::wire::{StreamCode, StreamKind};
+use peerage_crdt::VersionVector;
 use peerage_crdt::sync::{GcRequest, GcResponse};
-use peerage_crdt::{Replica, VersionVector};
 use peerage_mesh::Mesh;
 use peerage_types::id::NodeId;
 use quinn::{RecvStream, SendStream};
@@ -214,12 +214,12 @@ impl Sessions {
             return false;
         }
         if self.receipts.has_waiters() || !self.receipts.is_last_matching_digest(peer_digest) {
-            let held = |replica: &Replica| {
+            let state = self.replica.read(|replica| {
                 let vector = replica.durable_vector().clone();
                 (replica.digest(), vector, replica.shared_gc_watermark())
-            };
+            });
             // An error means that this node is stopping.
-            if let Ok((ours, vector, watermark_id)) = self.replica.read(held).await
+            if let Ok((ours, vector, watermark_id)) = state.await
                 && ours.as_bytes() == peer_digest
             {
                 self.receipts.record_vector(peer, &vector, &watermark_id);

@@ -54,7 +54,7 @@ use super::tasks::Tasks;
 use crate::replica::receipts::Receipts;
 use crate::replica::routing::TreeRouter;
 use crate::replica::sync::Pusher;
-use crate::replica::{Disk, ReplicaTask, Views};
+use crate::replica::{Disk, ReplicaTask};
 
 /// The state passed from [`Membership::start`] to [`Membership::open`].
 pub struct MembershipStartup {
@@ -88,16 +88,20 @@ impl Membership {
         let (keeps, kept) = watch::channel(ActiveView::default());
         let absent = watch::Sender::default();
         let router = TreeRouter::new(me, deps.connections, absent.subscribe());
-        let outlet = |views: watch::Receiver<Views>| {
-            let outbox = Arc::new(MeshOutbox(mesh.clone()));
-            let pusher = Pusher::new(me, outbox, views.clone(), kept.clone(), rand::random());
-            let pusher = pusher.with_router(router);
-            let changes = deps.changes;
-            let events = deps.happenings.clone();
-            CommitPublisher { pusher, changes, events, views, large: large.clone(), clock }
-        };
-        let (task, replica) =
-            ReplicaTask::new(deps.replica, deps.disk, outlet, receipts.clone(), clock);
+        let (task, replica) = ReplicaTask::new(
+            deps.replica,
+            deps.disk,
+            |views| {
+                let outbox = Arc::new(MeshOutbox(mesh.clone()));
+                let pusher = Pusher::new(me, outbox, views.clone(), kept.clone(), rand::random());
+                let pusher = pusher.with_router(router);
+                let changes = deps.changes;
+                let events = deps.happenings.clone();
+                CommitPublisher { pusher, changes, events, views, large: large.clone(), clock }
+            },
+            receipts.clone(),
+            clock,
+        );
         let others: watch::Sender<BTreeSet<NodeId>> =
             watch::Sender::new(replica.views().borrow().roster.others(me).collect());
         let (heard, datagrams) = mpsc::channel(liveness::INBOX_LEN);
@@ -183,105 +187,127 @@ impl Membership {
     /// Starts the tasks that communicate with other members.
     pub fn open(&self, startup: MembershipStartup) {
         let MembershipStartup { inbound, others, clock_status: time, clock, .. } = startup;
-        let members = || self.members.clone();
-        let mesh = || self.mesh.clone();
-        let replica = || self.replica.clone();
-        let sessions = || self.sessions.clone();
-        let liveness = || self.liveness.clone();
-        let vitals = || self.vitals.clone();
-        let notices = || self.notices.clone();
-        let chronicle = || self.chronicle.clone();
-        let greeting = || self.hello_state.clone();
-        let tasks = || self.tasks.clone();
+        let Self { members, mesh, replica, sessions, vitals, notices, tasks, .. } = self;
 
         // Incoming traffic.
-        self.tasks.spawn(forward_datagrams(inbound.datagrams, startup.liveness_inbox));
-        self.tasks.spawn(forward_messages(inbound.vitals, startup.node_meta_inbox));
-        self.tasks.spawn(receive_pushes(inbound.frames, members(), sessions(), mesh(), tasks()));
-        self.tasks.spawn(serve_sync_sessions(inbound.sessions, replica(), sessions(), tasks()));
-        self.tasks.spawn(serve_invite_queries(
-            inbound.questions,
-            members(),
-            self.pending.clone(),
-            tasks(),
+        tasks.spawn(forward_datagrams(inbound.datagrams, startup.liveness_inbox));
+        tasks.spawn(forward_messages(inbound.vitals, startup.node_meta_inbox));
+        tasks.spawn(receive_pushes(
+            inbound.frames,
+            members.clone(),
+            sessions.clone(),
+            mesh.clone(),
+            tasks.clone(),
         ));
-        self.tasks.spawn(serve_gc_requests(inbound.cuts, members(), replica(), tasks()));
-        self.tasks.spawn(compare_digests(
+        tasks.spawn(serve_sync_sessions(
+            inbound.sessions,
+            replica.clone(),
+            sessions.clone(),
+            tasks.clone(),
+        ));
+        tasks.spawn(serve_invite_queries(
+            inbound.questions,
+            members.clone(),
+            self.pending.clone(),
+            tasks.clone(),
+        ));
+        tasks.spawn(serve_gc_requests(
+            inbound.cuts,
+            members.clone(),
+            replica.clone(),
+            tasks.clone(),
+        ));
+        tasks.spawn(compare_digests(
             inbound.digests,
             self.liveness.digest_mismatches(),
-            members(),
-            sessions(),
-            mesh(),
-            tasks(),
+            members.clone(),
+            sessions.clone(),
+            mesh.clone(),
+            tasks.clone(),
         ));
-        let listeners = ClockStatusSinks {
+        let sinks = ClockStatusSinks {
             status: time,
-            node_meta: vitals(),
-            replica: replica(),
-            notices: notices(),
+            node_meta: vitals.clone(),
+            replica: replica.clone(),
+            notices: notices.clone(),
         };
-        let timekeeper =
-            ClockSkewMonitor::new(mesh(), others.subscribe(), clock, listeners, tasks());
-        self.tasks.spawn(timekeeper.run(inbound.clocks));
+        let skew_monitor =
+            ClockSkewMonitor::new(mesh.clone(), others.subscribe(), clock, sinks, tasks.clone());
+        tasks.spawn(skew_monitor.run(inbound.clocks));
 
         // Reactions to state changes.
-        let appeal = RemovalRefuter {
-            members: members(),
-            replica: replica(),
-            sessions: sessions(),
-            mesh: mesh(),
+        let refuter = RemovalRefuter {
+            members: members.clone(),
+            replica: replica.clone(),
+            sessions: sessions.clone(),
+            mesh: mesh.clone(),
             clock,
         };
-        let belonging = RosterWatcher {
-            members: members(),
+        let roster_watcher = RosterWatcher {
+            members: members.clone(),
             others,
-            hello_state: greeting(),
-            mesh: mesh(),
-            events: chronicle(),
-            refuter: appeal,
+            hello_state: self.hello_state.clone(),
+            mesh: mesh.clone(),
+            events: self.chronicle.clone(),
+            refuter,
             ended: self.ended.clone(),
-            tasks: tasks(),
+            tasks: tasks.clone(),
         };
-        self.tasks.spawn(belonging.watch_roster());
-        let meetings = PeerEventHandler {
-            members: members(),
-            mesh: mesh(),
-            liveness: liveness(),
-            sessions: sessions(),
-            notices: notices(),
-            events: chronicle(),
-            tasks: tasks(),
+        tasks.spawn(roster_watcher.watch_roster());
+        let peer_events = PeerEventHandler {
+            members: members.clone(),
+            mesh: mesh.clone(),
+            liveness: self.liveness.clone(),
+            sessions: sessions.clone(),
+            notices: notices.clone(),
+            events: self.chronicle.clone(),
+            tasks: tasks.clone(),
         };
-        self.tasks.spawn(meetings.handle_mesh_events());
-        self.tasks.spawn(maintain_connections(members(), mesh(), tasks()));
-        self.tasks.spawn(handle_liveness_events(
-            liveness(),
-            members(),
-            mesh(),
-            chronicle(),
-            tasks(),
+        tasks.spawn(peer_events.handle_mesh_events());
+        tasks.spawn(maintain_connections(members.clone(), mesh.clone(), tasks.clone()));
+        tasks.spawn(handle_liveness_events(
+            self.liveness.clone(),
+            members.clone(),
+            mesh.clone(),
+            self.chronicle.clone(),
+            tasks.clone(),
         ));
-        self.tasks.spawn(forward_relay_hints(self.liveness.statuses(), mesh()));
-        self.tasks.spawn(forward_local_health(self.liveness.local_health_multiplier(), mesh()));
-        self.tasks.spawn(publish_addresses(
+        tasks.spawn(forward_relay_hints(self.liveness.statuses(), mesh.clone()));
+        tasks.spawn(forward_local_health(self.liveness.local_health_multiplier(), mesh.clone()));
+        tasks.spawn(publish_addresses(
             startup.addresses,
-            members(),
-            greeting(),
-            vitals(),
-            replica(),
+            members.clone(),
+            self.hello_state.clone(),
+            vitals.clone(),
+            replica.clone(),
         ));
-        self.tasks.spawn(sync_large_commits(startup.large_commit, members(), sessions(), tasks()));
+        tasks.spawn(sync_large_commits(
+            startup.large_commit,
+            members.clone(),
+            sessions.clone(),
+            tasks.clone(),
+        ));
 
         // Publishing and periodic work.
-        self.tasks.spawn(publish_digest(self.me, replica(), vitals(), liveness()));
-        self.tasks.spawn(distribute_secret_keys(members(), replica()));
-        self.tasks.spawn(self.lagging.clone().run(members(), replica(), vitals(), clock));
-        self.tasks.spawn(node_meta::host::publish_samples(vitals(), startup.host_sampler));
-        self.tasks.spawn(update_member_notices(members(), vitals(), notices()));
-        self.tasks.spawn(update_isolation_notice(self.horizon.clone(), notices()));
-        self.tasks.spawn(update_settings_notices(replica(), members(), notices()));
-        self.tasks.spawn(self.calling.clone().run());
-        self.tasks.spawn(self.forgetting.clone().run(notices()));
+        tasks.spawn(publish_digest(
+            self.me,
+            replica.clone(),
+            vitals.clone(),
+            self.liveness.clone(),
+        ));
+        tasks.spawn(distribute_secret_keys(members.clone(), replica.clone()));
+        tasks.spawn(self.lagging.clone().run(
+            members.clone(),
+            replica.clone(),
+            vitals.clone(),
+            clock,
+        ));
+        tasks.spawn(node_meta::host::publish_samples(vitals.clone(), startup.host_sampler));
+        tasks.spawn(update_member_notices(members.clone(), vitals.clone(), notices.clone()));
+        tasks.spawn(update_isolation_notice(self.horizon.clone(), notices.clone()));
+        tasks.spawn(update_settings_notices(replica.clone(), members.clone(), notices.clone()));
+        tasks.spawn(self.calling.clone().run());
+        tasks.spawn(self.forgetting.clone().run(notices.clone()));
     }
 }
 

@@ -475,11 +475,6 @@ fn file_damage_is_repaired_or_reported_by_name() {
         for file in ["node.key", "journal", "node.about"] {
             let bytes = intact.read_file(file);
             let half = bytes.len() / 2;
-            let with = |at: usize| {
-                let mut bytes = bytes.clone();
-                bytes[at] ^= 1;
-                Some(bytes)
-            };
             let mut cases: Vec<(String, Option<Vec<u8>>)> = vec![
                 ("missing".into(), None),
                 ("empty".into(), Some(vec![])),
@@ -489,7 +484,11 @@ fn file_damage_is_repaired_or_reported_by_name() {
                 ("another node's".into(), Some(other.read_file(file))),
             ];
             let places = (0..bytes.len().min(64)).chain([half, bytes.len() - 2]);
-            cases.extend(places.map(|at| (format!("bit at {at}"), with(at))));
+            for at in places {
+                let mut flipped = bytes.clone();
+                flipped[at] ^= 1;
+                cases.push((format!("bit at {at}"), Some(flipped)));
+            }
             for (case, content) in cases {
                 let fixture = intact.clone_fixture();
                 match content {

@@ -123,8 +123,12 @@ impl Node {
         let checking = timeout(CHECK_JOIN_TIMEOUT, joiner.check(&information, &secret, &dialler));
         let seed =
             self.stopping.run_until_cancelled(checking).await.ok_or(WriteFailure::Stopping)?;
-        let silent = |_| JoinError::Unreachable { tried: Vec::new(), after: CHECK_JOIN_TIMEOUT };
-        Ok(seed.map_err(silent)??)
+        let Ok(seed) = seed else {
+            return Err(
+                JoinError::Unreachable { tried: Vec::new(), after: CHECK_JOIN_TIMEOUT }.into()
+            );
+        };
+        Ok(seed?)
     }
 
     /// Returns the progress of a running join.

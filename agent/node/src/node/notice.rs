@@ -3,7 +3,6 @@
 use peerage_store::{RecoveredState, Write};
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use super::{NAMELESS_HINT, Node};
 
@@ -52,11 +51,15 @@ impl Node {
     /// Sets the notices that explain why this node is no longer a member. Emits no events, because
     /// the code that ends a membership publishes its own.
     pub(super) fn refresh_departure_notices(&self) {
-        let state = |notice: &watch::Sender<Option<Notice>>| {
-            notice.borrow().as_ref().map(|n| NoticeText::new(n.message.clone(), n.hint.clone()))
-        };
-        self.notices.set_silently(NoticeTopic::Copy, state(&self.duplicate_identity));
-        self.notices.set_silently(NoticeTopic::Ended, state(&self.notice));
+        for (topic, notice) in
+            [(NoticeTopic::Copy, &self.duplicate_identity), (NoticeTopic::Ended, &self.notice)]
+        {
+            let text = notice
+                .borrow()
+                .as_ref()
+                .map(|notice| NoticeText::new(notice.message.clone(), notice.hint.clone()));
+            self.notices.set_silently(topic, text);
+        }
         self.update_name_notice();
     }
 

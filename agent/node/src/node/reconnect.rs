@@ -40,26 +40,25 @@ impl Node {
         if terms.datacenter != membership.datacenter {
             return Err(already_member_error(&membership.roster(), membership.datacenter));
         }
+
         let me = self.id();
-        let meeting = |seed: &Seed| {
-            let node = seed.node;
-            let addresses = seed.addresses.clone();
-            let mesh = &membership.mesh;
-            async move { (node, addresses.clone(), mesh.connect_at(node, &addresses).await) }
-        };
-        let others = terms.seeds.iter().filter(|seed| seed.node != me);
-        let mut meetings: FuturesUnordered<_> = others.map(meeting).collect();
+        let mut meetings = FuturesUnordered::new();
+        for seed in terms.seeds.iter().filter(|seed| seed.node != me) {
+            let connecting = membership.mesh.connect_at(seed.node, &seed.addresses);
+            meetings.push(async move { (seed, connecting.await) });
+        }
         if meetings.is_empty() {
             return Err(ReconnectError::OnlyItself.into());
         }
+
         let mut met = Vec::new();
         let mut missed = Vec::new();
         let mut refused = None;
-        while let Some((node, addresses, outcome)) = meetings.next().await {
-            let name = || membership.roster().name_of(&node);
+        while let Some((&Seed { node, ref addresses, .. }, outcome)) = meetings.next().await {
+            let name = membership.roster().name_of(&node);
             match outcome {
                 Ok(()) => {
-                    info!(peer = name(), "met by Join Information");
+                    info!(peer = name, "met by Join Information");
                     // The sync brings the other members' addresses, as far as the seed knows them.
                     let _ = membership.sessions.synchronise(node).await;
                     met.push(node);
@@ -67,15 +66,14 @@ impl Node {
                 Err(error) => {
                     if let DialError::Refused(refusal) = &error {
                         let cause = refusal.to_string();
-                        refused = Some(ReconnectError::Refused { by: name(), cause });
+                        refused = Some(ReconnectError::Refused { by: name.clone(), cause });
                     }
-                    missed.push((
-                        node,
-                        format!("{} {}: {error}", name(), format_addresses(&addresses)),
-                    ));
+                    missed
+                        .push((node, format!("{} {}: {error}", name, format_addresses(addresses))));
                 }
             }
         }
+
         if met.is_empty() {
             let causes = missed.into_iter().map(|(_, cause)| cause).collect();
             return Err(refused.unwrap_or(ReconnectError::Unreachable(causes)).into());

@@ -49,13 +49,8 @@ pub async fn repair_data_dir(
         is_behind: data_dir.is_behind,
         now,
     };
-    let ended = || {
-        data_dir.backups().find_map(|backup| {
-            found.find_ended_membership(&RecoveredCluster::all(&backup, found.key, now))
-        })
-    };
     let plan = found
-        .plan_repair(&mut image, clusters, name, ended)
+        .plan_repair(&mut image, clusters, name, || found.find_archived_membership(data_dir))
         .map_err(|lost| data_dir.data_loss_error(&lost.to_string()))?;
     data_dir.store.commit(plan.writes).await?;
     if let (true, Some(about)) = (data_dir.is_behind, &data_dir.about) {
@@ -212,14 +207,14 @@ impl RepairContext<'_> {
         let labelled = labelled.map(|(datacenter, _)| *datacenter);
         let is_uncertain = image.damage.unnamed > 0 || self.is_behind;
         if let (Some(stated), true, Some(_)) = (stated, is_uncertain, self.about) {
-            let stands = |cluster: &RecoveredCluster| {
+            let is_still_member = clusters.iter().any(|cluster| {
                 cluster.replica.datacenter() == stated && cluster.roster.is_current(&self.own_id())
-            };
+            });
             return match labelled {
                 Some(later) if later != stated && self.is_behind => {
                     Err(DataLossError::Move { from: stated, to: later })
                 }
-                None if self.is_behind || !clusters.iter().any(stands) => {
+                None if self.is_behind || !is_still_member => {
                     plan.delete_meta(image, META_DATACENTER);
                     plan.add_message(
                         "the record that this node left its cluster is in a lost part of the \
@@ -276,9 +271,6 @@ impl RepairContext<'_> {
         if self.is_behind && self.about.is_some() && labelled.is_none() {
             return Ok(None);
         }
-        let is_ended = |cluster: &RecoveredCluster| {
-            cluster.roster.member(&me).is_some_and(|m| !m.is_current())
-        };
         let named = clusters.iter().find(|cluster| Some(cluster.replica.datacenter()) == labelled);
         let current: Vec<_> = clusters.iter().filter(|t| t.roster.is_current(&me)).collect();
         match (&current[..], named) {
@@ -286,14 +278,18 @@ impl RepairContext<'_> {
             ([_, ..], Some(named)) if named.roster.is_current(&me) => Ok(Some(named)),
             ([_, ..], _) => Err(DataLossError::CurrentCluster),
             // The node's own admission is among the lost changes.
-            ([], Some(named)) if !is_ended(named) => Ok(Some(named)),
+            ([], Some(named)) if !self.has_departed(named) => Ok(Some(named)),
             ([], None) => match (labelled, clusters) {
                 (Some(datacenter), _) => Err(DataLossError::ClusterData(datacenter)),
-                (None, [one]) if self.about.is_none() && !is_ended(one) => Ok(Some(one)),
+                (None, [one]) if self.about.is_none() && !self.has_departed(one) => Ok(Some(one)),
                 (None, _) => Ok(None),
             },
             ([], Some(_)) => Ok(None),
         }
+    }
+
+    fn has_departed(&self, cluster: &RecoveredCluster) -> bool {
+        cluster.roster.member(&self.own_id()).is_some_and(|me| !me.is_current())
     }
 
     /// Ensures that the roster contains this node. Changes that other members have are recovered
@@ -387,11 +383,11 @@ impl RepairContext<'_> {
         if !is_meta_lost(image, META_LINKS) {
             return;
         }
-        let link = |(index, address): (usize, &Address)| {
+        let links = addresses.iter().enumerate().filter_map(|(index, address)| {
             let address = address.to_string().parse().ok()?;
             Some(Link { address, priority: Priority::from_index(index), name: None })
-        };
-        let links: Vec<_> = addresses.iter().enumerate().filter_map(link).collect();
+        });
+        let links: Vec<_> = links.collect();
         match links.is_empty() {
             true => {
                 plan.delete_meta(image, META_LINKS);
@@ -469,10 +465,9 @@ impl RepairContext<'_> {
     /// Returns the end of this node's membership, if a signed change records it.
     fn find_ended_membership(&self, clusters: &[RecoveredCluster]) -> Option<LastMembership> {
         let me = self.own_id();
-        let ended = |cluster: &&RecoveredCluster| {
-            !departure_proof(&cluster.replica, &cluster.roster, &me).is_empty()
-        };
-        let RecoveredCluster { replica, roster } = clusters.iter().find(ended)?;
+        let RecoveredCluster { replica, roster } = clusters
+            .iter()
+            .find(|cluster| !departure_proof(&cluster.replica, &cluster.roster, &me).is_empty())?;
         let datacenter = &roster.datacenter_name;
         let how = match &roster.member(&me)?.standing {
             MembershipState::Member => return None,
@@ -485,6 +480,12 @@ impl RepairContext<'_> {
             }
         };
         Some(LastMembership::of(replica, &me, how))
+    }
+
+    fn find_archived_membership(&self, data_dir: &DataDir) -> Option<LastMembership> {
+        data_dir.backups().find_map(|backup| {
+            self.find_ended_membership(&RecoveredCluster::all(&backup, self.key, self.now))
+        })
     }
 
     /// Raises the boot number to the highest known value.

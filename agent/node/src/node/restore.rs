@@ -84,11 +84,14 @@ impl Node {
         let key = self.deps.key.clone();
         let passphrase = passphrase.to_owned();
         let (report, missing) = oneshot::channel();
-        let encrypt = move |plain, to: &File| {
-            backup::encrypt(plain, &key, &passphrase, to).map(|missing| drop(report.send(missing)))
-        };
         let created_at = rfc3339(self.now().wall_ms);
-        let file = self.deps.store.back_up_transformed(self.id(), created_at, encrypt).await?;
+        let backing_up =
+            self.deps.store.back_up_transformed(self.id(), created_at, move |plain, to| {
+                backup::encrypt(plain, &key, &passphrase, to)
+                    .map(|missing| drop(report.send(missing)))
+            });
+        let file = backing_up.await?;
+
         let who = &actor.who;
         let datacenter = &membership.roster().datacenter_name;
         let message =

@@ -98,8 +98,8 @@ mod tests {
         let mut board = notices.subscribe();
         tokio::spawn(watch_disk(store.clone(), notices));
 
-        let write = || vec![Write::Meta { name: "name", value: vec![1] }];
-        store.commit(write()).await.unwrap_err();
+        let write = Write::Meta { name: "name", value: vec![1] };
+        store.commit(vec![write.clone()]).await.unwrap_err();
         let shown = board.wait_for(|board| board.active().count() == 1).await.unwrap().clone();
         let (kind, notice) = shown.active().next().unwrap();
         assert_eq!((kind, notice.times), (NoticeTopic::Disk, 1));
@@ -113,6 +113,6 @@ mod tests {
         let reported = emitted_events(&events).await;
         assert_eq!(reported.len(), 2, "{reported:?}");
         assert_eq!(reported[1], "disk writing to the disk works again");
-        store.commit(write()).await.unwrap();
+        store.commit(vec![write]).await.unwrap();
     }
 }

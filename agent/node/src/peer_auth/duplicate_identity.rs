@@ -169,11 +169,13 @@ impl DuplicateDetector {
         let own = self.mesh.resolve_cached(&hello.addresses);
         let is_this_boot = standing.boot.is_none_or(|boot| boot == hello.boot);
         let others = addresses_to_probe(&addresses, is_this_boot, &own, remote);
-        let probe = |at: SocketAddr| async move {
-            (at, self.mesh.fetch_hello(peer, at, None, PROBE_TIMEOUT).await)
-        };
-        let others = others.into_iter().take(PROBED_ADDRESSES_MAX);
-        let mut probes: FuturesUnordered<_> = others.map(probe).collect();
+
+        let mut probes = FuturesUnordered::new();
+        for at in others.into_iter().take(PROBED_ADDRESSES_MAX) {
+            probes.push(
+                async move { (at, self.mesh.fetch_hello(peer, at, None, PROBE_TIMEOUT).await) },
+            );
+        }
         while let Some((at, found)) = probes.next().await {
             let Some(hello) = found else { continue };
             match hello.boot_id() {
@@ -215,8 +217,8 @@ fn addresses_to_probe(
     own: &[SocketAddr],
     remote: SocketAddr,
 ) -> Vec<SocketAddr> {
-    let is_its_own = |at: &SocketAddr| is_this_boot && own.contains(at);
-    recorded.iter().copied().filter(|at| *at != remote && !is_its_own(at)).collect()
+    let own = if is_this_boot { own } else { &[] };
+    recorded.iter().copied().filter(|at| *at != remote && !own.contains(at)).collect()
 }
 
 fn refusal_message(name: &str, first: &Hello, location: &str, later: &Hello) -> String {

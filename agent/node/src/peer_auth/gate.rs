@@ -77,20 +77,16 @@ impl Gate for NodeGate {
     async fn judge(&self, peer: NodeId, hello: &Hello, remote: SocketAddr) -> Verdict {
         let Some(membership) = self.membership() else {
             let code = RefusalCode::Standalone;
-            let plain = || Refusal::new(code, "this node is standalone");
-            let refusal_with_past =
-                self.last_membership_in(hello.datacenter).map(|past| past.refusal(code));
-            return Verdict::Refuse(refusal_with_past.unwrap_or_else(plain));
+            return Verdict::Refuse(match self.last_membership_in(hello.datacenter) {
+                Some(past) => past.refusal(code),
+                None => Refusal::new(code, "this node is standalone"),
+            });
         };
         if peer == self.me {
             let message = "this host has the same node.key: one of the two is a clone of the other";
             return Verdict::Refuse(Refusal::new(RefusalCode::DuplicateIdentity, message));
         }
-        let detector = || DuplicateDetector {
-            members: membership.members.clone(),
-            mesh: membership.mesh.clone(),
-            events: membership.chronicle.clone(),
-        };
+
         let roster = membership.roster();
         if hello.datacenter != membership.datacenter {
             let message = format!(
@@ -104,14 +100,14 @@ impl Gate for NodeGate {
             return Verdict::Refuse(Refusal { evidence, ..refusal });
         }
         if roster.is_current(&peer) {
-            return accept_if_unique(&detector(), peer, hello, remote).await;
+            return accept_if_unique(&duplicate_detector(&membership), peer, hello, remote).await;
         }
         // A node that is unknown here, or has rejoined after leaving, must prove its admission.
         merge_proof(&membership.replica, &hello.proof).await;
         let roster = membership.roster();
         match roster.member(&peer).map(|member| &member.standing) {
             Some(MembershipState::Member) => {
-                accept_if_unique(&detector(), peer, hello, remote).await
+                accept_if_unique(&duplicate_detector(&membership), peer, hello, remote).await
             }
             // The peer rejoined, but was admitted by a node that was no longer a member. Give that
             // as the reason, since the peer already knows about its own earlier leave.
@@ -137,13 +133,11 @@ impl Gate for NodeGate {
     fn is_members(&self, address: IpAddr) -> bool {
         let Some(membership) = self.membership() else { return false };
         let roster = membership.roster();
-        let is_here = |at: SocketAddr| canonical(at).ip() == address;
         roster.current().any(|member| {
-            let mut advertised = member.addresses.iter().filter_map(Address::ip);
-            advertised.any(is_here)
-                || member.seen.iter().copied().any(is_here)
+            let advertised = member.addresses.iter().filter_map(Address::ip);
+            has_ip(advertised.chain(member.seen.iter().copied()), address)
                 || member.addresses.iter().any(|at| at.name().is_some())
-                    && membership.mesh.resolve_cached(&member.addresses).into_iter().any(is_here)
+                    && has_ip(membership.mesh.resolve_cached(&member.addresses), address)
         })
     }
 
@@ -174,6 +168,18 @@ impl Gate for NodeGate {
                 membership.end(MembershipEnd::Twin { by: name, cause: refusal.message });
             }
         });
+    }
+}
+
+fn has_ip(addresses: impl IntoIterator<Item = SocketAddr>, ip: IpAddr) -> bool {
+    addresses.into_iter().any(|at| canonical(at).ip() == ip)
+}
+
+fn duplicate_detector(membership: &Membership) -> DuplicateDetector {
+    DuplicateDetector {
+        members: membership.members.clone(),
+        mesh: membership.mesh.clone(),
+        events: membership.chronicle.clone(),
     }
 }
 

@@ -107,12 +107,17 @@ async fn departure_evidence(replica: &ReplicaHandle, node: NodeId) -> Vec<ByteBu
 /// Describes how a membership ended, as a phrase that follows the node's name.
 fn describe_departure(roster: &Roster, state: &MembershipState) -> String {
     let datacenter = &roster.datacenter_name;
-    let on = |node| roster.name_of(node);
     match state {
-        MembershipState::Removed(e) => {
-            format!("was removed from {datacenter} by {} on {}", e.who, on(&e.by))
+        MembershipState::Removed(ending) => {
+            format!(
+                "was removed from {datacenter} by {} on {}",
+                ending.who,
+                roster.name_of(&ending.by)
+            )
         }
-        MembershipState::Left(e) => format!("left {datacenter}: {} on {}", e.who, on(&e.by)),
+        MembershipState::Left(ending) => {
+            format!("left {datacenter}: {} on {}", ending.who, roster.name_of(&ending.by))
+        }
         MembershipState::Member => String::new(),
     }
 }

@@ -200,13 +200,14 @@ impl AdmissionTransport for MeshAdmissionTransport {
 
 /// Decides what a failed dial says about a member that is marked down or has left.
 fn presence_after_failed_dial(error: &DialError) -> Presence {
-    let answers = |refusal: &dyn Display| Presence::There(format!("it responds with: {refusal}"));
     match error {
         // The host has the member's key, but is standalone or in another cluster.
         DialError::Refused(refusal) if is_outside_this_cluster(refusal.code) => Presence::Gone,
         // The TLS handshake proved the member's key, so its agent is running.
-        DialError::Refused(refusal) | DialError::RefusedHere(refusal) => answers(refusal),
-        DialError::NoHello(reason) => answers(reason),
+        DialError::Refused(refusal) | DialError::RefusedHere(refusal) => {
+            presence_from_refusal(refusal)
+        }
+        DialError::NoHello(reason) => presence_from_refusal(reason),
         DialError::Full => Presence::Lately("an agent at its address is too busy to answer".into()),
         // These say nothing about whether the member is running.
         DialError::Unmet { .. }
@@ -221,6 +222,10 @@ fn presence_after_failed_dial(error: &DialError) -> Presence {
         | DialError::WrongKey { .. }
         | DialError::Lost(_) => Presence::Gone,
     }
+}
+
+fn presence_from_refusal(refusal: &dyn Display) -> Presence {
+    Presence::There(format!("it responds with: {refusal}"))
 }
 
 fn is_outside_this_cluster(code: RefusalCode) -> bool {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use peerage_crdt::pipeline::{
     AcceptedWrite, GROUP_MAX, Pacing, PipelineAction, PostCommit, PushBatcher, WritePipeline,
 };
-use peerage_crdt::{Actor, Commit, GcCertificate, Replica, SignedChange, WriteError, Writer};
+use peerage_crdt::{Actor, Commit, Replica, SignedChange, WriteError, Writer};
 use peerage_host::clock::Clock;
 use peerage_types::id::NodeId;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -282,10 +282,10 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 let roster = self.views.borrow().roster.clone();
                 let me = pipeline.replica().node_id();
                 let others: Vec<NodeId> = roster.others(me).collect();
-                let mut add = |agreed: &GcCertificate| {
-                    agreed.is_unanimous(&me, &others) && pipeline.apply_gc(agreed)
-                };
-                let all = cuts.iter().filter(|agreed| !add(agreed)).count() == 0;
+                let mut all = true;
+                for agreed in &cuts {
+                    all &= agreed.is_unanimous(&me, &others) && pipeline.apply_gc(agreed);
+                }
                 pipeline.reply_after_commit(deferred_reply(reply, all));
             }
             Request::ApplySnapshot { holdings, reply } => {
@@ -492,14 +492,13 @@ mod tests {
         let admit = |n: u8| {
             let id = NodeId([n; 32]);
             let name = taken.clone();
-            let decide = move |_: &Replica, views: &Views| {
+            replica.transact(test_actor(), false, move |_, views| {
                 let roster = &views.roster;
                 if let Some(owner) = roster.holder_of(name.as_str()) {
                     return Err(owner.id);
                 }
                 Ok((id, vec![(member_path(&id), roster.admission(&id, &name, &[], None, 1))]))
-            };
-            replica.transact(test_actor(), false, decide)
+            })
         };
         let (first, second) = tokio::join!(admit(1), admit(2));
         let (first, acknowledged) = first.expect("nobody had the name");
@@ -513,15 +512,14 @@ mod tests {
         let replica = spawn_replica();
         let mut views = replica.views();
         views.mark_unchanged();
-        let decide = |_: &Replica, _: &Views| {
-            let name = |n: u8| format!("pve-{n}").parse().expect("a name");
-            let admit = |n: u8| {
-                let id = NodeId([n; 32]);
-                (member_path(&id), Roster::default().admission(&id, &name(n), &[], None, 1))
-            };
-            Ok::<_, ()>(((), (1..=3).map(admit).collect()))
-        };
-        let ((), acknowledged) = replica.transact(test_actor(), false, decide).await.unwrap();
+        let edits = (1..=3).map(|n: u8| {
+            let id = NodeId([n; 32]);
+            let name = format!("pve-{n}").parse().expect("a name");
+            (member_path(&id), Roster::default().admission(&id, &name, &[], None, 1))
+        });
+        let transaction =
+            replica.transact(test_actor(), false, |_, _| Ok::<_, ()>(((), edits.collect())));
+        let ((), acknowledged) = transaction.await.unwrap();
         assert_eq!(acknowledged.written.len(), 3);
         assert!(views.has_changed().unwrap());
         assert_eq!(views.borrow_and_update().roster.count(), 3);
@@ -563,8 +561,10 @@ mod tests {
     }
 
     async fn write_edit(replica: &ReplicaHandle, receipt: bool, edit: fn(&Roster) -> (Path, Edit)) {
-        let decide = move |_: &Replica, views: &Views| Ok::<_, ()>(((), vec![edit(&views.roster)]));
-        replica.transact(test_actor(), receipt, decide).await.unwrap();
+        let transaction = replica.transact(test_actor(), receipt, move |_, views| {
+            Ok::<_, ()>(((), vec![edit(&views.roster)]))
+        });
+        transaction.await.unwrap();
     }
 
     const OTHER: NodeId = NodeId([2; 32]);

@@ -46,27 +46,25 @@ impl ReplicaHandle {
                 new,
             });
         }
-        let look_up = move |replica: &Replica| {
-            let stored = |bytes: &ByteBuf| {
-                UnverifiedHeader::peek(bytes).filter(|header| replica.has_stored(header))
-            };
+
+        let lookup = self.query_durable_state(move |replica| {
             // An honest peer sends changes in order. If the first and last are new, so are the
             // rest, and the duplicate lookup can be skipped.
             let mut ends = changes.first().into_iter().chain(changes.last());
-            if is_light_sender && ends.all(|bytes| stored(bytes).is_none()) {
+            if is_light_sender && ends.all(|bytes| stored_header(replica, bytes).is_none()) {
                 return (Vec::new(), changes);
             }
             let mut known = Vec::new();
             let mut rest = Vec::new();
             for bytes in changes {
-                match stored(&bytes) {
-                    Some(glance) => known.push(glance.dot),
+                match stored_header(replica, &bytes) {
+                    Some(header) => known.push(header.dot),
                     None => rest.push(bytes),
                 }
             }
             (known, rest)
-        };
-        let (mut dots, rest) = self.query_durable_state(look_up).await?;
+        });
+        let (mut dots, rest) = lookup.await?;
         let new = self.verifier.verify_in_chunks(rest).await?;
         dots.extend(new.iter().map(|change| change.dot));
         Ok(VerifiedChanges { dots, new })
@@ -86,4 +84,9 @@ impl ReplicaHandle {
         let _ = self.verifier.acquire_tokens(&mut bucket, changes.len()).await;
         self.verifier.verify_in_chunks(changes).await
     }
+}
+
+/// Returns the header of an encoded change, if the replica has stored that change.
+fn stored_header(replica: &Replica, bytes: &[u8]) -> Option<UnverifiedHeader> {
+    UnverifiedHeader::peek(bytes).filter(|header| replica.has_stored(header))
 }

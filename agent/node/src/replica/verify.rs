@@ -54,8 +54,10 @@ impl ChangeVerifier {
 
     pub(super) fn bucket_for(&self, peer: NodeId) -> Arc<tokio::sync::Mutex<TokenBucket>> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        let full = || Arc::new(tokio::sync::Mutex::new(TokenBucket::full(RATE_LIMIT, self.now())));
-        peers.entry(peer).or_insert_with(full).clone()
+        let bucket = peers.entry(peer).or_insert_with(|| {
+            Arc::new(tokio::sync::Mutex::new(TokenBucket::full(RATE_LIMIT, self.now())))
+        });
+        bucket.clone()
     }
 
     fn now(&self) -> Duration {
@@ -118,7 +120,7 @@ mod tests {
     fn signed_changes(count: usize, x: i64) -> Vec<SignedChange> {
         let key = Keypair::from_seed([2; 32]);
         let mut replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
-        let write = |n| {
+        let changes = (0..count).map(|n| {
             let path = format!("x/{n}").parse().expect("a path");
             let set = [("f".parse().expect("a field"), x.into())].into();
             let edit = Edit { set, ..Edit::default() };
@@ -126,8 +128,8 @@ mod tests {
             let actor = Actor { who: "root".into(), via: "test".into() };
             let written = replica.write(&path, edit, actor, 1, now);
             written.expect("the write is in bounds").0.change.expect("it says something new")
-        };
-        (0..count).map(write).collect()
+        });
+        changes.collect()
     }
 
     fn encode_changes(changes: &[SignedChange]) -> Vec<ByteBuf> {
@@ -156,12 +158,10 @@ mod tests {
         assert!(here.merge(first.new, false).await.expect("the disk takes them"));
 
         // The last byte of a body belongs to the actor; altering it invalidates the signature.
-        let altered = |bytes: ByteBuf| {
-            let mut bytes = bytes.into_vec();
+        let mut again = encode_changes(&changes);
+        for bytes in &mut again {
             *bytes.last_mut().expect("a change has bytes") ^= 1;
-            ByteBuf::from(bytes)
-        };
-        let again = encode_changes(&changes).into_iter().map(altered).collect();
+        }
         let again =
             here.verify_new_changes(peer_id(3), again).await.expect("nothing of it is verified");
         assert!(again.new.is_empty());

@@ -182,19 +182,25 @@ impl TaskLog {
     pub async fn open(&self, folder: &Path, retention: Retention) {
         let log = self.clone();
         let folder = folder.to_owned();
-        let open = move || match Files::open(&folder, retention, log.now_ms()) {
+        let _ = spawn_blocking(move || log.open_files(&folder, retention)).await;
+        spawn(self.clone().run_writer());
+    }
+
+    fn open_files(&self, folder: &Path, retention: Retention) {
+        match Files::open(folder, retention, self.now_ms()) {
             Ok(files) => {
-                files.running.iter().for_each(|task| log.suspend(task.clone()));
-                let _ = log.0.past_events.set(files.read_events(log.now_ms()));
-                *lock(&log.0.writer) = Some(Writer { files, events_written: 0, has_failed: false });
+                for task in &files.running {
+                    self.suspend(task.clone());
+                }
+                let _ = self.0.past_events.set(files.read_events(self.now_ms()));
+                *lock(&self.0.writer) =
+                    Some(Writer { files, events_written: 0, has_failed: false });
             }
             Err(error) => warn!(
                 "the task log in {} cannot be opened: {error}; tasks are only kept in memory",
                 folder.display()
             ),
-        };
-        let _ = spawn_blocking(open).await;
-        spawn(self.clone().run_writer());
+        }
     }
 
     /// Begins a task. It is listed as running, and as interrupted after a crash.
@@ -298,7 +304,7 @@ impl TaskLog {
         let permit = self.0.searches.clone().acquire_owned().await;
         // The search ends early if its caller has stopped waiting.
         let (waiter, _waiting) = oneshot::channel::<()>();
-        let search = move || {
+        let search = spawn_blocking(move || {
             let _permit = permit;
             let in_memory = {
                 let state = lock(&log.0.state);
@@ -347,16 +353,15 @@ impl TaskLog {
                 });
             }
             found.into_values().rev().collect()
-        };
-        spawn_blocking(search).await.unwrap_or_default()
+        });
+        search.await.unwrap_or_default()
     }
 
     /// Returns the files of each class, and the time before which entries have expired.
     fn stored_files(&self) -> (Vec<Vec<PathBuf>>, u64) {
-        let stored = |writer: &Writer| {
-            (writer.files.paths(), self.now_ms().saturating_sub(writer.files.retention.age_ms()))
-        };
-        lock(&self.0.writer).as_ref().map(stored).unwrap_or_default()
+        let writer = lock(&self.0.writer);
+        let Some(Writer { files, .. }) = writer.as_ref() else { return (Vec::new(), 0) };
+        (files.paths(), self.now_ms().saturating_sub(files.retention.age_ms()))
     }
 
     async fn run_writer(self) {
@@ -388,22 +393,20 @@ impl TaskLog {
         };
         let mut events = Vec::new();
         if self.0.events.count() > writer.events_written {
-            let number = |id: &str| {
-                id.rsplit('-').next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
-            };
             let new = self
                 .0
                 .events
                 .newest()
-                .take_while(|event| number(&event.id) > writer.events_written)
+                .take_while(|event| event_number(&event.id) > writer.events_written)
                 .take(EVENTS_PER_WRITE_MAX as usize);
             events.extend(new.map(|event| {
                 StoredEvent::new(event.id, event.at_ms, FeedEvent::clone(&event.thing))
             }));
             events.reverse();
             writer.events_written =
-                events.last().map_or(writer.events_written, |event| number(&event.id));
+                events.last().map_or(writer.events_written, |event| event_number(&event.id));
         }
+
         let result = writer.files.write(&ended, running, &events, self.now_ms());
         if let (Err(error), false) = (&result, writer.has_failed) {
             warn!("the task log cannot be written: {error}; the latest tasks are kept in memory");
@@ -411,11 +414,9 @@ impl TaskLog {
         writer.has_failed = result.is_err();
         if writer.has_failed {
             let pending = &mut lock(&self.0.state).pending;
-            ended
-                .into_iter()
-                .rev()
-                .take(PENDING_MAX - pending.len())
-                .for_each(|task| pending.push_front(task));
+            for task in ended.into_iter().rev().take(PENDING_MAX - pending.len()) {
+                pending.push_front(task);
+            }
         }
     }
 
@@ -427,6 +428,10 @@ impl TaskLog {
     fn now_ms(&self) -> u64 {
         self.0.clock.now().wall_ms
     }
+}
+
+fn event_number(id: &str) -> u64 {
+    id.rsplit('-').next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

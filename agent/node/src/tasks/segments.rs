@@ -33,12 +33,9 @@ impl Segments {
         age_ms_max: u64,
         now_ms: u64,
     ) -> io::Result<Self> {
-        let file = |entry: fs::DirEntry| {
-            let time_ms =
-                entry.file_name().to_str()?.strip_prefix(name)?.strip_prefix('.')?.parse().ok()?;
-            Some((time_ms, entry.metadata().ok().filter(fs::Metadata::is_file)?.len()))
-        };
-        let mut files = Vec::from_iter(fs::read_dir(folder)?.flatten().filter_map(file));
+        let mut files = Vec::from_iter(
+            fs::read_dir(folder)?.flatten().filter_map(|entry| segment_time_and_size(&entry, name)),
+        );
         files.sort_unstable();
         let mut segments = Self { folder: folder.to_owned(), name, bytes_max, age_ms_max, files };
         segments.prune(now_ms);
@@ -110,6 +107,13 @@ impl Segments {
     fn path(&self, time_ms: u64) -> PathBuf {
         self.folder.join(format!("{}.{time_ms}", self.name))
     }
+}
+
+/// Returns the time in milliseconds and the size in bytes of a file named `NAME.TIME`.
+fn segment_time_and_size(entry: &fs::DirEntry, name: &str) -> Option<(u64, u64)> {
+    let time_ms =
+        entry.file_name().to_str()?.strip_prefix(name)?.strip_prefix('.')?.parse().ok()?;
+    Some((time_ms, entry.metadata().ok().filter(fs::Metadata::is_file)?.len()))
 }
 
 /// Passes the entries to `visit`, newest first, until it returns false. Damaged lines are skipped.

@@ -41,12 +41,8 @@ impl Sample {
     }
 
     fn parse(load: &str, memory: &str) -> Self {
-        let bytes = |key: &str| -> Option<u64> {
-            let line = memory.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
-            line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
-        };
-        let total = bytes("MemTotal");
-        let available = bytes("MemAvailable");
+        let total = meminfo_bytes(memory, "MemTotal");
+        let available = meminfo_bytes(memory, "MemAvailable");
         Self {
             load1: load.split_ascii_whitespace().next().and_then(|load| load.parse().ok()),
             cpus: None,
@@ -54,6 +50,11 @@ impl Sample {
             mem_used_bytes: total.zip(available).map(|(all, free)| all.saturating_sub(free)),
         }
     }
+}
+
+fn meminfo_bytes(meminfo: &str, key: &str) -> Option<u64> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
+    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
 /// Reads the statistics of the ZFS ARC. A container shows those of its host, so it gets none.

@@ -438,9 +438,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
             return next;
         }
         let silent_since = self.now().saturating_sub(SILENT_AFTER);
-        let is_recent = |node: &NodeId| self.table.last_seen(node) > Some(silent_since);
         let (mut fresh, silent): (Vec<NodeId>, Vec<NodeId>) =
-            partners.iter().partition(|n| is_recent(n));
+            partners.iter().partition(|node| self.table.last_seen(node) > Some(silent_since));
         let recent =
             &self.recent_partners[..self.recent_partners.len().min(fresh.len().saturating_sub(1))];
         fresh.retain(|node| !recent.contains(node));
@@ -457,15 +456,15 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let now = self.now();
         let then = Instant::now();
         self.table.evict_stale(now);
-        let vital = |(node, vitals, heard): (NodeId, &Arc<NodeMeta>, Duration)| {
+        let entries = self.table.all().map(|(node, vitals, heard)| {
             let entry = NodeMetaEntry {
                 vitals: vitals.clone(),
                 age_at_publish: now.saturating_sub(heard),
                 published_at: then,
             };
-            Some((node, entry))
-        };
-        self.all.send_replace(Arc::new(self.table.all().filter_map(vital).collect()));
+            (node, entry)
+        });
+        self.all.send_replace(Arc::new(entries.collect()));
     }
 }
 

@@ -52,12 +52,14 @@ pub(super) fn subset_of(
     members: &BTreeSet<NodeId>,
     shared_bits: u32,
 ) -> BTreeSet<NodeId> {
-    let start = |node: &NodeId| {
-        let bytes = node.as_bytes()[..8].try_into().expect("an id has 32 bytes");
-        u64::from_be_bytes(bytes).checked_shr(64 - shared_bits).unwrap_or(0)
-    };
-    let inside = |node: &&NodeId| **node != me && start(node) == start(&me);
-    members.iter().filter(inside).copied().collect()
+    let prefix = id_prefix(&me, shared_bits);
+    let others = members.iter().copied().filter(|node| *node != me);
+    others.filter(|node| id_prefix(node, shared_bits) == prefix).collect()
+}
+
+fn id_prefix(node: &NodeId, bits: u32) -> u64 {
+    let bytes = node.as_bytes()[..8].try_into().expect("an id has 32 bytes");
+    u64::from_be_bytes(bytes).checked_shr(64 - bits).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -66,12 +68,10 @@ mod tests {
 
     #[test]
     fn bandwidth_does_not_grow_with_the_entry_count() {
-        let bytes_per_second = |entries: usize| {
-            let messages = 2.0 / exchange_interval(entries).as_secs_f64();
-            messages * entries as f64 * 21.0
-        };
         for entries in 1..=2 * CIRCLE_MAX {
-            assert!(bytes_per_second(entries) <= 2_100.0, "{entries}");
+            let messages_per_second = 2.0 / exchange_interval(entries).as_secs_f64();
+            let bytes_per_second = messages_per_second * entries as f64 * 21.0;
+            assert!(bytes_per_second <= 2_100.0, "{entries}");
         }
         assert_eq!(exchange_interval(1), PAUSE_MIN);
     }

@@ -33,8 +33,8 @@ pub(crate) struct CommitPublisher {
 
 impl Outlet for CommitPublisher {
     fn push(&mut self, changes: &[SignedChange], receipt: bool, gc_watermark: u64) {
-        let settings = || changes.iter().filter(|change| !change.path.is_reserved());
-        if settings().map(|change| change.size_bytes()).sum::<usize>() <= PUSH_BYTES_MAX {
+        if settings_changes(changes).map(SignedChange::size_bytes).sum::<usize>() <= PUSH_BYTES_MAX
+        {
             return self.pusher.push(changes, receipt, gc_watermark);
         }
         // The commit is too large to push, so its settings are left to sync sessions, which run at
@@ -46,7 +46,6 @@ impl Outlet for CommitPublisher {
 
     fn tell(&mut self, changes: &[SignedChange]) {
         let at_ms = self.clock.now().wall_ms;
-        let settings = || changes.iter().filter(|change| !change.path.is_reserved());
         let views = self.views.borrow();
         let rights = changes.iter().filter(|change| Access::is_access_path(&change.path));
         let rights = rights.filter_map(|c| FeedEvent::of_access(c, &views.access, &views.roster));
@@ -59,7 +58,7 @@ impl Outlet for CommitPublisher {
                 .publish(FeedEvent::from_secret_approval(change, &path, &views.roster), at_ms);
             self.changes.publish(change.clone(), at_ms);
         }
-        match settings().count() {
+        match settings_changes(changes).count() {
             0 => return,
             1..=EVENTS_PER_COMMIT_MAX => {
                 let by_node = changes.chunk_by(|a, b| a.dot.writer.node == b.dot.writer.node);
@@ -67,11 +66,11 @@ impl Outlet for CommitPublisher {
                 self.events.publish_all_lazy(events, at_ms);
             }
             _ => {
-                let sums = FeedEvent::of_many_changes(settings(), &views.roster);
+                let sums = FeedEvent::of_many_changes(settings_changes(changes), &views.roster);
                 self.events.publish_all(sums, at_ms);
             }
         }
-        self.changes.publish_all(settings().cloned(), at_ms);
+        self.changes.publish_all(settings_changes(changes).cloned(), at_ms);
     }
 
     fn tell_ended(&mut self, trials: &[SignedChange]) {
@@ -83,6 +82,11 @@ impl Outlet for CommitPublisher {
     }
 }
 
+/// Returns the changes to settings, without those to internal records.
+fn settings_changes(changes: &[SignedChange]) -> impl Iterator<Item = &SignedChange> {
+    changes.iter().filter(|change| !change.path.is_reserved())
+}
+
 /// Returns the feed events for settings changes written by one node. Events for small changes are
 /// formatted lazily, because on most nodes they are never read.
 fn settings_events(
@@ -90,10 +94,11 @@ fn settings_events(
     roster: &Roster,
 ) -> impl Iterator<Item = FeedItem<FeedEvent>> {
     let node_name: Arc<str> = roster.name_of(&changes[0].dot.writer.node).into();
-    changes.iter().filter(|change| !change.path.is_reserved()).cloned().map(move |change| {
-        let is_small = change.size_bytes() <= LAZY_BYTES_MAX;
+    settings_changes(changes).cloned().map(move |change| {
+        if change.size_bytes() > LAZY_BYTES_MAX {
+            return FeedItem::Made(FeedEvent::of_change(&change, node_name.to_string()));
+        }
         let node_name = node_name.clone();
-        let make = move || FeedEvent::of_change(&change, node_name.to_string());
-        if is_small { FeedItem::lazy(make) } else { FeedItem::Made(make()) }
+        FeedItem::lazy(move || FeedEvent::of_change(&change, node_name.to_string()))
     })
 }

@@ -14,7 +14,7 @@ use futures_util::{StreamExt, stream};
 use peerage_cluster::roster::Roster;
 use peerage_cluster::wire::{StreamCode, StreamKind};
 use peerage_crdt::sync::{GcRequest, GcResponse};
-use peerage_crdt::{GcAck, GcCertificate, GcProposal, GcRejection, Membership, Replica, Writer};
+use peerage_crdt::{GcAck, GcCertificate, GcProposal, GcRejection, Membership, Writer};
 use peerage_host::clock::Clock;
 use peerage_mesh::{Mesh, Session, read_frame, write_response};
 use peerage_types::backoff::Backoff;
@@ -177,12 +177,12 @@ impl GcCoordinator {
             let in_use = active_writers.clone();
             let now = self.clock.now();
             let before = before.clone();
-            let propose = move |replica: &Replica| {
+            let proposing = self.replica.read(move |replica| {
                 let is_stored =
                     replica.gc_watermark().version() == replica.stored_gc_watermark().version();
                 (is_stored, replica.propose_gc(&round_members, &before, &in_use, is_full_gc, now))
-            };
-            let proposal = match self.replica.read(propose).await {
+            });
+            let proposal = match proposing.await {
                 Ok((_, Some(proposal))) => proposal,
                 Ok((false, None)) => return GcRoundOutcome::NotYet,
                 _ => return GcRoundOutcome::Nothing,
@@ -315,32 +315,23 @@ async fn handle_gc_request(
     replica: &ReplicaHandle,
     request: GcRequest,
 ) -> Option<GcResponse> {
-    let yes_or = |yes: bool| match yes {
-        true => GcResponse::Yes,
-        false => GcResponse::No(GcRejection::Differs),
-    };
-    Some(match request {
-        GcRequest::Agree(proposal) if proposal.members != gc_membership(roster).fingerprint() => {
-            GcResponse::No(GcRejection::Members)
+    let is_yes = match request {
+        GcRequest::Agree(proposal) => {
+            // A node that is leaving refuses to agree, because it could hold the only copy of some
+            // changes.
+            if proposal.members != gc_membership(roster).fingerprint() || replica.is_closed() {
+                return Some(GcResponse::No(GcRejection::Members));
+            }
+            let ack = replica.ack_gc_proposal(proposal).await.ok()?;
+            return Some(ack.map_or_else(GcResponse::No, GcResponse::Agreed));
         }
-        // This node is leaving and refuses to agree, because it could hold the only copy of some
-        // changes.
-        GcRequest::Agree(_) if replica.is_closed() => GcResponse::No(GcRejection::Members),
-        GcRequest::Agree(proposal) => replica
-            .ack_gc_proposal(proposal)
+        GcRequest::Add(certificate) => replica.add_gc_certificates(vec![certificate]).await.ok()?,
+        GcRequest::Stand(watermark_id) => replica
+            .read(move |replica| replica.stored_gc_watermark().descends_from(watermark_id))
             .await
-            .ok()?
-            .map_or_else(GcResponse::No, GcResponse::Agreed),
-        GcRequest::Add(certificate) => {
-            yes_or(replica.add_gc_certificates(vec![certificate]).await.ok()?)
-        }
-        GcRequest::Stand(watermark_id) => yes_or(
-            replica
-                .read(move |replica| replica.stored_gc_watermark().descends_from(watermark_id))
-                .await
-                .ok()?,
-        ),
-    })
+            .ok()?,
+    };
+    Some(if is_yes { GcResponse::Yes } else { GcResponse::No(GcRejection::Differs) })
 }
 
 /// Groups the roster for a GC round: current members, which must all agree, removed members that

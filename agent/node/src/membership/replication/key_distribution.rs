@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use peerage_cluster::roster::{Member, member_path, sealing_key_edit};
+use peerage_cluster::roster::{member_path, sealing_key_edit};
 use peerage_cluster::secrets::{
     Wrap, has_secrets, missing_keys, prepare_wrap_jobs, repair_own_keys,
 };
-use peerage_crdt::{Actor, Edit, Path, Replica};
+use peerage_crdt::{Actor, Edit, Path};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
 use crate::membership::members::Members;
-use crate::replica::{ReplicaHandle, TransactionError, Views};
+use crate::replica::{ReplicaHandle, TransactionError};
 
 /// Delay between the turns of the members that can share a missing key, so that usually only the
 /// first one does.
@@ -65,15 +65,16 @@ pub(crate) async fn distribute_secret_keys(members: Members, replica: ReplicaHan
 /// the write failed.
 async fn publish_sealing_key(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()> {
     let me = members.me;
-    let decide = move |replica: &Replica, views: &Views| {
+    let transaction = replica.transact(Actor::agent(), false, move |replica, views| {
         let key = replica.keyring().own().public();
-        let lacks = |member: &Member| member.is_current() && member.sealing != Some(key);
-        match has_secrets(replica) && views.roster.member(&me).is_some_and(lacks) {
-            true => Ok(((), vec![(member_path(&me), sealing_key_edit(key, rand::random()))])),
-            false => Err(()),
+        let own = views.roster.member(&me);
+        let lacks_key = own.is_some_and(|own| own.is_current() && own.sealing != Some(key));
+        if !lacks_key || !has_secrets(replica) {
+            return Err(());
         }
-    };
-    match replica.transact(Actor::agent(), false, decide).await {
+        Ok(((), vec![(member_path(&me), sealing_key_edit(key, rand::random()))]))
+    });
+    match transaction.await {
         Err(TransactionError::Failed(error)) => {
             // Logged only at debug level, because disk and clock problems already raise their own
             // notices.
@@ -105,13 +106,14 @@ async fn share_due_keys(
     alive.insert(me);
     let still: BTreeSet<Wrap> = missing.iter().map(|(wrap, _)| *wrap).collect();
     missing_since.retain(|wrap, _| still.contains(wrap));
-    let due = |(wrap, holders): &(Wrap, BTreeSet<_>)| {
+
+    let due = missing.iter().map(|(wrap, holders)| {
         let rank = holders.intersection(&alive).take_while(|node| **node != me).count();
         let since = *missing_since.entry(*wrap).or_insert(now);
         (*wrap, since + HOLDER_STAGGER * u32::try_from(rank).unwrap_or(u32::MAX))
-    };
-    let due: Vec<(Wrap, Instant)> = missing.iter().map(due).collect();
-    let (ready, later): (Vec<_>, Vec<_>) = due.into_iter().partition(|(_, at)| *at <= now);
+    });
+    let (ready, later): (Vec<_>, Vec<_>) = due.partition(|(_, at)| *at <= now);
+
     let wraps: BTreeSet<Wrap> = ready.iter().map(|(wrap, _)| *wrap).take(WRAPPED_AT_ONCE).collect();
     if !wraps.is_empty() {
         // Failed keys are retried later, after the others.
@@ -158,11 +160,11 @@ async fn write_wrapped_keys(
 
 /// Repairs this node's own keys if another member has overwritten them.
 async fn run_key_repair(replica: &ReplicaHandle) {
-    let decide = move |replica: &Replica, _: &Views| {
+    let transaction = replica.transact(Actor::agent(), false, move |replica, _| {
         let edits = repair_own_keys(replica, &mut rand::rng());
         if edits.is_empty() { Err(()) } else { Ok(((), edits)) }
-    };
-    match replica.transact(Actor::agent(), false, decide).await {
+    });
+    match transaction.await {
         Ok(_) => warn!("a member had written over this node's keys of secrets"),
         Err(TransactionError::Decided(())) => {}
         Err(TransactionError::Failed(error)) => {

@@ -50,18 +50,18 @@ impl LagTracker {
             }
             seen = all.clone();
             let own = HEXLOWER.decode(seen_own.insert(own).as_bytes()).ok();
-            let is_in_sync = |node: &NodeId| {
-                all.get(node).is_some_and(|vital| {
-                    vital.vitals.digest.is_some() && vital.vitals.digest == own
-                })
-            };
             let now_ms = clock.now().wall_ms;
-            let differing: Vec<NodeId> =
-                members.roster().others(members.me).filter(|node| !is_in_sync(node)).collect();
+            let mut differing: Vec<NodeId> = members.roster().others(members.me).collect();
+            differing.retain(|node| {
+                let digest = all.get(node).and_then(|entry| entry.vitals.digest.as_ref());
+                digest.is_none() || digest != own.as_ref()
+            });
+
             let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let before = std::mem::take(&mut *since);
-            let of = |node: NodeId| (node, before.get(&node).copied().unwrap_or(now_ms));
-            *since = differing.into_iter().map(of).collect();
+            for node in differing {
+                since.insert(node, before.get(&node).copied().unwrap_or(now_ms));
+            }
         }
     }
 }

@@ -76,22 +76,16 @@ impl<B: Outbox> Pusher<B> {
             }
             gone.retain(|node| !roster.is_current(node));
         }
-        let send = |recipients: &[NodeId], changes: &[SignedChange], relay: bool| {
-            for changes in chunks(changes).filter(|_| !recipients.is_empty()) {
-                let frame =
-                    Bytes::from(PushFrame::Changes { changes, relay, receipt, floor }.encode());
-                recipients.iter().for_each(|node| self.outbox.enqueue(*node, frame.clone()));
-            }
-        };
+
         let active_view = self.active_view.borrow();
         let uses_trees = active_view.is_partial && !receipt;
         if let Some(router) = self.router.as_mut().filter(|_| uses_trees) {
             for (recipients, changes) in
                 router.route(changes, &self.others, &active_view, &mut self.rng)
             {
-                send(&recipients, &changes, true);
+                self.send(&recipients, &changes, true, receipt, floor);
             }
-            return send(&gone, changes, true);
+            return self.send(&gone, changes, true, receipt, floor);
         }
         // If receipts are needed, send to every member directly: members do not forward changes
         // that they already know, and forwarded changes do not request a receipt.
@@ -100,7 +94,26 @@ impl<B: Outbox> Pusher<B> {
             false => push_targets(&self.others, &active_view, &mut self.rng),
         };
         recipients.extend(gone);
-        send(&recipients, changes, relay);
+        self.send(&recipients, changes, relay, receipt, floor);
+    }
+
+    fn send(
+        &self,
+        recipients: &[NodeId],
+        changes: &[SignedChange],
+        relay: bool,
+        receipt: bool,
+        floor: u64,
+    ) {
+        if recipients.is_empty() {
+            return;
+        }
+        for changes in chunks(changes) {
+            let frame = Bytes::from(PushFrame::Changes { changes, relay, receipt, floor }.encode());
+            for node in recipients {
+                self.outbox.enqueue(*node, frame.clone());
+            }
+        }
     }
 }
 
@@ -131,12 +144,15 @@ pub async fn handle_push<B: Outbox>(
             }
             let push = PushInfo { from, gc_watermark_id: floor, receipt };
             if !replica.merge_pushed(new.clone(), relay, push).await? {
-                let rests =
-                    move |replica: &Replica| replica.stored_gc_watermark().descends_from(floor);
-                let kept = move |replica: &Replica| dots.iter().all(|dot| replica.is_durable(dot));
-                let comes = wait_briefly_for(replica, rests).await
+                let has_watermark = wait_briefly_for(replica, move |replica| {
+                    replica.stored_gc_watermark().descends_from(floor)
+                });
+                let all_durable = wait_briefly_for(replica, move |replica| {
+                    dots.iter().all(|dot| replica.is_durable(dot))
+                });
+                let comes = has_watermark.await
                     && (replica.merge_pushed(new, relay, push).await?
-                        || !owed.is_empty() && wait_briefly_for(replica, kept).await);
+                        || !owed.is_empty() && all_durable.await);
                 if !comes {
                     // Send no receipt yet; anti-entropy will deliver the missing changes.
                     return Ok(());

@@ -9,7 +9,7 @@ use peerage_crdt::sync::{
     FRAGMENTS_MAX, FRAME_BYTES_MAX, ProvenVector, SyncFrame, SyncSummary, chunks,
     watermark_fragments,
 };
-use peerage_crdt::{GcWatermark, Replica, ReplicaSnapshot, SignedChange, VersionVector, Writer};
+use peerage_crdt::{GcWatermark, ReplicaSnapshot, SignedChange, VersionVector, Writer};
 use peerage_mesh::{read_frame, write_frame};
 use peerage_types::id::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -86,10 +86,11 @@ where
             return Err(SyncError::Peer("sent too many proofs of discarded settings"));
         }
         let certificates = cuts.clone();
-        let lost = move |replica: &Replica| {
-            certificates.iter().any(|agreed| replica.has_lost_acked_changes(agreed))
-        };
-        has_lost = replica.read(lost).await?;
+        has_lost = replica
+            .read(move |replica| {
+                certificates.iter().any(|agreed| replica.has_lost_acked_changes(agreed))
+            })
+            .await?;
         // If the certificates cannot be added, a full resync follows below.
         replica.add_gc_certificates(cuts).await?;
         ours = local_summary(replica).await?;
@@ -186,13 +187,13 @@ where
 
 /// Returns the summary of this node's durable state to send to a peer.
 async fn local_summary(replica: &ReplicaHandle) -> Result<SyncSummary, WriteFailure> {
-    let have = |replica: &Replica| SyncSummary {
+    let summary = replica.read(|replica| SyncSummary {
         vector: replica.durable_vector().clone(),
         floor: replica.stored_gc_watermark().version(),
         contents: replica.content_fingerprint(),
         salt: rand::random(),
-    };
-    replica.read(have).await
+    });
+    summary.await
 }
 
 /// Exchanges state summaries with the peer and returns the peer's.
@@ -260,12 +261,12 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
     replica.apply_snapshot(holdings).await?;
     // Check that the snapshot took effect. It is skipped if a concurrent GC round has already
     // advanced this node as far, and the peer must then not assume that this node has its changes.
-    let has_all = move |replica: &Replica| {
+    let has_all = replica.read(move |replica| {
         let durable = replica.durable_vector();
         let floor = replica.stored_gc_watermark();
         vector.iter().all(|(writer, seq)| durable.seen(writer) >= *seq || floor.has_closed(writer))
-    };
-    if replica.read(has_all).await? { Ok(received) } else { Err(SyncError::Moved) }
+    });
+    if has_all.await? { Ok(received) } else { Err(SyncError::Moved) }
 }
 
 /// Merges the peer's changes. Returns the number received, and whether signatures proved the peer's
@@ -332,10 +333,10 @@ async fn merge_frames(
         if changes.is_empty() || replica.merge(changes.clone(), false).await? {
             continue;
         }
-        let part = move |replica: &Replica| -> (Vec<_>, Vec<_>) {
+        let partitioned = replica.query_durable_state(move |replica| {
             changes.into_iter().partition(|change| replica.is_flooded_by(&change.dot.writer.node))
-        };
-        let (flood, wanted) = replica.query_durable_state(part).await?;
+        });
+        let (flood, wanted): (Vec<_>, Vec<_>) = partitioned.await?;
         flooding.extend(flood.iter().map(|change| change.dot.writer));
         late_bytes += wanted.iter().map(SignedChange::size_bytes).sum::<usize>();
         if late_bytes > DEFERRED_BYTES_MAX {

@@ -121,10 +121,9 @@ impl MembershipRejections {
         // The grade is the number of distinct reasons, so each reason is announced once, however
         // many nodes report it later.
         let grade = u8::try_from(contested.len()).unwrap_or(u8::MAX);
-        let all = |each: fn(&RejectionReport) -> &str| {
-            contested.iter().map(each).collect::<Vec<_>>().join("; ")
-        };
-        let state = NoticeText::new(all(|c| &c.message), all(|c| &c.hint)).grade(grade);
+        let messages = Vec::from_iter(contested.iter().map(|report| report.message.as_str()));
+        let hints = Vec::from_iter(contested.iter().map(|report| report.hint.as_str()));
+        let state = NoticeText::new(messages.join("; "), hints.join("; ")).grade(grade);
         self.notices.set(NoticeTopic::Contested, (grade > 0).then_some(state));
         let mut objectors = self.table.mutually_removed_nodes();
         objectors.truncate(OBJECTORS_MAX);

@@ -74,10 +74,11 @@ impl RejectionTable {
     /// Returns the nodes that were removed here and are reported to have removed this node in turn.
     pub(super) fn mutually_removed_nodes(&self) -> Vec<NodeId> {
         let objections = self.lock();
-        let of_both = |o: &&RejectionEntry| {
-            o.is_reported && matches!(o.reason, MembershipRejectionReason::PutOutBoth { .. })
-        };
-        objections.iter().filter(|(_, o)| of_both(o)).map(|(by, _)| *by).collect()
+        let mutual = objections.iter().filter(|(_, entry)| {
+            entry.is_reported
+                && matches!(entry.reason, MembershipRejectionReason::PutOutBoth { .. })
+        });
+        mutual.map(|(by, _)| *by).collect()
     }
 
     pub(super) fn contains(&self, by: &NodeId) -> bool {
