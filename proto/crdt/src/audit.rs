@@ -85,12 +85,11 @@ impl AuditScope {
             .filter(|change| self.contains(&change.dot));
         let quoting =
             replica.documents("@member/").flat_map(|(_, record)| record.siblings(QUOTED_FIELD));
-        let is_theirs = |change: &&SignedChange| {
+        let quoted = quoting.filter_map(SignedChange::quoted_change).filter(|change| {
             let signer = change.dot.writer.node;
             (signer == self.node || self.others.contains(&signer))
                 && !replica.change(&change.dot).is_some_and(|kept| kept.is_same_change(change))
-        };
-        let quoted = quoting.filter_map(SignedChange::quoted_change).filter(is_theirs);
+        });
         signed
             .chain(BTreeMap::from_iter(quoted.map(|change| (change.hash(), change))).into_values())
     }
@@ -103,10 +102,9 @@ impl AuditScope {
         below: Option<&Path>,
     ) -> impl Iterator<Item = (&'r Path, UndoPlan)> {
         let paths = self.changes(replica).map(|change| &change.path);
-        let is_selected = |path: &&Path| {
-            !path.is_reserved() && below.is_none_or(|below| path.is_at_or_below(below))
-        };
-        let paths: BTreeSet<&Path> = paths.filter(is_selected).collect();
+        let settings = paths.filter(|path| !path.is_reserved());
+        let paths: BTreeSet<&Path> =
+            settings.filter(|path| below.is_none_or(|below| path.is_at_or_below(below))).collect();
         paths.into_iter().filter_map(|path| {
             let plan = replica.document(path)?.undo_plan(|dot| self.contains(dot));
             (plan != UndoPlan::default()).then_some((path, plan))
@@ -135,12 +133,16 @@ pub fn take_one_commit(
     reserved_changes: usize,
 ) -> Vec<(Path, Edit)> {
     let mut bytes = 0;
-    let fits = |(_, edit): &(Path, Edit)| {
+    let mut commit = Vec::new();
+    for (path, edit) in edits.take(COMMIT_CHANGES_MAX.saturating_sub(reserved_changes)) {
         let values = edit.set.values().map(|value| value.to_string().len());
         bytes += CHANGE_OVERHEAD_BYTES + values.sum::<usize>();
-        bytes <= COMMIT_BYTES_MAX / 2
-    };
-    edits.take(COMMIT_CHANGES_MAX.saturating_sub(reserved_changes)).take_while(fits).collect()
+        if bytes > COMMIT_BYTES_MAX / 2 {
+            break;
+        }
+        commit.push((path, edit));
+    }
+    commit
 }
 
 impl UndoPlan {
@@ -162,9 +164,8 @@ impl Replica {
 
     /// Returns the stored changes of a node, grouped by incarnation and in sequence order.
     pub fn signed_by(&self, node: NodeId) -> impl Iterator<Item = &SignedChange> {
-        let writer = |incarnation| Writer { node, incarnation };
-        let first = writer(0);
-        let last = writer(u64::MAX);
+        let first = Writer { node, incarnation: 0 };
+        let last = Writer { node, incarnation: u64::MAX };
         let logged = self.log.range(first..=last).flat_map(|(_, log)| log.values());
         let settled = Dot { writer: first, seq: 0 }..=Dot { writer: last, seq: u64::MAX };
         logged.chain(self.stable.range(settled).map(|(_, change)| change))

@@ -145,9 +145,12 @@ impl Actor {
 
     /// Interns the actor, so that consecutive changes share one allocation.
     pub(super) fn intern(self) -> Arc<Self> {
-        let cached = |cached: &Arc<Self>| **cached == self;
-        let new = || Ok::<_, Infallible>(Arc::new(self.clone()));
-        let Ok(actor) = ACTORS.with_borrow_mut(|actors| actors.get_or_try_insert(cached, new));
+        let Ok(actor) = ACTORS.with_borrow_mut(|actors| {
+            actors.get_or_try_insert(
+                |cached| **cached == self,
+                || Ok::<_, Infallible>(Arc::new(self.clone())),
+            )
+        });
         actor
     }
 }
@@ -382,20 +385,21 @@ pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
 /// Re-signs this node's changes with as few signatures as possible. A change is identified by its
 /// body alone, so all nodes treat the old and new forms as the same change.
 pub(super) fn sign_again_in_batches(changes: &[SignedChange], key: &Keypair) -> Vec<SignedChange> {
-    let unsigned = |SignedChange(old): &SignedChange| {
-        let change = old.change.clone();
-        let bytes = old.bytes.clone();
-        let quoted = old.quoted.clone();
-        let hash = old.hash;
-        let size = old.size;
-        let signature = OnceLock::new();
-        SignedChange(Arc::new(SignedChangeInner { change, hash, signature, size, bytes, quoted }))
-    };
-    let changes: Vec<SignedChange> = changes.iter().map(unsigned).collect();
-    let follows = |a: &SignedChange, b: &SignedChange| {
-        a.dot.writer == b.dot.writer && a.dot.seq + 1 == b.dot.seq
-    };
-    changes.chunk_by(follows).for_each(|batch| sign_all(batch, key));
+    let unsigned = changes.iter().map(|SignedChange(old)| {
+        SignedChange(Arc::new(SignedChangeInner {
+            change: old.change.clone(),
+            hash: old.hash,
+            signature: OnceLock::new(),
+            size: old.size,
+            bytes: old.bytes.clone(),
+            quoted: old.quoted.clone(),
+        }))
+    });
+    let changes: Vec<SignedChange> = unsigned.collect();
+    for batch in changes.chunk_by(|a, b| a.dot.writer == b.dot.writer && a.dot.seq + 1 == b.dot.seq)
+    {
+        sign_all(batch, key);
+    }
     changes
 }
 
@@ -403,8 +407,9 @@ impl SignedChange {
     /// Wraps a new change, which must have all of its values. Sign it later with [`sign_all`].
     pub(super) fn unsigned(mut change: Change) -> Self {
         let large = change.set.iter().filter(|(_, value)| !is_inline_value(value));
-        let apart = |value| DetachedValue::from_encoded(&codec::encode(value));
-        change.apart = large.map(|(field, value)| (field.clone(), apart(value))).collect();
+        let encoded = large.map(|(field, value)| (field.clone(), codec::encode(value)));
+        change.apart =
+            encoded.map(|(field, bytes)| (field, DetachedValue::from_encoded(&bytes))).collect();
         let body = codec::encode(&change);
         let hash = body_hash(&body);
         let size = encoded_size(&body, &change);
@@ -433,17 +438,13 @@ impl SignedChange {
     ) -> Self {
         // Fields unknown to this version count towards the size too.
         let size = encoded_size(envelope.body, &change);
-        let is_as_ours = |(field, bytes): (&Field, &DetachedBytes)| {
-            change
-                .set
-                .get(field)
-                .zip(*bytes)
-                .is_none_or(|(value, bytes)| codec::encodes_to(value, bytes))
-        };
         // Only the body and the values need to be compared, because the rest of the envelope has
         // only one valid encoding.
         let is_same = codec::encodes_to(&change, envelope.body)
-            && change.apart.keys().zip(values).all(is_as_ours);
+            && change.apart.keys().zip(values).all(|(field, bytes)| {
+                let both = change.set.get(field).zip(*bytes);
+                both.is_none_or(|(value, bytes)| codec::encodes_to(value, bytes))
+            });
         let signature = envelope.signature.into();
         let bytes = (!is_same).then(|| bytes.into());
         let quoted = change.decode_quoted_change();
@@ -467,12 +468,17 @@ impl SignedChange {
         let (change, values) = decode_parts(envelope.body, values)?;
         let body = body_hash(envelope.body);
         envelope.signature.verify_change(change.datacenter, &change.dot, &body, cache)?;
-        let is_other = |(detached, value): (&DetachedValue, &DetachedBytes)| {
-            value.as_ref().is_some_and(|value| detached.hash != value_hash(value))
-        };
-        if change.apart.values().zip(&values).any(is_other) {
-            return Err(ChangeError::Content("a replicated value does not match its signed hash"));
+
+        for (detached, value) in change.apart.values().zip(&values) {
+            if let Some(value) = value
+                && detached.hash != value_hash(value)
+            {
+                return Err(ChangeError::Content(
+                    "a replicated value does not match its signed hash",
+                ));
+            }
         }
+
         let change = Self::from_parts(change, envelope, &values, body, bytes);
         change.check_limits()?;
         Ok(change)
@@ -493,8 +499,10 @@ impl SignedChange {
         if self.size_bytes() > size_max {
             return Err(ChangeError::Content("it exceeds the size limit"));
         }
-        let ends = |field: &Field| field.as_str() != UNSETTABLE_FIELD;
-        if is_small_record(&change.path) && (change.remove || change.unset.iter().any(ends)) {
+        if is_small_record(&change.path)
+            && (change.remove
+                || change.unset.iter().any(|field| field.as_str() != UNSETTABLE_FIELD))
+        {
             return Err(ChangeError::Content(
                 "the change tries to delete an internal record of the \
                  cluster, or one of its fields",
@@ -599,8 +607,12 @@ impl SignedChange {
             return bytes.to_vec();
         }
         let mut bytes = Vec::with_capacity(self.size_bytes() + PATH_BYTES_MAX);
-        let body = |bytes: &mut Vec<u8>| codec::append(bytes, &self.0.change);
-        append_encoded_change(&mut bytes, self.signature(), body, &encode_detached_values(self));
+        append_encoded_change(
+            &mut bytes,
+            self.signature(),
+            |bytes| codec::append(bytes, &self.0.change),
+            &encode_detached_values(self),
+        );
         bytes
     }
 
@@ -629,12 +641,12 @@ const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
 
 /// Encodes the large values that follow the body, in the order of their hashes in `change.apart`.
 fn encode_detached_values(change: &Change) -> Vec<Option<ByteBuf>> {
-    let value = |(field, apart): (&Field, &DetachedValue)| {
+    let values = change.apart.iter().map(|(field, apart)| {
         let mut bytes = Vec::with_capacity(apart.weight + 1);
         codec::append(&mut bytes, change.set.get(field)?);
         Some(bytes.into())
-    };
-    change.apart.iter().map(value).collect()
+    });
+    values.collect()
 }
 
 impl std::ops::Deref for SignedChange {
@@ -666,15 +678,18 @@ impl<'a> Envelope<'a> {
     /// Splits an encoded change into the envelope and the remaining bytes, which encode the
     /// detached values.
     fn split_from_values(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), ChangeError> {
-        let parts = || {
-            let (&VERSION, rest) = bytes.split_first()? else { return None };
-            let (signature, rest) = Signature::parse_prefix(rest)?;
-            let (length, rest) = rest.split_first_chunk()?;
-            let (body, values) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-            Some((Self { signature, body }, values))
-        };
-        let parts = if bytes.len() <= ENCODED_BYTES_MAX { parts() } else { None };
-        parts.ok_or(ChangeError::Envelope)
+        if bytes.len() > ENCODED_BYTES_MAX {
+            return Err(ChangeError::Envelope);
+        }
+        Self::parse_prefix(bytes).ok_or(ChangeError::Envelope)
+    }
+
+    fn parse_prefix(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (&VERSION, rest) = bytes.split_first()? else { return None };
+        let (signature, rest) = Signature::parse_prefix(rest)?;
+        let (length, rest) = rest.split_first_chunk()?;
+        let (body, values) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        Some((Self { signature, body }, values))
     }
 
     /// Encodes this envelope followed by `values`.
@@ -782,19 +797,22 @@ fn check_well_formed(change: &Change) -> Result<(), ChangeError> {
 /// Returns whether the causal context is valid: it covers only touched fields, references only
 /// earlier changes of its own writer, and lists each writer once, in sorted order.
 fn has_valid_context(change: &Change) -> bool {
-    let before = |dot: &Dot| dot.writer != change.dot.writer || dot.seq < change.dot.seq;
-    let touches = |field: &Field| {
-        let sets = change.set.contains_key(field) || change.apart.contains_key(field);
-        change.remove || sets || change.unset.contains(field)
-    };
     let removals = [Some(&change.removals_seen), change.takes_over.as_ref()];
     let mut contexts = change.based_on.values().chain(removals.into_iter().flatten());
     if !contexts.all(|dots| dots.is_sorted_by(|a, b| a.writer < b.writer)) {
         return false;
     }
+
     let seen = change.removals_seen.iter().chain(change.takes_over.iter().flatten());
-    change.based_on.keys().all(touches)
-        && change.based_on.values().flatten().chain(seen).all(before)
+    let mut referenced = change.based_on.values().flatten().chain(seen);
+    let touches_every_base = change.remove
+        || change.based_on.keys().all(|field| {
+            change.set.contains_key(field)
+                || change.apart.contains_key(field)
+                || change.unset.contains(field)
+        });
+    touches_every_base
+        && referenced.all(|dot| dot.writer != change.dot.writer || dot.seq < change.dot.seq)
 }
 
 /// Hashes a body as a Merkle tree leaf. The 0 prefix distinguishes leaves from inner nodes (RFC
@@ -914,8 +932,8 @@ mod tests {
         });
         let changes = [first, second];
         sign_all(&changes, &key);
-        let hex = |change: &SignedChange| data_encoding::HEXLOWER.encode(&change.bytes());
-        let written = changes.each_ref().map(hex);
+        let written =
+            changes.each_ref().map(|change| data_encoding::HEXLOWER.encode(&change.bytes()));
         let golden: Vec<&str> = include_str!("golden/changes.hex").lines().collect();
         assert!(golden == written, "now:\n{}", written.join("\n"));
         for (line, change) in golden.into_iter().zip(&changes) {
@@ -967,8 +985,9 @@ mod tests {
         let key = Keypair::from_seed([1; 32]);
         for (count, length) in [(0, 0), (1, 70), (15, 300), (16, 70), (40, 20_000)] {
             let mut change = sample_change(&key);
-            let value = |n| (format!("f{n}").parse().unwrap(), json!("x".repeat(length)));
-            change.set = (0..count).map(value).collect();
+            change.set = (0..count)
+                .map(|n| (format!("f{n}").parse().unwrap(), json!("x".repeat(length))))
+                .collect();
             let whole = SignedChange::sign(change, &key);
             assert_eq!(whole.size_bytes(), whole.bytes().len(), "{count}");
             let some = whole.apart.keys().take(3).cloned().collect();

@@ -279,9 +279,9 @@ mod tests {
         let key = node_key(0);
         let mut node = new_replica(0);
         let honest = write_edit(&mut node, trial_edit(2, 61_000), 1000);
-        let lasts = |until_ms| Box::new(PendingConfirm { until_ms, before: SmallMap::default() });
         let mut long = (*honest).clone();
-        long.trial = Some(lasts(u64::MAX));
+        long.trial =
+            Some(Box::new(PendingConfirm { until_ms: u64::MAX, before: SmallMap::default() }));
         let mut beyond = (*honest).clone();
         let before = [(test_field(1), json!(1))].into_iter().collect();
         beyond.trial = Some(Box::new(PendingConfirm { until_ms: 61_000, before }));

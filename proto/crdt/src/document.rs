@@ -231,9 +231,9 @@ impl Document {
 
     /// Returns whether a change references changes of `writer` that have not arrived.
     pub(super) fn has_unresolved_references_to(&self, writer: &Writer) -> bool {
-        let registers = || self.fields.values().chain([&*self.removals, &*self.tombstones]);
+        let mut registers = self.fields.values().chain([&*self.removals, &*self.tombstones]);
         self.has_unresolved
-            && registers().any(|register| register.has_unresolved_references_to(writer))
+            && registers.any(|register| register.has_unresolved_references_to(writer))
     }
 
     /// Resolves the causal references that were waiting for missing changes. `known` returns the
@@ -281,11 +281,12 @@ impl Document {
     /// Returns whether all values that `change` omits are already superseded. Otherwise the change
     /// must not be merged, because that would lose a live value.
     pub(super) fn supersedes_omitted_values(&self, change: &SignedChange) -> bool {
-        let seen = |field| {
-            let register = self.fields.get(field);
-            register.is_some_and(|register| register.has_seen(change, RegisterKind::Field(field)))
-        };
-        change.omitted_fields().all(seen)
+        change.omitted_fields().all(|field| self.field_has_seen(field, change))
+    }
+
+    fn field_has_seen(&self, field: &Field, change: &SignedChange) -> bool {
+        let register = self.fields.get(field);
+        register.is_some_and(|register| register.has_seen(change, RegisterKind::Field(field)))
     }
 
     fn merge_write_once_field(&mut self, field: &Field, change: &SignedChange) {
@@ -360,24 +361,28 @@ impl Document {
             if merge_policy(&change.path, field) == MergePolicy::LastWriterWins
                 && let Some(register) = self.fields.get(field)
             {
-                let siblings = register.siblings().iter().map(|sibling| sibling.stamp());
-                siblings.for_each(|stamp| gone.entry(stamp).or_default().push(field));
+                for sibling in register.siblings() {
+                    gone.entry(sibling.stamp()).or_default().push(field);
+                }
             }
         }
-        let freed = |(stamp, fields): (&Stamp, &Vec<_>)| {
-            self.history.get(stamp).map_or(0, |tracked| tracked.bytes_freed_by_overwriting(fields))
-        };
-        gone.iter().map(freed).sum()
+        let gone =
+            gone.iter().filter_map(|(stamp, fields)| Some((self.history.get(stamp)?, fields)));
+        gone.map(|(tracked, fields)| tracked.bytes_freed_by_overwriting(fields)).sum()
     }
 
     /// Returns whether the causal context of `change` covers all current writes to the fields that
     /// it touches. For a removal, all fields are checked.
     pub(super) fn was_seen_by(&self, change: &Change) -> bool {
-        let saw = |field: &Field| {
-            let seen = || change.based_on.get(field).into_iter().flatten();
-            self.siblings(field.as_str()).all(|sibling| seen().any(|dot| dot.covers(&sibling.dot)))
-        };
-        if change.remove { self.fields.keys().all(saw) } else { change.touched_fields().all(saw) }
+        if change.remove {
+            self.fields.keys().all(|field| self.field_was_seen_by(field, change))
+        } else {
+            change.touched_fields().all(|field| self.field_was_seen_by(field, change))
+        }
+    }
+
+    fn field_was_seen_by(&self, field: &Field, change: &Change) -> bool {
+        self.siblings(field.as_str()).all(|sibling| change.is_based_on(field, &sibling.dot))
     }
 
     /// Returns whether a write to `fields` would resolve a conflict: a field has several siblings,
@@ -389,10 +394,8 @@ impl Document {
 
     /// Evicts a fully superseded change. Returns `false` if there is no such change.
     pub(super) fn evict_change(&mut self, stamp: Stamp, dot: Dot) -> bool {
-        let is_it = |tracked: &TrackedChange| {
-            tracked.change.dot == dot && tracked.storage_role() == Role::History
-        };
-        if !self.history.get(&stamp).is_some_and(is_it) {
+        let Some(tracked) = self.history.get(&stamp) else { return false };
+        if tracked.change.dot != dot || tracked.storage_role() != Role::History {
             return false;
         }
         if let Some(tracked) = self.history.remove(&stamp) {
@@ -473,8 +476,8 @@ impl Document {
     /// Returns whether `change` has seen all removals. A removal that a trial had not seen takes
     /// effect when the trial expires.
     fn has_seen_removals(&self, change: &SignedChange) -> bool {
-        let knew = |tomb: &SignedChange| change.removals_seen.iter().any(|s| s.covers(&tomb.dot));
-        self.tombstones.siblings().iter().all(knew)
+        let mut tombstones = self.tombstones.siblings().iter();
+        tombstones.all(|tomb| change.removals_seen.iter().any(|seen| seen.covers(&tomb.dot)))
     }
 
     /// Returns the newest removal that hides `change`, meaning that the change did not see it and
@@ -482,12 +485,11 @@ impl Document {
     fn hiding_removal(&self, change: &SignedChange) -> Option<&SignedChange> {
         let tombs = self.tombstones.siblings().iter().rev();
         let mut later = tombs.take_while(|tomb| tomb.stamp() >= change.stamp());
-        let knew = |dot: &Dot| {
-            let seen = &change.removals_seen;
-            let found = seen.binary_search_by_key(&dot.writer, |seen| seen.writer);
-            found.is_ok_and(|at| seen[at].covers(dot))
-        };
-        later.find(|tomb| !knew(&tomb.dot))
+        let seen = &change.removals_seen;
+        later.find(|tomb| {
+            let found = seen.binary_search_by_key(&tomb.dot.writer, |seen| seen.writer);
+            !found.is_ok_and(|at| seen[at].covers(&tomb.dot))
+        })
     }
 
     /// Returns the changes to a field that no other change to it has seen, oldest first. The last
@@ -499,13 +501,12 @@ impl Document {
     /// Returns the changes that set the write-once `field` and that exist only as copies embedded
     /// in equivocation evidence.
     pub fn quoted_changes<'d>(&'d self, field: &'d str) -> impl Iterator<Item = &'d SignedChange> {
-        let sets = move |change: &&SignedChange| {
+        self.siblings(QUOTED_FIELD).filter_map(SignedChange::quoted_change).filter(move |change| {
             change
                 .set
                 .get_key_value(field)
                 .is_some_and(|(field, _)| is_terminal(&change.path, field))
-        };
-        self.siblings(QUOTED_FIELD).filter_map(SignedChange::quoted_change).filter(sets)
+        })
     }
 
     /// Returns whether the document has any live field.
@@ -515,19 +516,15 @@ impl Document {
 
     /// Returns whether merging `change`, which is not stored here, would affect any field.
     pub(super) fn would_be_affected_by(&self, change: &SignedChange) -> bool {
-        let decides = |field: &Field| match merge_policy(&change.path, field) {
-            MergePolicy::Terminal => change.set.contains_key(field),
-            MergePolicy::LastWriterWins => {
-                let register = self.fields.get(field);
-                register
-                    .is_none_or(|register| !register.has_seen(change, RegisterKind::Field(field)))
-            }
-        };
-        let removes = || {
-            !self.removals.has_seen(change, RegisterKind::Removals)
-                || !self.tombstones.has_seen(change, RegisterKind::Tombstones)
-        };
-        change.touched_fields().any(decides) || (change.remove && removes())
+        let affects_field =
+            change.touched_fields().any(|field| match merge_policy(&change.path, field) {
+                MergePolicy::Terminal => change.set.contains_key(field),
+                MergePolicy::LastWriterWins => !self.field_has_seen(field, change),
+            });
+        affects_field
+            || change.remove
+                && !(self.removals.has_seen(change, RegisterKind::Removals)
+                    && self.tombstones.has_seen(change, RegisterKind::Tombstones))
     }
 
     /// Rebuilds the document without the change `dot`. `known` returns the sequence number up to
@@ -610,10 +607,9 @@ impl Document {
     /// reported as conflicting with them.
     pub(super) fn touched_fields(&self, scope: ContextScope) -> impl Iterator<Item = &Field> {
         let is_all = scope == ContextScope::All;
-        let sets = move |field: &Field, register: &Register| {
+        let touched = self.fields.iter().filter(move |(field, register)| {
             is_all || register.siblings().iter().any(|change| change.sets_or_restores(field))
-        };
-        let touched = self.fields.iter().filter(move |(field, register)| sets(field, register));
+        });
         touched.map(|(field, _)| field).take(if is_all { usize::MAX } else { REMOVAL_FIELDS_MAX })
     }
 
@@ -688,23 +684,24 @@ impl Document {
         if siblings.len() == 1 && hidden.is_none() && removals.is_empty() {
             return None;
         }
-        let side = |change: &SignedChange| ConflictSide {
-            value: self.effective_value(change, field).cloned(),
-            change: change.clone(),
-        };
-        let removal = |change: &SignedChange| ConflictSide { value: None, change: change.clone() };
+
         let winner = match self.winning_change(field, register) {
-            Some(winning) => side(winning),
+            Some(winning) => self.conflict_side(winning, field),
             // No write wins, because a concurrent removal of the document hides them all.
-            None => removal(hidden?),
+            None => ConflictSide { value: None, change: hidden?.clone() },
         };
-        let others =
-            siblings.iter().rev().filter(|change| !self.is_expired_trial(change)).map(side);
-        let others = others.filter(|other| other.change.dot != winner.change.dot);
-        let removals = removals.iter().rev().map(removal);
+        let others = siblings.iter().rev().filter(|change| !self.is_expired_trial(change));
+        let others = others.filter(|change| change.dot != winner.change.dot);
+        let others = others.map(|change| self.conflict_side(change, field));
+        let removals = removals.iter().rev().cloned();
+        let removals = removals.map(|change| ConflictSide { value: None, change });
         let losers: Vec<ConflictSide> =
             others.chain(removals).filter(|side| side.value != winner.value).collect();
         (!losers.is_empty()).then(|| Conflict { field: field.clone(), winner, losers })
+    }
+
+    fn conflict_side(&self, change: &SignedChange, field: &Field) -> ConflictSide {
+        ConflictSide { value: self.effective_value(change, field).cloned(), change: change.clone() }
     }
 
     /// Returns a field whose value just after the given change can no longer be determined, because
@@ -725,9 +722,9 @@ impl Document {
         now_ms: u64,
         trials: TrialMode,
     ) -> (BTreeMap<Field, Value>, BTreeSet<&Field>) {
-        let changes = || self.history.values().map(|tracked| &tracked.change);
+        let changes = self.history.values().map(|tracked| &tracked.change);
         let (past, later): (Vec<_>, Vec<_>) =
-            changes().partition(|change| change.at.wall_ms() <= at_ms);
+            changes.clone().partition(|change| change.at.wall_ms() <= at_ms);
         let mut past_state = Self::default();
         for change in &past {
             past_state.merge((*change).clone(), &|_| u64::MAX);
@@ -735,7 +732,7 @@ impl Document {
         past_state.end_trials(trials.expiry_cutoff_ms(at_ms));
         let fields = past_state.fields().map(|(field, value, _)| (field.clone(), value.clone()));
         let mut unknown = self.unknown_fields(&past, &later);
-        let ahead = changes().filter(|change| change.at.wall_ms() > now_ms);
+        let ahead = changes.filter(|change| change.at.wall_ms() > now_ms);
         unknown.extend(ahead.flat_map(|change| change.touched_fields()));
         (fields.collect(), unknown)
     }
@@ -760,14 +757,12 @@ impl Document {
         // A field is also unknown if a later change references an evicted change that none of the
         // `past` changes superseded. The evicted change might have held the field's value at that
         // time.
-        let is_accounted_for = |field: &Field, dot: &Dot| {
-            let mut seen = past.iter().filter_map(|change| change.based_on.get(field)).flatten();
-            stored_dots.contains(dot) || seen.any(|seen| seen.covers(dot))
-        };
-        let seen = later.iter().flat_map(|change| &change.based_on);
-        let lost =
-            seen.filter(|(field, dots)| dots.iter().any(|dot| !is_accounted_for(field, dot)));
-        unknown.extend(lost.map(|(field, _)| field));
+        for (field, dots) in later.iter().flat_map(|change| &change.based_on) {
+            let mut evicted = dots.iter().filter(|dot| !stored_dots.contains(dot));
+            if evicted.any(|dot| !past.iter().any(|change| change.is_based_on(field, dot))) {
+                unknown.insert(field);
+            }
+        }
         unknown
     }
 
@@ -846,9 +841,9 @@ impl Document {
         set: &BTreeMap<Field, Value>,
         unset: &BTreeSet<Field>,
     ) -> usize {
-        let shows = |field: &&Field| self.live_field_bytes(field) > 0;
-        let new = set.keys().filter(|field| !shows(field)).count();
-        let gone = unset.iter().filter(shows).filter(|field| !set.contains_key(*field)).count();
+        let new = set.keys().filter(|field| self.live_field_bytes(field) == 0).count();
+        let live = unset.iter().filter(|field| self.live_field_bytes(field) > 0);
+        let gone = live.filter(|field| !set.contains_key(*field)).count();
         self.live_field_count() + new - gone
     }
 
@@ -872,19 +867,17 @@ impl Document {
     /// Returns whether the cached counters match a full recomputation.
     #[cfg(test)]
     pub(super) fn has_consistent_counters(&self) -> bool {
-        let contested = |field: &&Field| {
-            self.fields
-                .get(*field)
-                .and_then(|register| self.field_conflict(field, register))
-                .is_some()
-        };
+        let contested = self
+            .fields
+            .iter()
+            .filter(|(field, register)| self.field_conflict(field, register).is_some());
         let sizes: Vec<usize> = self
             .fields()
             .map(|(field, value, _)| field_json_bytes(field, value) as usize)
             .collect();
         let live = self.history().filter(|(_, is_live)| *is_live);
         let superseded = self.history().filter(|(_, is_live)| !is_live);
-        self.conflicted_fields.keys().eq(self.fields.keys().filter(contested))
+        self.conflicted_fields.keys().eq(contested.map(|(field, _)| field))
             && (self.live_fields, self.live_json_bytes) == (sizes.len() as u32, sizes.iter().sum())
             && self.superseded.keys().copied().eq(superseded.map(|(change, _)| change.stamp()))
             && self.tag
@@ -894,6 +887,13 @@ impl Document {
     /// Returns the JSON size of a field including its name, or 0 if it is not live.
     fn live_field_bytes(&self, field: &Field) -> usize {
         self.fields.get(field).map_or(0, |register| register.json_bytes as usize)
+    }
+}
+
+impl Change {
+    /// Returns whether this change's causal context for `field` covers `dot`.
+    fn is_based_on(&self, field: &Field, dot: &Dot) -> bool {
+        self.based_on.get(field).into_iter().flatten().any(|seen| seen.covers(dot))
     }
 }
 

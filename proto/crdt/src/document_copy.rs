@@ -43,8 +43,10 @@ impl Replica {
                         (last, self.hash_of(&last))
                     }
                 };
-            let translate = |dots: &[Dot]| translate_context(dots, &by_writer);
-            let based_on = original.based_on.iter().map(|(f, dots)| (f.clone(), translate(dots)));
+            let based_on = original
+                .based_on
+                .iter()
+                .map(|(field, dots)| (field.clone(), translate_context(dots, &by_writer)));
             let copy = SignedChange::unsigned(Change {
                 datacenter: self.datacenter,
                 dot: Dot { seq: last.seq + 1, ..last },
@@ -56,8 +58,11 @@ impl Replica {
                 unset: original.unset.clone(),
                 remove: original.remove,
                 based_on: based_on.filter(|(_, dots)| !dots.is_empty()).collect(),
-                removals_seen: translate(&original.removals_seen),
-                takes_over: original.takes_over.as_deref().map(translate),
+                removals_seen: translate_context(&original.removals_seen, &by_writer),
+                takes_over: original
+                    .takes_over
+                    .as_ref()
+                    .map(|dots| translate_context(dots, &by_writer)),
                 commit: None,
                 trial: None,
                 actor: original.actor.clone(),
@@ -84,11 +89,10 @@ impl Replica {
 
 /// Maps each dot to the latest copy that it covers. Dots that cover none are dropped.
 fn translate_context(dots: &[Dot], by_writer: &BTreeMap<Writer, Copies>) -> Box<[Dot]> {
-    let translate = |dot: &Dot| {
+    let mut dots = Vec::from_iter(dots.iter().filter_map(|dot| {
         let (_, copy) = by_writer.get(&dot.writer)?.iter().rfind(|(seq, _)| *seq <= dot.seq)?;
         Some(copy.dot)
-    };
-    let mut dots = Vec::from_iter(dots.iter().filter_map(translate));
+    }));
     dots.sort_unstable();
     dots.into()
 }

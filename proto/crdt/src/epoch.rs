@@ -43,9 +43,8 @@ pub fn epoch_key(replica: &Replica, id: &EpochId, epoch: &Document) -> Option<Ep
     let ring = replica.keyring();
     ring.key(id, || {
         let changes: Vec<_> = epoch.history().map(|(change, _)| change).collect();
-        let wraps = changes.iter().rev().filter_map(|change| change.set.get(&field)?.as_str());
-        let open = |wrap| ring.own().unwrap_epoch_key(replica.datacenter(), &me, id, wrap);
-        wraps.into_iter().find_map(open)
+        let mut wraps = changes.iter().rev().filter_map(|change| change.set.get(&field)?.as_str());
+        wraps.find_map(|wrap| ring.own().unwrap_epoch_key(replica.datacenter(), &me, id, wrap))
     })
 }
 
@@ -57,12 +56,13 @@ impl Replica {
     pub fn open(&self, path: &Path, field: &Field, value: &Value) -> Result<Value, DecryptError> {
         let id = epoch_of(value).ok_or(DecryptError::Strange)?;
         let document = self.document(&epoch_path(&id)).ok_or(DecryptError::NoKey(Vec::new()))?;
-        let others = || {
-            let named =
-                document.fields().filter_map(|(f, ..)| f.as_str().strip_prefix(KEY)?.parse().ok());
-            named.filter(|node| *node != self.node_id()).collect()
+        let Some(key) = epoch_key(self, &id, document) else {
+            let holders = document
+                .fields()
+                .filter_map(|(field, ..)| field.as_str().strip_prefix(KEY)?.parse().ok());
+            let others = holders.filter(|node| *node != self.node_id());
+            return Err(DecryptError::NoKey(others.collect()));
         };
-        let key = epoch_key(self, &id, document).ok_or_else(|| DecryptError::NoKey(others()))?;
         let location = SecretLocation {
             datacenter: self.datacenter(),
             path: path.as_str(),

@@ -13,13 +13,17 @@ use serde_json::Value;
 
 use super::change::{ChangeHash, EQUIVOCATION_FIELD, QUOTED_FIELD};
 use super::document::is_terminal;
-use super::{Dot, Edit, Outputs, Path, Replica, SignedChange, Writer, seen_up_to};
+use super::{Dot, Edit, Outputs, Path, Replica, SignedChange, seen_up_to};
 
 impl Replica {
     /// Returns the hash of a change, from the stored change or from its signed head.
     pub(super) fn hash_of(&self, dot: &Dot) -> Option<ChangeHash> {
-        let head = || self.signed_heads.get(&dot.writer).filter(|head| head.dot == *dot);
-        self.change(dot).map(|change| change.hash()).or_else(|| Some(head()?.hash()))
+        match self.change(dot) {
+            Some(change) => Some(change.hash()),
+            None => {
+                Some(self.signed_heads.get(&dot.writer).filter(|head| head.dot == *dot)?.hash())
+            }
+        }
     }
 
     /// Marks the writer of `change` as an equivocator if the change does not fit the hash chain of
@@ -95,14 +99,16 @@ impl Replica {
     fn unmerge_change(&mut self, change: &SignedChange) {
         let Some(document) = self.documents.remove(&change.path) else { return };
         let watermark = self.watermark.clone();
-        let seen_seq = |writer: &Writer| seen_up_to(&self.vector, &watermark, writer);
-        let mut rebuilt = document.without_change(&change.dot, &seen_seq);
+        let mut rebuilt = document
+            .without_change(&change.dot, &|writer| seen_up_to(&self.vector, &watermark, writer));
         if rebuilt.has_unresolved_references() {
             self.unresolved.insert(change.path.clone());
         }
         rebuilt.trim_causal_context(&|dot| watermark.covers(dot));
         let pool = if change.path.is_reserved() { &mut self.records } else { &mut self.settings };
-        document.history().for_each(|(kept, _)| pool.remove_evictable(kept));
+        for (kept, _) in document.history() {
+            pool.remove_evictable(kept);
+        }
         pool.update_sizes(document.sizes(), rebuilt.sizes());
         pool.add_evictable(rebuilt.evictable_history());
         self.fingerprint = self

@@ -64,8 +64,9 @@ mod tests {
     fn equal_values_are_shared_until_evicted() {
         let mut recent: InternCache<Arc<usize>> = InternCache::new();
         let mut get = |n| {
-            let new = || Ok::<_, Infallible>(Arc::new(n));
-            recent.get_or_try_insert(|cached| **cached == n, new).unwrap()
+            recent
+                .get_or_try_insert(|cached| **cached == n, || Ok::<_, Infallible>(Arc::new(n)))
+                .unwrap()
         };
         let first = get(0);
         for n in 1..RECENT_MAX {

@@ -444,12 +444,13 @@ impl Replica {
 
     /// Returns whether a change omits values that no known change has superseded.
     fn omits_live_values(&self, change: &SignedChange) -> bool {
-        let has_superseded = |d: &Document| d.supersedes_omitted_values(change);
         // Changes to system records serve as evidence, so they must always keep all of their
         // values.
         change.omitted_fields().next().is_some()
             && (change.path.is_reserved()
-                || !self.document(&change.path).is_some_and(has_superseded))
+                || !self
+                    .document(&change.path)
+                    .is_some_and(|document| document.supersedes_omitted_values(change)))
     }
 
     /// Stops using the current writer ID if `change` carries that ID although this process does not
@@ -463,9 +464,12 @@ impl Replica {
 
     /// Returns whether the writer's own signatures prove that it has written up to `dot`.
     fn has_written(&self, dot: &Dot) -> bool {
-        let last = || self.log.get(&dot.writer)?.last_key_value();
         is_seen(&self.vector, &self.watermark, dot)
-            || last().is_some_and(|(last, _)| *last >= dot.seq)
+            || self
+                .log
+                .get(&dot.writer)
+                .and_then(BTreeMap::last_key_value)
+                .is_some_and(|(last, _)| *last >= dot.seq)
             || self.signed_heads.get(&dot.writer).is_some_and(|head| head.dot.seq >= dot.seq)
     }
 
@@ -482,11 +486,8 @@ impl Replica {
     /// only if the writer's own signatures prove it.
     pub fn absorb(&mut self, seen: &ProvenVector) -> Outputs {
         let mut outputs = Outputs::default();
-        let is_new = |head: &&SignedHead| {
-            !self.has_written(&head.dot) && !self.is_flooded_by(&head.dot.writer.node)
-        };
-        let news: Vec<&SignedHead> =
-            seen.tallies.iter().filter(is_new).take(SIGNED_HEADS_PER_SYNC).collect();
+        let unproven = seen.tallies.iter().filter(|head| self.needs_proof(&head.dot));
+        let news: Vec<&SignedHead> = unproven.take(SIGNED_HEADS_PER_SYNC).collect();
         for head in news {
             if !self.has_written(&head.dot) {
                 if !head.is_signed(self.datacenter) {
@@ -520,11 +521,13 @@ impl Replica {
     /// Returns whether a peer claims to have seen changes that no signature proves. Call it after
     /// the peer's vector was [absorbed](Self::absorb).
     pub fn is_unproven(&self, seen: &ProvenVector) -> bool {
-        let is_unproven = |(writer, seq): (&Writer, &u64)| {
-            !self.has_written(&Dot { writer: *writer, seq: *seq })
-                && !self.is_flooded_by(&writer.node)
-        };
-        seen.tallies.len() <= SIGNED_HEADS_PER_SYNC && seen.vector.iter().any(is_unproven)
+        seen.tallies.len() <= SIGNED_HEADS_PER_SYNC
+            && seen.vector.iter().any(|(&writer, &seq)| self.needs_proof(&Dot { writer, seq }))
+    }
+
+    /// Returns whether nothing here proves that `dot` was written. Flooding writers are ignored.
+    fn needs_proof(&self, dot: &Dot) -> bool {
+        !self.has_written(dot) && !self.is_flooded_by(&dot.writer.node)
     }
 
     /// Returns the changes of `writer` whose commits have now fully arrived, and removes them from
@@ -624,9 +627,8 @@ impl Replica {
             let is_abridged = change.omitted_fields().next().is_some();
             is_abridged.then_some(std::cmp::Reverse(change.stamp()))
         });
-        let is_new = |head: &&Arc<SignedHead>| !since.covers(&head.dot);
-        let heads =
-            self.signed_heads.values().filter(is_new).map(|head| SignedHead::clone(head)).collect();
+        let new_heads = self.signed_heads.values().filter(|head| !since.covers(&head.dot));
+        let heads = new_heads.map(|head| SignedHead::clone(head)).collect();
         (changes, ProvenVector { vector: self.durable.clone(), tallies: heads })
     }
 
@@ -686,14 +688,13 @@ impl Replica {
         merge: impl FnOnce(&mut Document, SignedChange, &dyn Fn(&Writer) -> u64) -> Vec<Evictable>,
     ) {
         self.detect_equivocation(&change);
-        let vector = &self.vector;
-        let watermark = &self.watermark;
-        let seen_seq = |writer: &Writer| seen_up_to(vector, watermark, writer);
         let pool = if change.path.is_reserved() { &mut self.records } else { &mut self.settings };
         let document = self.documents.entry(change.path.clone()).or_default();
         let before = document.sizes();
         let old_fingerprint = document.fingerprint();
-        let evictable = merge(document, change.clone(), &seen_seq);
+        let evictable = merge(document, change.clone(), &|writer| {
+            seen_up_to(&self.vector, &self.watermark, writer)
+        });
         if document.has_unresolved_references() {
             self.unresolved.insert(change.path.clone());
         }
@@ -773,12 +774,12 @@ impl Replica {
             true => (2, 0),
             false => (self.limits.history_changes, self.limits.history_bytes),
         };
+        let before = document.sizes();
         // A change that the version vector does not cover yet must not be evicted, or it would look
         // new if it arrived again.
-        let forgettable = |dot: &Dot| is_seen(&self.vector, &self.watermark, dot);
-        let before = document.sizes();
-        let forgotten =
-            document.prune_history(history_changes, before_ms, history_bytes, forgettable);
+        let forgotten = document.prune_history(history_changes, before_ms, history_bytes, |dot| {
+            is_seen(&self.vector, &self.watermark, dot)
+        });
         let after = document.sizes();
         self.record_evictions(path.is_reserved(), before, after, &forgotten, commit);
     }

@@ -228,12 +228,15 @@ impl FromStr for Field {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let new = || {
-            validate_name(text, "the field name", FIELD_BYTES_MAX, |_| false)?;
-            Ok(Self(text.into()))
-        };
-        NAMES
-            .with_borrow_mut(|names| names.get_or_try_insert(|cached| cached.as_str() == text, new))
+        NAMES.with_borrow_mut(|names| {
+            names.get_or_try_insert(
+                |cached| cached.as_str() == text,
+                || {
+                    validate_name(text, "the field name", FIELD_BYTES_MAX, |_| false)?;
+                    Ok(Self(text.into()))
+                },
+            )
+        })
     }
 }
 
@@ -320,21 +323,18 @@ fn validate_name(
     // A combining mark may only follow a letter, a digit or another mark.
     let mut mark_allowed = false;
     for found in text.chars() {
-        let reject = |error: fn(&'static str, String, char) -> NameError| {
-            Err(error(kind, text.to_owned(), found))
-        };
         if is_invisible(found) {
-            return reject(|kind, text, found| NameError::Invisible { what: kind, text, found });
+            return Err(NameError::Invisible { what: kind, text: text.to_owned(), found });
         }
         let is_letter = found.is_alphanumeric();
         if !is_letter && is_mark(found) {
             if !mark_allowed {
-                return reject(|kind, text, found| NameError::Mark { what: kind, text, found });
+                return Err(NameError::Mark { what: kind, text: text.to_owned(), found });
             }
             continue;
         }
         if !(is_letter || "._-:+=,~@".contains(found) || is_extra_char_allowed(found)) {
-            return reject(|kind, text, found| NameError::Character { what: kind, text, found });
+            return Err(NameError::Character { what: kind, text: text.to_owned(), found });
         }
         mark_allowed = is_letter;
     }
@@ -359,9 +359,9 @@ mod tests {
 
     #[test]
     fn is_at_or_below_matches_whole_segments() {
-        let path = |text: &str| text.parse::<Path>().unwrap();
+        let web: Path = "web".parse().unwrap();
         for (text, is) in [("web", true), ("web/a", true), ("webmail", false), ("we", false)] {
-            assert_eq!(path(text).is_at_or_below(&path("web")), is, "{text}");
+            assert_eq!(text.parse::<Path>().unwrap().is_at_or_below(&web), is, "{text}");
         }
     }
 

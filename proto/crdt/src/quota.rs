@@ -28,8 +28,7 @@ use peerage_types::id::NodeId;
 use peerage_types::size::ByteSize;
 use peerage_types::time::Hlc;
 
-use super::change::Change;
-use super::document::{Document, ENDING_FIELDS, Evictable};
+use super::document::{ENDING_FIELDS, Evictable};
 use super::path::Path;
 use super::quota_error::{PrefixUsage, QuotaExceeded};
 use super::sizes::Sizes;
@@ -146,21 +145,27 @@ impl Replica {
     /// far over quota. If only the cluster is, changes that free space or remove a member are still
     /// accepted.
     pub(super) fn rejects_as_flood(&self, change: &SignedChange) -> bool {
+        self.is_flooder(&change.dot.writer.node)
+            || self.is_at_storage_ceiling() && !self.is_allowed_at_ceiling(change)
+    }
+
+    /// Returns whether `change` frees at least its own size, or is its writer's first to end a
+    /// membership.
+    fn is_allowed_at_ceiling(&self, change: &SignedChange) -> bool {
+        let Some(document) = self.document(&change.path) else { return false };
+        let freed =
+            if change.remove { document.sizes().live } else { document.bytes_freed_by(change) };
+        if freed >= change.size_bytes() && document.was_seen_by(change) {
+            return true;
+        }
+
         let writer = change.dot.writer.node;
-        let helps = |document: &Document| {
-            let freed =
-                if change.remove { document.sizes().live } else { document.bytes_freed_by(change) };
-            let ends_once = |field: &&str| {
+        change.path.is_member_record()
+            && self.has_member_record(&writer)
+            && ENDING_FIELDS.iter().any(|field| {
                 change.set.contains_key(*field)
                     && document.siblings(field).all(|sibling| sibling.dot.writer.node != writer)
-            };
-            freed >= change.size_bytes() && document.was_seen_by(change)
-                || change.path.is_member_record()
-                    && self.has_member_record(&writer)
-                    && ENDING_FIELDS.iter().any(ends_once)
-        };
-        self.is_flooder(&writer)
-            || self.is_at_storage_ceiling() && !self.document(&change.path).is_some_and(helps)
+            })
     }
 
     fn is_at_storage_ceiling(&self) -> bool {
@@ -224,13 +229,13 @@ impl Replica {
         &self,
         changes: impl Iterator<Item = &'c SignedChange> + Clone,
     ) -> Result<(), WriteError> {
-        let is_refused = |change: &&SignedChange| {
+        let refused = changes.clone().find(|change| {
             self.is_at_storage_ceiling()
                 && !change.set.is_empty()
                 && !change.is_equivocation_evidence()
                 && self.rejects_as_flood(change)
-        };
-        if let Some(change) = changes.clone().find(is_refused) {
+        });
+        if let Some(change) = refused {
             // Storage is at the hard ceiling, so every peer would reject this change. Reject it
             // locally instead.
             let of = change.path.to_string();
@@ -242,33 +247,34 @@ impl Replica {
                 bound,
             });
         }
+
         for is_system_record in [false, true] {
             let (pool, limit) = match is_system_record {
                 true => (&self.records, self.records_limit()),
                 false => (&self.settings, self.usage().limit),
             };
-            let of_kind = || changes.clone().filter(|c| c.path.is_reserved() == is_system_record);
-            let bytes: usize = of_kind().map(|change| change.size_bytes()).sum();
-            let freed: usize = of_kind().map(|change| self.bytes_freed_by(change)).sum();
+            let mut of_kind =
+                changes.clone().filter(|change| change.path.is_reserved() == is_system_record);
+            let bytes: usize = of_kind.clone().map(|change| change.size_bytes()).sum();
+            let freed: usize = of_kind.clone().map(|change| self.bytes_freed_by(change)).sum();
             let live = pool.sizes.live;
             let after = (live + bytes).saturating_sub(freed);
             // Only this node's own system records count here, so that it can still invite and admit
             // members after other nodes have filled the quota.
-            let own_fit = || {
-                let own = self.signed_by(self.node_id()).filter(|change| change.path.is_reserved());
-                own.map(SignedChange::size_bytes).sum::<usize>() + bytes <= limit
-            };
-            if after <= limit.max(live) || is_system_record && own_fit() {
+            if after <= limit.max(live)
+                || is_system_record && self.own_record_bytes() + bytes <= limit
+            {
                 continue;
             }
+
             let for_repairs = is_system_record || after <= limit + self.limits.reserve_bytes;
-            let adds = |change: &&SignedChange| {
+            let growing = of_kind.find(|change| {
                 let takes_away = change.set.is_empty() && change.trial.is_none();
                 !(takes_away
                     || change.is_equivocation_evidence()
                     || for_repairs && self.is_repair(change))
-            };
-            if let Some(change) = of_kind().find(adds) {
+            });
+            if let Some(change) = growing {
                 return Err(WriteError::Full(Box::new(QuotaExceeded {
                     path: change.path.clone(),
                     more: after - live,
@@ -282,6 +288,11 @@ impl Replica {
         Ok(())
     }
 
+    fn own_record_bytes(&self) -> usize {
+        let own = self.signed_by(self.node_id()).filter(|change| change.path.is_reserved());
+        own.map(SignedChange::size_bytes).sum()
+    }
+
     fn bytes_freed_by(&self, change: &SignedChange) -> usize {
         self.documents.get(&change.path).map_or(0, |document| document.bytes_freed_by(change))
     }
@@ -290,12 +301,10 @@ impl Replica {
     /// writes a system record.
     fn is_repair(&self, change: &SignedChange) -> bool {
         self.documents.get(&change.path).is_some_and(|document| {
-            let size = |change: &Change| {
-                document.json_size_after_edit(change.set.iter(), change.unset.iter())
-            };
             change.path.is_reserved()
                 || document.is_contested(change.set.keys().chain(&change.unset))
-                || size(change) <= document.live_json_size()
+                || document.json_size_after_edit(change.set.iter(), change.unset.iter())
+                    <= document.live_json_size()
         })
     }
 
@@ -352,22 +361,26 @@ impl Replica {
         }
         let target_bytes = self.pool_mut(is_system_record).sizes.total().saturating_sub(bytes);
         for _ in 0..EVICTIONS_MAX {
-            // A change that the version vector does not cover yet must not be evicted, or it would
-            // look new if it arrived again.
             let pool = if is_system_record { &self.records } else { &self.settings };
-            let settled = |(_, dot): &&(Hlc, Dot)| is_seen(&self.vector, &self.watermark, dot);
-            let superseded = pool.superseded.iter().find(settled).copied();
-            let idle =
-                || pool.abridgeable.iter().find(settled).copied().filter(|_| !is_system_record);
-            match superseded.map(|oldest| (oldest, true)).or_else(|| Some((idle()?, false))) {
-                Some((oldest, true)) => self.evict_change(is_system_record, oldest, commit),
-                Some((oldest, false)) => self.drop_superseded_values(oldest, commit),
-                None => return,
+            if let Some(oldest) = self.oldest_evictable(&pool.superseded) {
+                self.evict_change(is_system_record, oldest, commit);
+            } else if !is_system_record
+                && let Some(oldest) = self.oldest_evictable(&pool.abridgeable)
+            {
+                self.drop_superseded_values(oldest, commit);
+            } else {
+                return;
             }
             if self.pool_mut(is_system_record).sizes.total() <= target_bytes {
                 return;
             }
         }
+    }
+
+    fn oldest_evictable(&self, candidates: &BTreeSet<(Hlc, Dot)>) -> Option<(Hlc, Dot)> {
+        // A change that the version vector does not cover yet must not be evicted, or it would look
+        // new if it arrived again.
+        candidates.iter().find(|(_, dot)| is_seen(&self.vector, &self.watermark, dot)).copied()
     }
 
     fn pool_mut(&mut self, is_system_record: bool) -> &mut Pool {

@@ -132,12 +132,12 @@ impl Register {
 
     /// Returns whether a merged change supersedes `change` in this register.
     pub(super) fn has_seen(&self, change: &Change, kind: RegisterKind) -> bool {
-        let pending = self.unresolved.iter().flat_map(|pending| pending.iter());
-        let had_seen = |(by, referenced): &(Dot, Dot)| {
-            referenced.covers(&change.dot)
-                && !kind.references_of(change).iter().any(|d| d.covers(by))
-        };
-        self.seen.covers(&change.dot) || pending.into_iter().any(had_seen)
+        let mut pending = self.unresolved.iter().flat_map(|pending| pending.iter());
+        self.seen.covers(&change.dot)
+            || pending.any(|(by, referenced)| {
+                referenced.covers(&change.dot)
+                    && !kind.references_of(change).iter().any(|dot| dot.covers(by))
+            })
     }
 
     /// Records that the change `by` supersedes the dots `seen`. Removes the superseded siblings and
@@ -250,10 +250,10 @@ impl Register {
         // implausibly far ahead.
         let pending = self.unresolved.iter().flat_map(|pending| pending.iter());
         let pending = pending.filter(|_| scope == ContextScope::All);
-        let plausible = |(_, referenced): &&(Dot, Dot)| {
+        let plausible = pending.filter(|(_, referenced)| {
             referenced.seq <= seen_seq(&referenced.writer).saturating_add(AHEAD_MAX)
-        };
-        for (_, Dot { writer, seq }) in pending.filter(plausible).take(UNRESOLVED_PER_WRITE_MAX) {
+        });
+        for (_, Dot { writer, seq }) in plausible.take(UNRESOLVED_PER_WRITE_MAX) {
             seen.raise(*writer, *seq);
         }
         for sibling in self.siblings().iter().rev().take(most) {
@@ -404,10 +404,10 @@ impl TrackedChange {
     /// Returns how many live bytes would be freed by overwriting `fields`, in which the change is a
     /// sibling.
     pub(super) fn bytes_freed_by_overwriting(&self, fields: &[&Field]) -> usize {
-        let values = || fields.iter().filter(|field| self.change.sets_or_restores(field));
+        let values = fields.iter().filter(|field| self.change.sets_or_restores(field));
         match self.storage_role() {
-            Role::Live if self.value_refs as usize <= values().count() => self.sizes().live,
-            Role::Live => values().map(|field| self.change.omittable_bytes(field)).sum(),
+            Role::Live if self.value_refs as usize <= values.clone().count() => self.sizes().live,
+            Role::Live => values.map(|field| self.change.omittable_bytes(field)).sum(),
             Role::Tombstone | Role::History => 0,
         }
     }

@@ -36,8 +36,8 @@ impl ReplicaSnapshot {
     /// Returns whether every omitted value is superseded by another change in the snapshot.
     /// Adopting an incomplete snapshot would lose live values.
     pub fn is_complete(&self) -> bool {
-        let is_abridged = |change: &&SignedChange| change.omitted_fields().next().is_some();
-        let abridged: Vec<&SignedChange> = self.changes.iter().filter(is_abridged).collect();
+        let abridged: Vec<&SignedChange> =
+            self.changes.iter().filter(|change| change.omitted_fields().next().is_some()).collect();
         let mut documents: BTreeMap<&Path, Document> =
             abridged.iter().map(|change| (&change.path, Document::default())).collect();
         for change in &self.changes {
@@ -47,10 +47,9 @@ impl ReplicaSnapshot {
         }
         // Changes to system records serve as evidence, so they must always keep all of their
         // values.
-        let can_go = |change: &SignedChange| {
+        abridged.into_iter().all(|change| {
             !change.path.is_reserved() && documents[&change.path].accepts_abridged(change)
-        };
-        abridged.into_iter().all(can_go)
+        })
     }
 }
 
@@ -87,10 +86,9 @@ impl Replica {
         heads.extend(self.signed_heads.values().map(|head| SignedHead::clone(head)));
         let changes = changes.into_iter().filter(|change| change.datacenter == self.datacenter);
         let mut all: BTreeMap<Dot, SignedChange> = changes.map(|c| (c.dot, c)).collect();
-        let is_closed = |dot: &Dot| watermark.has_closed(&dot.writer);
         for change in self.changes() {
             let is_known = all.contains_key(&change.dot) || vector.covers(&change.dot);
-            if !is_known && !is_closed(&change.dot) {
+            if !is_known && !watermark.has_closed(&change.dot.writer) {
                 all.insert(change.dot, change.clone());
             }
         }
@@ -98,6 +96,7 @@ impl Replica {
         {
             vector.raise(*writer, *seq);
         }
+
         let datacenter = self.datacenter;
         let key = self.key.clone();
         let limits = self.limits.clone();
@@ -113,11 +112,11 @@ impl Replica {
         let mut forgotten = Commit::default();
         replica.evict_over_quota(&mut forgotten);
         replica.committed(&forgotten);
+
         let commit = Commit { ops: self.store_ops_to_reach(&replica), advances: Vec::new() };
-        let is_new = |change: &&SignedChange| {
-            self.change(&change.dot).is_none() && !replica.holdback.contains(&change.dot)
-        };
-        let mut news: Vec<SignedChange> = replica.changes().filter(is_new).cloned().collect();
+        let unseen = replica.changes().filter(|change| self.change(&change.dot).is_none());
+        let released = unseen.filter(|change| !replica.holdback.contains(&change.dot));
+        let mut news: Vec<SignedChange> = released.cloned().collect();
         news.extend(replica.resume_from(self, &BTreeSet::new()));
         Resync { replica, commit, news }
     }
@@ -126,10 +125,10 @@ impl Replica {
     fn store_ops_to_reach(&self, next: &Self) -> Vec<StoreOp> {
         let gone = self.changes().filter(|change| next.change(&change.dot).is_none());
         let gone = gone.map(|change| StoreOp::Forget(change.dot));
-        let is_kept = |change: &SignedChange| {
-            self.change(&change.dot).is_some_and(|own| own.bytes() == change.bytes())
-        };
-        let new = next.changes().filter(|change| !is_kept(change)).cloned().map(StoreOp::Put);
+        let new = next.changes().filter(|change| {
+            self.change(&change.dot).is_none_or(|own| own.bytes() != change.bytes())
+        });
+        let new = new.cloned().map(StoreOp::Put);
         let seen = next.vector.iter().map(|(writer, seq)| StoreOp::Seen(*writer, *seq));
         let heads = next.signed_heads.values().map(|head| StoreOp::Tally(head.clone()));
         let watermark = StoreOp::Floor(Arc::clone(&next.watermark));

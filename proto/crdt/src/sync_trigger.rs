@@ -118,12 +118,11 @@ impl DigestMismatches {
     /// Records that a member reported a digest other than `ours`.
     pub fn record_mismatch(&mut self, now: Duration, peer: NodeId, theirs: &[u8], ours: &[u8]) {
         if self.mismatches.len() < DIFFERING_MAX {
-            let new = || DigestMismatch {
+            self.mismatches.entry(peer).or_insert_with(|| DigestMismatch {
                 theirs: theirs.into(),
                 ours: ours.into(),
                 due: now + PUSH_GRACE_PERIOD,
-            };
-            self.mismatches.entry(peer).or_insert_with(new);
+            });
         }
     }
 
@@ -174,13 +173,11 @@ mod tests {
     #[test]
     fn small_cluster_lower_id_syncs_on_every_connect() {
         let mut trigger = ConnectSyncTrigger::new(node_id(5));
-        let mut meet = |peer| {
-            trigger.on_connected(PeerConnected {
-                is_among_many: false,
-                ..large_cluster_connection(peer)
-            })
-        };
-        assert_eq!([1, 6, 7, 6, 2].map(&mut meet), [false, true, true, true, false]);
+        for (peer, syncs) in [(1, false), (6, true), (7, true), (6, true), (2, false)] {
+            let connected =
+                PeerConnected { is_among_many: false, ..large_cluster_connection(peer) };
+            assert_eq!(trigger.on_connected(connected), syncs, "{peer}");
+        }
     }
 
     #[test]

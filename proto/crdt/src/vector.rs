@@ -59,9 +59,12 @@ impl Writer {
     /// Returns a 64-bit hash of this writer, which the GC watermark stores in place of the full ID.
     /// It is infeasible to construct another writer with the same hash.
     pub(super) fn fingerprint(&self) -> u64 {
-        let new = || Ok::<_, Infallible>((*self, u64::from_be_bytes(short_hash(self))));
-        let Ok((_, fingerprint)) = FINGERPRINTS
-            .with_borrow_mut(|cache| cache.get_or_try_insert(|(cached, _)| cached == self, new));
+        let Ok((_, fingerprint)) = FINGERPRINTS.with_borrow_mut(|cache| {
+            cache.get_or_try_insert(
+                |(cached, _)| cached == self,
+                || Ok::<_, Infallible>((*self, u64::from_be_bytes(short_hash(self)))),
+            )
+        });
         fingerprint
     }
 }

@@ -2,6 +2,7 @@
 //! of one commit, and signs them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::Arc;
 
 use peerage_types::codec;
@@ -119,6 +120,21 @@ struct ChainLink {
     commit: Option<CommitRange>,
 }
 
+/// The changes that a new change references.
+struct CausalContext {
+    based_on: SmallMap<Field, Box<[Dot]>>,
+    removals_seen: Box<[Dot]>,
+    replaced_removals: Option<Box<[Dot]>>,
+}
+
+impl CausalContext {
+    fn reference_count(&self) -> usize {
+        let lists =
+            self.based_on.values().chain([&self.removals_seen]).chain(&self.replaced_removals);
+        lists.map(|dots| dots.len()).sum()
+    }
+}
+
 impl Replica {
     /// Writes to one document as the local node. `incarnation` must be random, and is used if this
     /// process needs a new writer, as on its first write.
@@ -198,19 +214,21 @@ impl Replica {
     fn choose_writer(&self, edits: &[(Path, Edit)], fresh: Writer) -> Writer {
         // Do not continue with a writer that has a version 0.1 incarnation if the new incarnation
         // is tagged as a later version.
-        let is_usable = |writer: &Writer| fresh.is_legacy() || !writer.is_legacy();
-        let Some(writer) = self.writer.filter(is_usable) else { return fresh };
+        let Some(writer) = self.writer.filter(|writer| fresh.is_legacy() || !writer.is_legacy())
+        else {
+            return fresh;
+        };
+        let latest = Dot { writer, seq: self.vector.seen(&writer) };
+        if latest.seq > 0 && self.hash_of(&latest).is_none() {
+            return fresh;
+        }
+
         // A forged change can claim to supersede changes that this writer has not made yet, and
         // would then conflict with all of its later writes. Switching to a new writer ID avoids
         // that, because no change references it.
-        let has_forged_reference = |path: &Path| {
-            self.document(path).is_some_and(|d| d.has_unresolved_references_to(&writer))
-        };
-        let latest = Dot { writer, seq: self.vector.seen(&writer) };
-        let knows_latest = latest.seq == 0 || self.hash_of(&latest).is_some();
-        let can_continue =
-            knows_latest && !edits.iter().any(|(path, _)| has_forged_reference(path));
-        if can_continue { writer } else { fresh }
+        let mut documents = edits.iter().filter_map(|(path, _)| self.document(path));
+        let is_forged = documents.any(|document| document.has_unresolved_references_to(&writer));
+        if is_forged { fresh } else { writer }
     }
 
     /// Signs all local changes that are not signed yet.
@@ -260,33 +278,36 @@ impl Replica {
             effective_edits.push((path, edit));
         }
         let count = effective_edits.iter().filter(|(_, edit)| !edit.is_empty()).count();
-        let together = || format!("this write ({count} documents)");
+        let together = format_args!("this write ({count} documents)");
         check_limit(together, "the number of changes", count, COMMIT_CHANGES_MAX)?;
+
         let first = self.vector.seen(&writer) + 1;
         let commit = CommitRange::from_count(first, count);
-        let mut dots = (first..).map(|seq| Dot { writer, seq });
-        let mut before = self.hash_of(&Dot { writer, seq: first - 1 });
-        let mut change = |path: Path, edit: Edit| {
-            let dot = if edit.is_empty() { None } else { dots.next() };
-            let link = |dot| ChainLink { dot, previous_hash: before, commit };
-            let change =
-                dot.map(|dot| self.build_change(&path, edit, link(dot), actor, clock, now));
-            before = change.as_ref().map(|change| change.hash()).or(before);
-            (path, change)
-        };
-        let prepared: Vec<_> =
-            effective_edits.into_iter().map(|(path, edit)| change(path, edit)).collect();
-        let changes = || prepared.iter().filter_map(|(_, change)| change.as_ref());
-        let size = changes().map(|change| change.size_bytes()).sum();
+        let mut dot = Dot { writer, seq: first };
+        let mut previous_hash = self.hash_of(&Dot { writer, seq: first - 1 });
+        let prepared = effective_edits.into_iter().map(|(path, edit)| {
+            if edit.is_empty() {
+                return (path, None);
+            }
+            let link = ChainLink { dot, previous_hash, commit };
+            let change = self.build_change(&path, edit, link, actor, clock, now);
+            dot.seq += 1;
+            previous_hash = Some(change.hash());
+            (path, Some(change))
+        });
+        let prepared: Vec<_> = prepared.collect();
+
+        let changes = prepared.iter().filter_map(|(_, change)| change.as_ref());
+        let size = changes.clone().map(|change| change.size_bytes()).sum();
         check_limit(together, "the size in bytes", size, COMMIT_BYTES_MAX)?;
-        for change in changes() {
+        for change in changes.clone() {
             // Run the same validation as peers do, so that a write is never acknowledged here and
             // then rejected there.
             change
                 .check_limits()
                 .map_err(|why| WriteError::Unfit { path: change.path.clone(), why })?;
         }
-        self.check_quota(changes())?;
+        self.check_quota(changes)?;
         Ok(prepared)
     }
 
@@ -310,47 +331,23 @@ impl Replica {
         let at = clock.tick(now);
         let later = document.latest_stamp().map(|latest| latest.at.next());
         let at = at.max(later.filter(|later| later.wall_ms() <= WALL_MS_MAX).unwrap_or(at));
-        let seen_seq = |writer: &Writer| seen_up_to(&self.vector, &self.watermark, writer);
-        let seen = |scope| {
-            // Write-once fields are left out of the causal context, because their values are never
-            // superseded.
-            let is_named = |field: &&Field| !is_terminal(path, field);
-            let based_on = match edit.remove {
-                true => {
-                    let fields = document.touched_fields(scope).filter(is_named);
-                    document.causal_context(fields, &seen_seq, scope)
-                }
-                false => {
-                    let fields = edit.set.keys().chain(&edit.unset).filter(is_named);
-                    document.causal_context(fields, &seen_seq, scope)
-                }
-            };
-            let replaced_removals =
-                edit.remove.then(|| document.removals_to_replace(&seen_seq, scope));
-            (based_on, document.removals_seen(&seen_seq, scope), replaced_removals)
-        };
-        let mut output = seen(ContextScope::All);
+
+        let mut context = self.causal_context(document, path, &edit, ContextScope::All);
         for brief in [ContextScope::Siblings(16), ContextScope::Siblings(1)] {
-            let named =
-                output.0.values().chain([&output.1]).chain(&output.2).map(|dots| dots.len());
-            if named.sum::<usize>() > max_references(path) {
-                output = seen(brief);
+            if context.reference_count() > max_references(path) {
+                context = self.causal_context(document, path, &edit, brief);
             }
         }
-        let (mut based_on, mut removals_seen, mut replaced_removals) = output;
+        let CausalContext { mut based_on, mut removals_seen, mut replaced_removals } = context;
         // The context can contain forged references to future changes of this writer, which would
         // make this change invalid. Clamp them to the writer's previous change.
         let lists = based_on.iter_mut().map(|(_, dots)| dots);
         for dots in lists.chain([&mut removals_seen]).chain(&mut replaced_removals) {
-            if dots.iter().any(|seen| seen.writer == dot.writer && seen.seq >= dot.seq) {
-                let own = |seen: &Dot| seen.writer == dot.writer && seen.seq >= dot.seq;
-                let before = Dot { seq: dot.seq - 1, ..dot };
-                let named = dots.iter().map(|seen| if own(seen) { before } else { *seen });
-                *dots = named.filter(|seen| seen.seq > 0).collect();
-            }
+            clamp_references(dots, dot);
         }
         let takes_over =
             replaced_removals.filter(|replaced_removals| *replaced_removals != removals_seen);
+
         let trial = edit.until_ms.map(|until_ms| {
             let fields = edit.set.keys().chain(&edit.unset);
             let before =
@@ -378,6 +375,28 @@ impl Replica {
             actor: actor.clone(),
         };
         SignedChange::unsigned(change)
+    }
+
+    fn causal_context(
+        &self,
+        document: &Document,
+        path: &Path,
+        edit: &Edit,
+        scope: ContextScope,
+    ) -> CausalContext {
+        let seen_seq = |writer: &Writer| seen_up_to(&self.vector, &self.watermark, writer);
+        // Write-once fields are left out, because their values are never superseded.
+        let based_on = if edit.remove {
+            let fields = document.touched_fields(scope).filter(|field| !is_terminal(path, field));
+            document.causal_context(fields, &seen_seq, scope)
+        } else {
+            let fields =
+                edit.set.keys().chain(&edit.unset).filter(|field| !is_terminal(path, field));
+            document.causal_context(fields, &seen_seq, scope)
+        };
+        let replaced_removals = edit.remove.then(|| document.removals_to_replace(&seen_seq, scope));
+        let removals_seen = document.removals_seen(&seen_seq, scope);
+        CausalContext { based_on, removals_seen, replaced_removals }
     }
 
     /// Strips the no-op parts from an edit, and checks the rest against the document limits.
@@ -410,8 +429,7 @@ impl Replica {
         // Write-once fields cannot be unset.
         edit.unset.retain(|field| !is_terminal(path, field));
         let depth = edit.set.values().map(codec::json_depth).max().unwrap_or(0);
-        let of = || path.to_string();
-        check_limit(of, "the nesting of a value", depth, codec::JSON_DEPTH_MAX)?;
+        check_limit(path, "the nesting of a value", depth, codec::JSON_DEPTH_MAX)?;
         // Concurrent writes can merge into a document that exceeds the limits, and such a document
         // must stay editable. So if an edit does not grow its document, only the edit's own size is
         // checked. The same applies to edits of member records and write-once fields, because a
@@ -423,24 +441,33 @@ impl Replica {
             more if more > document.live_field_count() => more,
             _ => edit.set.len(),
         };
-        check_limit(of, "the number of its fields", count, FIELDS_MAX)?;
+        check_limit(path, "the number of its fields", count, FIELDS_MAX)?;
         let size = match document.json_size_after_edit(edit.set.iter(), edit.unset.iter()) {
             more if more > document.live_json_size() => more,
             _ => empty.json_size_after_edit(edit.set.iter(), [].iter()),
         };
-        check_limit(of, "its size in bytes", size, DOCUMENT_BYTES_MAX)?;
+        check_limit(path, "its size in bytes", size, DOCUMENT_BYTES_MAX)?;
         Ok(edit)
     }
 }
 
+/// Replaces each reference to `own` or a later change of its writer by one to its predecessor.
+fn clamp_references(dots: &mut Box<[Dot]>, own: Dot) {
+    if dots.iter().any(|seen| seen.covers(&own)) {
+        let previous = Dot { seq: own.seq - 1, ..own };
+        let clamped = dots.iter().map(|seen| if seen.covers(&own) { previous } else { *seen });
+        *dots = clamped.filter(|seen| seen.seq > 0).collect();
+    }
+}
+
 fn check_limit(
-    subject: impl FnOnce() -> String,
+    subject: impl Display,
     quantity: &'static str,
     size: usize,
     bound: usize,
 ) -> Result<(), WriteError> {
     if size > bound {
-        Err(WriteError::Bound { of: subject(), what: quantity, size, bound })
+        Err(WriteError::Bound { of: subject.to_string(), what: quantity, size, bound })
     } else {
         Ok(())
     }

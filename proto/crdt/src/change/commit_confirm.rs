@@ -32,18 +32,17 @@ pub struct PendingConfirm {
 impl PendingConfirm {
     /// Returns why this trial is invalid for `change`, or `None` if it is valid.
     pub(super) fn validation_error(&self, change: &Change) -> Option<&'static str> {
-        let is_deep = |value: &Value| codec::json_depth(value) > codec::JSON_DEPTH_MAX;
         if change.path.is_reserved() || change.remove {
             return Some("a system record or a removal cannot be written as a trial");
         }
         if self.until_ms > change.at.wall_ms().saturating_add(TRIAL_MAX.as_millis() as u64) {
             return Some("the trial lasts longer than a day");
         }
-        let touches = |field: &Field| change.touched_fields().any(|touched| touched == field);
-        if !self.before.keys().all(touches) {
+        if !self.before.keys().all(|field| change.touched_fields().any(|touched| touched == field))
+        {
             return Some("the temporary change would revert a field that it does not modify");
         }
-        if self.before.values().any(is_deep) {
+        if self.before.values().any(|value| codec::json_depth(value) > codec::JSON_DEPTH_MAX) {
             return Some("a value is nested too deeply");
         }
         None
@@ -53,8 +52,8 @@ impl PendingConfirm {
 impl Change {
     /// Returns whether the change sets `field`, either now or when its trial expires.
     pub(crate) fn sets_or_restores(&self, field: &Field) -> bool {
-        let restores = |trial: &PendingConfirm| trial.before.contains_key(field);
-        self.set.contains_key(field) || self.trial.as_deref().is_some_and(restores)
+        self.set.contains_key(field)
+            || self.trial.as_ref().is_some_and(|trial| trial.before.contains_key(field))
     }
 
     /// Returns the trial data if this change is a trial that has expired at `now_ms` (milliseconds

@@ -53,22 +53,23 @@ impl Change {
 
     /// Returns whether the evidence is validly signed and is the only field that this change sets.
     pub(super) fn has_valid_evidence(&self) -> bool {
-        let quotes = |bytes: Vec<u8>| {
-            SignedChange::verify(bytes.into()).is_ok_and(|quoted| {
-                (quoted.datacenter, &quoted.path) == (self.datacenter, &self.path)
-                    && !quoted.is_equivocation_evidence()
-                    && quoted.omitted_fields().next().is_none()
-            })
-        };
-        let proves = |(one, other): (SignedHead, SignedHead)| {
-            one.dot == other.dot
-                && one.body != other.body
-                && self.path == Path::of_member(&one.dot.writer.node)
-                && [one, other].iter().all(|head| head.is_signed(self.datacenter))
-        };
-        self.set.len() == 1
-            && (self.evidence_bytes(QUOTED_FIELD).is_some_and(quotes)
-                || self.decode_equivocation_proof().is_some_and(proves))
+        self.set.len() == 1 && (self.has_valid_quote() || self.has_valid_equivocation_proof())
+    }
+
+    fn has_valid_quote(&self) -> bool {
+        let Some(bytes) = self.evidence_bytes(QUOTED_FIELD) else { return false };
+        let Ok(quoted) = SignedChange::verify(bytes.into()) else { return false };
+        (quoted.datacenter, &quoted.path) == (self.datacenter, &self.path)
+            && !quoted.is_equivocation_evidence()
+            && quoted.omitted_fields().next().is_none()
+    }
+
+    fn has_valid_equivocation_proof(&self) -> bool {
+        let Some((one, other)) = self.decode_equivocation_proof() else { return false };
+        one.dot == other.dot
+            && one.body != other.body
+            && self.path == Path::of_member(&one.dot.writer.node)
+            && [one, other].iter().all(|head| head.is_signed(self.datacenter))
     }
 
     fn evidence_bytes(&self, field: &str) -> Option<Vec<u8>> {

@@ -103,12 +103,11 @@ fn convert_keys<K: FromStr + Ord, V>(
 /// Parses a path or field name. Format 0 allowed names that are not in NFC, which are composed
 /// here, and names with invisible letters, whose non-ASCII characters are written as `~HEX`.
 fn convert_name<T: FromStr>(name: &str) -> Result<T, ChangeError> {
-    let escape = |c: char| match c.is_ascii() {
+    let escaped = name.chars().map(|c| match c.is_ascii() {
         true => c.to_string(),
         false => format!("~{:X}", u32::from(c)),
-    };
-    let parsed =
-        to_nfc(name).parse().or_else(|_| String::from_iter(name.chars().map(escape)).parse());
+    });
+    let parsed = to_nfc(name).parse().or_else(|_| String::from_iter(escaped).parse());
     parsed.map_err(|_| ChangeError::Content("it has an invalid name"))
 }
 

@@ -114,11 +114,14 @@ impl Signature {
         let first = Dot { seq: dot.seq.checked_sub(index.into()).ok_or(SignatureError)?, ..*dot };
         let root = cache.root_from_path(index.into(), count.into(), *body, path);
         let claim = (root, datacenter, first, count, self.bytes);
-        let verified = || {
-            let signed = signed_message(datacenter, &first, count, &root);
-            dot.writer.node.verify(Domain::Change, &signed, &self.bytes).map(|()| claim)
-        };
-        cache.claims.get_or_try_insert(|cached| *cached == claim, verified).map(drop)
+        let verified = cache.claims.get_or_try_insert(
+            |cached| *cached == claim,
+            || {
+                let signed = signed_message(datacenter, &first, count, &root);
+                dot.writer.node.verify(Domain::Change, &signed, &self.bytes).map(|()| claim)
+            },
+        );
+        verified.map(drop)
     }
 }
 

@@ -44,18 +44,20 @@ impl Document {
         if !self.has_trials {
             return Vec::new();
         }
-        let ends = |change: &SignedChange| change.expired_trial(now_ms).is_some();
-        let reverted =
-            self.trials().into_iter().map(|tried| tried.change).filter(|change| ends(change));
-        let reverted: Vec<SignedChange> = reverted.cloned().collect();
+        let tried = self.trials().into_iter().map(|tried| tried.change);
+        let reverted: Vec<SignedChange> =
+            tried.filter(|change| change.expired_trial(now_ms).is_some()).cloned().collect();
+
         let mut fields = BTreeSet::new();
         for (_, tracked) in self.history.iter_mut().filter(|(_, tracked)| !tracked.is_expired) {
-            if ends(&tracked.change) {
+            if tracked.change.expired_trial(now_ms).is_some() {
                 tracked.is_expired = true;
                 fields.extend(tracked.change.touched_fields().cloned());
             }
         }
-        fields.iter().for_each(|field| self.refresh_field(field));
+        for field in &fields {
+            self.refresh_field(field);
+        }
         reverted
     }
 
@@ -71,9 +73,15 @@ impl Document {
     /// Returns the field values as they will be once all trials expire, or `None` if no trial is
     /// pending.
     pub fn after_trials(&self) -> Option<BTreeMap<Field, Value>> {
-        let tries = !self.trials().is_empty();
-        let permanent = |field: &Field| Some((field.clone(), self.permanent_value(field)?.clone()));
-        tries.then(|| self.fields.keys().filter_map(permanent).collect())
+        if self.trials().is_empty() {
+            return None;
+        }
+        let fields = self.fields.keys();
+        Some(
+            fields
+                .filter_map(|field| Some((field.clone(), self.permanent_value(field)?.clone())))
+                .collect(),
+        )
     }
 
     /// Returns the dot of the change that originally wrote a field's value. For an expired trial,
@@ -87,12 +95,11 @@ impl Document {
         if !self.is_expired_trial(change) {
             return change.dot;
         }
-        let saw = |dot: &Dot| {
-            change.based_on.get(field).into_iter().flatten().any(|seen| seen.covers(dot))
-        };
-        let wrote = |other: &&SignedChange| saw(&other.dot) && other.set.get(field) == Some(value);
         let mut changes = self.history.values().rev().map(|tracked| &tracked.change);
-        changes.find(wrote).map_or(change.dot, |other| other.dot)
+        let origin = changes.find(|other| {
+            change.is_based_on(field, &other.dot) && other.set.get(field) == Some(value)
+        });
+        origin.map_or(change.dot, |origin| origin.dot)
     }
 
     /// Copies the expiry state of the trials from another copy of this document.
@@ -111,20 +118,23 @@ impl Document {
         if !self.has_trials {
             return Vec::new();
         }
-        let lasts =
-            |tracked: &&TrackedChange| tracked.change.trial.is_some() && !tracked.is_expired;
-        let tried = self.history.values().filter(lasts).map(|tracked| &tracked.change);
-        let tried = tried.map(|change| {
-            let decides = |field: &&Field| {
-                let winner = self
-                    .fields
-                    .get(*field)
-                    .and_then(|register| self.winning_change(field, register));
+
+        let mut trials = Vec::new();
+        for TrackedChange { change, is_expired, .. } in self.history.values() {
+            if change.trial.is_none() || *is_expired {
+                continue;
+            }
+            let won = change.touched_fields().filter(|field| {
+                let register = self.fields.get(*field);
+                let winner = register.and_then(|register| self.winning_change(field, register));
                 winner.is_some_and(|winner| winner.dot == change.dot)
-            };
-            ActiveTrial { change, fields: change.touched_fields().filter(decides).collect() }
-        });
-        tried.filter(|tried| !tried.fields.is_empty()).collect()
+            });
+            let trial = ActiveTrial { change, fields: won.collect() };
+            if !trial.fields.is_empty() {
+                trials.push(trial);
+            }
+        }
+        trials
     }
 
     /// Returns the writes that would confirm all pending trials: each affected field with its
@@ -169,10 +179,8 @@ impl Document {
 
     /// Returns the contribution of expired trials to the document's tag.
     pub(super) fn expired_trials_fingerprint(&self) -> u64 {
-        let counts = |tracked: &&TrackedChange| {
-            tracked.is_expired && tracked.storage_role() != Role::History
-        };
-        let over = self.history.values().filter(counts);
+        let expired = self.history.values().filter(|tracked| tracked.is_expired);
+        let over = expired.filter(|tracked| tracked.storage_role() != Role::History);
         over.fold(0, |sum: u64, tracked| {
             sum.wrapping_add(tracked.change.fingerprint().rotate_left(1))
         })

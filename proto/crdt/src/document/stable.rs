@@ -50,8 +50,10 @@ impl Document {
         }
         for tracked in self.history.values() {
             let change = &tracked.change;
-            let is_superseded = |field| fields.get(field).is_some_and(|s| s.covers(&change.dot));
-            if tracked.storage_role() == Role::History && change.touched_fields().all(is_superseded)
+            if tracked.storage_role() == Role::History
+                && change.touched_fields().all(|field| {
+                    fields.get(field).is_some_and(|superseded| superseded.covers(&change.dot))
+                })
             {
                 continue;
             }
@@ -175,28 +177,36 @@ impl<'d> TombstoneView<'d> {
             Some(Role::Live) => return false,
             Some(Role::Tombstone) => {}
         }
-        let stands = |field: &&Field| {
+        let mut still_unset = tombstone.unset.iter().filter(|field| {
             let register = document.fields.get(*field);
             register.is_some_and(|register| register.has_sibling(&tombstone.dot))
-        };
-        let is_alone = |field: &Field| self.touched.get(field) == Some(&1);
-        if !tombstone.unset.iter().filter(stands).all(is_alone) {
+        });
+        if !still_unset.all(|field| self.touched.get(field) == Some(&1)) {
             return false;
         }
+
         // Keep this tombstone if it references an earlier removal that no live change references.
         // Otherwise that removal would reappear as a conflict.
-        let of_role =
-            |role| document.history.values().filter(move |tracked| tracked.storage_role() == role);
-        let live = || of_role(Role::Live).map(|tracked| &*tracked.change);
-        let others = of_role(Role::Tombstone).map(|tracked| &*tracked.change);
-        let mut needed =
-            others.filter(|other| other.remove && has_seen_removal(tombstone, &other.dot));
-        if needed.any(|other| !live().any(|change| has_seen_removal(change, &other.dot))) {
+        let mut needed = self
+            .changes_in_role(Role::Tombstone)
+            .filter(|other| other.remove && has_seen_removal(tombstone, &other.dot));
+        if needed.any(|other| {
+            !self.changes_in_role(Role::Live).any(|live| has_seen_removal(live, &other.dot))
+        }) {
             return false;
         }
-        let gives = |change: &Change| !change.set.is_empty() || change.trial.is_some();
-        !tombstone.remove
-            || live().all(|change| !gives(change) || has_seen_removal(change, &tombstone.dot))
+
+        let mut with_values = self
+            .changes_in_role(Role::Live)
+            .filter(|change| !change.set.is_empty() || change.trial.is_some());
+        !tombstone.remove || with_values.all(|change| has_seen_removal(change, &tombstone.dot))
+    }
+
+    fn changes_in_role(&self, role: Role) -> impl Iterator<Item = &Change> {
+        let history = self.document.history.values();
+        history
+            .filter(move |tracked| tracked.storage_role() == role)
+            .map(|tracked| &*tracked.change)
     }
 }
 

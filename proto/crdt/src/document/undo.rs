@@ -48,23 +48,21 @@ impl Document {
             if by.is_some_and(|dot| !should_undo(&dot)) {
                 continue;
             }
-            let lost = |dot: &Dot| {
-                !should_undo(dot) && !others.iter().any(|c| provides_or_supersedes(c, field, dot))
-            };
-            if referenced_dots(&undone, field).any(lost) {
+            let is_lost = referenced_dots(&undone, field).any(|dot| {
+                !should_undo(dot)
+                    && !others.iter().any(|other| provides_or_supersedes(other, field, dot))
+            });
+            if is_lost {
                 plan.lost.insert(field.clone());
                 continue;
             }
             // Restore a value only if its change is still current or was superseded by an undone
             // change. Otherwise a change that has since been evicted must have overwritten it.
-            let was_there = |dot: Dot| {
-                self.siblings(field.as_str()).any(|sibling| sibling.dot == dot)
-                    || referenced_dots(&gone, field).any(|seen| seen.covers(&dot))
-            };
-            match (
-                now,
-                restored.value_and_change(field).filter(|(_, change)| was_there(change.dot)),
-            ) {
+            let before = restored.value_and_change(field).filter(|(_, change)| {
+                self.siblings(field.as_str()).any(|sibling| sibling.dot == change.dot)
+                    || referenced_dots(&gone, field).any(|seen| seen.covers(&change.dot))
+            });
+            match (now, before) {
                 (Some((now, _)), Some((before, _))) if now == before => {}
                 (_, Some((before, _))) => drop(plan.set.insert(field.clone(), before.clone())),
                 (Some(_), None) => drop(plan.unset.insert(field.clone())),
@@ -76,8 +74,8 @@ impl Document {
 
     /// Returns whether any part of `change` is still in effect.
     pub fn is_in_force(&self, change: &SignedChange) -> bool {
-        let holds = |field: &Field| self.siblings(field.as_str()).any(|c| c.dot == change.dot);
-        change.touched_fields().any(holds)
+        let mut siblings = change.touched_fields().flat_map(|field| self.siblings(field.as_str()));
+        siblings.any(|sibling| sibling.dot == change.dot)
             || (change.remove && self.tombstones.has_sibling(&change.dot))
     }
 }

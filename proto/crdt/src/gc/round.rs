@@ -6,7 +6,7 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use peerage_types::id::NodeId;
-use peerage_types::time::Now;
+use peerage_types::time::{Hlc, Now};
 use serde::{Deserialize, Serialize};
 
 use super::watermark::{
@@ -105,10 +105,10 @@ impl Replica {
         let recent_ms = now.wall_ms.saturating_sub(age_ms)..now.wall_ms.saturating_add(age_ms);
         let closes = self.closable_writers(members, earlier_vector, active_writers, &recent_ms);
         let closed: BTreeSet<&Writer> = closes.iter().map(|closing| &closing.writer).collect();
-        let stays_open = |(writer, seq): &(&Writer, &u64)| {
-            !closed.contains(writer) && self.durable.seen(writer) >= **seq
-        };
-        let named = earlier_vector.iter().filter(stays_open).take(OPEN_WRITERS_MAX);
+        let open = earlier_vector
+            .iter()
+            .filter(|(writer, seq)| !closed.contains(writer) && self.durable.seen(writer) >= **seq);
+        let named = open.take(OPEN_WRITERS_MAX);
         let vector =
             VersionVector::from(named.map(|(writer, seq)| (*writer, *seq)).collect::<Vec<_>>());
         let after = self.watermark.version().id;
@@ -147,10 +147,7 @@ impl Replica {
         for writer in self.durable.iter().map(|(writer, _)| writer).chain(self.log.keys()) {
             by_node.entry(writer.node).or_default().insert(*writer);
         }
-        let last = |writer: &&Writer| {
-            let changes = self.log.get(*writer).and_then(|log| log.last_key_value());
-            changes.map(|(_, change)| change.at)
-        };
+
         let mut closes = Vec::new();
         for (node, mut writers) in by_node {
             if members.current.contains(&node) {
@@ -158,7 +155,10 @@ impl Replica {
                 let in_use: Vec<Writer> = in_use.filter(|w| w.node == node).copied().collect();
                 match in_use.is_empty() {
                     true => {
-                        let latest = writers.iter().max_by_key(last).copied();
+                        let latest = writers
+                            .iter()
+                            .copied()
+                            .max_by_key(|writer| self.last_write_time(writer));
                         latest.map(|latest| writers.remove(&latest));
                     }
                     false => writers.retain(|writer| !in_use.contains(writer)),
@@ -166,19 +166,29 @@ impl Replica {
             } else if members.objecting.contains(&node) {
                 continue;
             } else if !members.ended.contains(&node) {
-                writers.retain(|w| !last(&w).is_some_and(|at| recent_ms.contains(&at.wall_ms())));
+                writers.retain(|writer| {
+                    !self
+                        .last_write_time(writer)
+                        .is_some_and(|at| recent_ms.contains(&at.wall_ms()))
+                });
             }
-            let rests = |writer: &Writer| earlier_vector.seen(writer) == self.durable.seen(writer);
-            let resting = writers.into_iter().filter(rests);
+            let resting = writers
+                .into_iter()
+                .filter(|writer| earlier_vector.seen(writer) == self.durable.seen(writer));
             closes.extend(resting.filter_map(|writer| self.closing_summary(writer)));
         }
+
         let mut beyond = 0;
-        let fits = |closing: &ClosedWriter| {
+        let fitting = closes.into_iter().take_while(|closing| {
             beyond += closing.beyond.len();
             beyond <= AFTER_GAP_TOTAL_MAX
-        };
-        let fitting = closes.into_iter().take_while(fits);
+        });
         fitting.take(self.watermark.max_writers_to_close()).collect()
+    }
+
+    fn last_write_time(&self, writer: &Writer) -> Option<Hlc> {
+        let (_, change) = self.log.get(writer)?.last_key_value()?;
+        Some(change.at)
     }
 
     /// Returns the sequence numbers of a writer's changes, as listed in a GC proposal that closes
@@ -227,29 +237,27 @@ impl Replica {
     }
 
     fn lacks_changes_in_proposal(&self, proposal: &GcProposal) -> bool {
-        let knows = |writer: &Writer, seq: u64| {
-            self.watermark.has_closed(writer) || self.durable.seen(writer) >= seq
-        };
-        let has_all = |closing: &ClosedWriter| {
-            let beyond = closing.beyond.iter().map(|seq| Dot { writer: closing.writer, seq: *seq });
-            knows(&closing.writer, closing.seen) && beyond.into_iter().all(|dot| self.knows(&dot))
-        };
-        let named = proposal.vector.iter().all(|(writer, seq)| knows(writer, *seq));
-        !(named && proposal.closes.iter().all(has_all))
+        let has_open =
+            proposal.vector.iter().all(|(writer, seq)| self.has_stored_up_to(writer, *seq));
+        !has_open
+            || !proposal.closes.iter().all(|&ClosedWriter { writer, seen, ref beyond, .. }| {
+                self.has_stored_up_to(&writer, seen)
+                    && beyond.iter().all(|&seq| self.knows(&Dot { writer, seq }))
+            })
+    }
+
+    /// Returns whether the changes of `writer` up to `seq` are durable, or the writer is closed.
+    fn has_stored_up_to(&self, writer: &Writer, seq: u64) -> bool {
+        self.watermark.has_closed(writer) || self.durable.seen(writer) >= seq
     }
 
     /// Returns whether this node's state matches everything that the proposal claims.
     fn matches_proposal(&self, proposal: &GcProposal) -> bool {
-        let watermark = &self.watermark;
-        let has = |(writer, seq): (&Writer, &u64)| {
-            self.durable.seen(writer) >= *seq || watermark.has_closed(writer)
-        };
-        let is_same = |closing: &ClosedWriter| {
-            watermark.has_closed(&closing.writer)
-                || self.closing_summary(closing.writer).as_ref() == Some(closing)
-        };
-        proposal.vector.iter().all(has)
-            && proposal.closes.iter().all(is_same)
+        proposal.vector.iter().all(|(writer, seq)| self.has_stored_up_to(writer, *seq))
+            && proposal.closes.iter().all(|closing| {
+                self.watermark.has_closed(&closing.writer)
+                    || self.closing_summary(closing.writer).as_ref() == Some(closing)
+            })
             && self.can_drop_tombstones(proposal)
     }
 

@@ -244,11 +244,10 @@ impl GcWatermark {
             return true;
         }
         let latest: Vec<u64> = self.latest.iter().map(|latest| latest.cut.id()).collect();
-        let without = |some: u32| {
-            let those = latest.iter().enumerate().filter(|(at, _)| some >> at & 1 == 1);
-            those.fold(self.mark.id, |id, (_, cut)| id ^ cut)
-        };
-        (0..1 << latest.len()).any(|some| without(some) == id)
+        (0..1u32 << latest.len()).any(|subset| {
+            let undone = latest.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
+            undone.fold(self.mark.id, |id, (_, cut)| id ^ cut) == id
+        })
     }
 
     /// Returns a copy with one more GC round applied.

@@ -210,14 +210,14 @@ mod tests {
     /// Returns `count` changes of one writer, each in its own commit.
     fn sample_changes(count: usize) -> Vec<SignedChange> {
         let mut replica = Replica::new(DataCenterId([1; 16]), test_key(), Limits::default());
-        let write = |n| {
+        let changes = (0..count).map(|n| {
             let set = [("f".parse().unwrap(), "x".repeat(300).into())].into();
             let edit = Edit { set, ..Edit::default() };
             let now = Now { mono: MS, wall_ms: 1_000 };
             let path = format!("x/{n}").parse().unwrap();
             replica.write(&path, edit, Actor::agent(), 1, now).unwrap().0.change.unwrap()
-        };
-        (0..count).map(write).collect()
+        });
+        changes.collect()
     }
 
     #[test]
@@ -287,12 +287,13 @@ mod tests {
 
     #[test]
     fn delay_exceeds_half_a_second_only_with_many_peers() {
-        let due = |active_peers| {
+        for (active_peers, due_ms) in [(1, 500), (20, 500), (24, 600), (100, 800)] {
             let mut batcher = batcher_after_push(2, active_peers, MS);
-            (0..SMOOTHING).for_each(|_| batcher.note_commit(Duration::from_secs(9)));
-            batcher.due().unwrap()
-        };
-        assert_eq!([1, 20, 24, 100].map(due), [500, 500, 600, 800].map(|ms| ms * MS));
+            for _ in 0..SMOOTHING {
+                batcher.note_commit(Duration::from_secs(9));
+            }
+            assert_eq!(batcher.due(), Some(due_ms * MS), "{active_peers}");
+        }
     }
 
     /// A batch must be sent before it outgrows one signature. Otherwise every member would have to

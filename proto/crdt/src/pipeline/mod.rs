@@ -207,9 +207,10 @@ impl<R> WritePipeline<R> {
         receipt: bool,
         now: Now,
     ) -> Result<AcceptedWrite, WriteError> {
-        let fields_of = |edit: &Edit| edit.set.keys().cloned().collect::<BTreeSet<_>>();
-        let touched = receipt.then(|| edits.iter().map(|(_, edit)| fields_of(edit)).collect());
-        let touched: Vec<BTreeSet<Field>> = touched.unwrap_or_default();
+        let mut touched: Vec<BTreeSet<Field>> = Vec::new();
+        if receipt {
+            touched.extend(edits.iter().map(|(_, edit)| edit.set.keys().cloned().collect()));
+        }
         let (written, outputs) = self.replica.write_unsigned(edits, actor, incarnation, now)?;
         self.pending.has_local_write |= !outputs.commit.is_empty();
         self.add_to_group(outputs);
@@ -273,12 +274,15 @@ impl<R> WritePipeline<R> {
         mut incarnation: impl FnMut() -> u64,
         now: Now,
     ) -> Vec<WriteError> {
-        let evidence = mem::take(&mut self.pending.outputs.testimony);
-        let write = |(path, edit)| {
-            let edits = self.replica.lacks_evidence(&path, &edit).then(|| vec![(path, edit)])?;
-            self.write(edits, Actor::agent(), incarnation(), false, now).err()
-        };
-        evidence.into_iter().filter_map(write).collect()
+        let mut errors = Vec::new();
+        for (path, edit) in mem::take(&mut self.pending.outputs.testimony) {
+            if self.replica.lacks_evidence(&path, &edit) {
+                let written =
+                    self.write(vec![(path, edit)], Actor::agent(), incarnation(), false, now);
+                errors.extend(written.err());
+            }
+        }
+        errors
     }
 
     /// Adopts a peer's version vector at the end of a sync session; see [`Replica::absorb`].
@@ -317,8 +321,8 @@ impl<R> WritePipeline<R> {
     /// abridged.
     pub fn compact(&mut self) -> u64 {
         let outputs = self.replica.compact();
-        let forgets = |op: &&StoreOp| matches!(op, StoreOp::Forget(_) | StoreOp::Put(_));
-        let evicted = outputs.commit.ops.iter().filter(forgets).count();
+        let ops = outputs.commit.ops.iter();
+        let evicted = ops.filter(|op| matches!(op, StoreOp::Forget(_) | StoreOp::Put(_))).count();
         self.add_to_group(outputs);
         evicted as u64
     }
