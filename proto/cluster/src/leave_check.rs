@@ -57,17 +57,14 @@ impl Loss {
     ) -> Option<Self> {
         let roster = Roster::of(replica);
         let me = replica.node_id();
-        let names = |ids: &mut dyn Iterator<Item = NodeId>| -> Vec<String> {
-            ids.map(|id| roster.name_of(&id)).collect()
-        };
-        let away = names(&mut roster.others(me));
+        let away: Vec<String> = roster.others(me).map(|id| roster.name_of(&id)).collect();
         let lacking = match (away.is_empty(), reached.is_empty()) {
             (true, _) => DataLossReason::Last,
             (false, _) if confirmed => return None,
             (false, true) => DataLossReason::Unreached { away },
-            (false, false) => {
-                DataLossReason::Unconfirmed { asked: names(&mut reached.iter().copied()) }
-            }
+            (false, false) => DataLossReason::Unconfirmed {
+                asked: reached.iter().map(|id| roster.name_of(id)).collect(),
+            },
         };
         let (unseen, _) = replica.delta(seen);
         // Only this node's own changes are at risk, because every other change is on its writer's

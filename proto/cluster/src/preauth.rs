@@ -210,15 +210,20 @@ impl HandshakeLimiter {
         if !own.all.has_one() {
             return None;
         }
-        let has_capacity = |most| self.open_general.has_capacity(source, most);
-        let (shared, pool) = if self.general.has_one() && has_capacity(OPEN_MAX - OPEN_FOR_FIRST) {
+
+        let (shared, pool) = if self.general.has_one()
+            && self.open_general.has_capacity(source, OPEN_MAX - OPEN_FOR_FIRST)
+        {
             (&mut self.general, PreauthPool::Strangers)
         } else if self.members.has_one()
             && self.open_members.has_capacity(source, OPEN_OF_MEMBERS_MAX)
             && is_member_address()
         {
             (&mut self.members, PreauthPool::Members)
-        } else if self.first.has_one() && own.first.has_one() && has_capacity(OPEN_MAX) {
+        } else if self.first.has_one()
+            && own.first.has_one()
+            && self.open_general.has_capacity(source, OPEN_MAX)
+        {
             (&mut self.first, PreauthPool::Strangers)
         } else {
             return None;

@@ -68,14 +68,14 @@ pub const MESSAGE_BYTES_MAX: usize = 512;
 /// rejected entirely, and most peers need no proof.
 pub fn encode_proof(changes: &[SignedChange]) -> Vec<ByteBuf> {
     let mut budget = PROOF_BYTES_MAX;
-    let fits = |change: &ByteBuf| {
-        let left = budget.checked_sub(change.len());
-        budget = left.unwrap_or(budget);
-        left.is_some()
-    };
-    let encoded = changes.iter().rev().map(|change| ByteBuf::from(change.bytes().to_vec()));
-    let shown = encoded.filter(fits);
-    let mut shown: Vec<_> = shown.collect();
+    let mut shown = Vec::new();
+    for change in changes.iter().rev() {
+        let bytes = change.bytes();
+        if bytes.len() <= budget {
+            budget -= bytes.len();
+            shown.push(ByteBuf::from(bytes.to_vec()));
+        }
+    }
     shown.reverse();
     shown
 }

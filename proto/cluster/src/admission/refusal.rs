@@ -360,8 +360,8 @@ impl Refusal {
                     .into()
             }
             Self::Unreachable { member, addresses, .. } => {
-                let is_name = |a: &&String| matches!(a.parse(), Ok(Address::Name { .. }));
-                let names: Vec<_> = addresses.iter().filter(is_name).map(String::as_str).collect();
+let mut names: Vec<_> = addresses.iter().map(String::as_str).collect();
+                names.retain(|address| matches!(address.parse(), Ok(Address::Name { .. })));
                 let resolve = match names.is_empty() {
                     true => String::new(),
                     false => format!(

@@ -39,12 +39,13 @@ const PREFIX: &str = "peerage1-";
 /// Returns what follows the command in a pasted line such as `sudo peerage join TOKEN`, or else all
 /// of `text`.
 pub fn without_command(text: &str) -> &str {
-    let is_command = |before: &str| {
-        let mut words = before.split_whitespace().rev();
-        words.next() == Some("join") && words.next().is_some_and(|word| word.ends_with("peerage"))
-    };
     let mut starts = text.match_indices(PREFIX).take(COMMAND_STARTS_MAX);
-    starts.find(|(at, _)| is_command(&text[..*at])).map_or(text, |(at, _)| &text[at..])
+    starts.find(|(at, _)| ends_with_join_command(&text[..*at])).map_or(text, |(at, _)| &text[at..])
+}
+
+fn ends_with_join_command(text: &str) -> bool {
+    let mut words = text.split_whitespace().rev();
+    words.next() == Some("join") && words.next().is_some_and(|word| word.ends_with("peerage"))
 }
 
 /// How often the prefix may appear before the token, such as in the host name of a shell prompt.

@@ -25,8 +25,9 @@ pub fn progress(text: &str) -> Progress {
     let Some(encoded) = text.strip_prefix(PREFIX) else {
         return if PREFIX.starts_with(&text) { Progress::More } else { Progress::Wrong };
     };
-    let foreign = |byte: u8| !byte.is_ascii_alphanumeric() && byte != b'-' && byte != b'_';
-    if text.len() > TOKEN_CHARS_MAX || encoded.bytes().any(foreign) {
+    if text.len() > TOKEN_CHARS_MAX
+        || !encoded.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    {
         return Progress::Wrong;
     }
     // Four characters decode to three bytes, of which the first two are the header.
@@ -42,15 +43,14 @@ pub fn progress(text: &str) -> Progress {
         }
         None => return Progress::Wrong,
     };
-    let chars = |content: &usize| BASE64URL_NOPAD.encode_len(HEADER_LEN + content + CHECK_LEN);
-    let is_whole = || {
-        BASE64URL_NOPAD.decode(encoded.as_bytes()).is_ok_and(|b| strip_valid_checksum(&b).is_some())
-    };
-    match encoded.len() {
-        length if length < chars(lengths.start()) => Progress::More,
-        length if length == chars(lengths.start()) && is_whole() => Progress::Whole,
-        length if length < chars(lengths.end()) => Progress::More,
-        length if length == chars(lengths.end()) && is_whole() => Progress::Whole,
-        _ => Progress::Wrong,
+
+    let shortest = BASE64URL_NOPAD.encode_len(HEADER_LEN + lengths.start() + CHECK_LEN);
+    let longest = BASE64URL_NOPAD.encode_len(HEADER_LEN + lengths.end() + CHECK_LEN);
+    if [shortest, longest].contains(&encoded.len())
+        && let Ok(bytes) = BASE64URL_NOPAD.decode(encoded.as_bytes())
+        && strip_valid_checksum(&bytes).is_some()
+    {
+        return Progress::Whole;
     }
+    if encoded.len() < longest { Progress::More } else { Progress::Wrong }
 }

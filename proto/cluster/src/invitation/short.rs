@@ -53,11 +53,10 @@ pub(super) fn encode_content(
     signature: &[u8; SIGNATURE_LEN],
     secret: Option<&Secret>,
 ) -> Vec<u8> {
-    let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
-    let flags = flag(secret.is_some(), WITH_SECRET)
-        | flag(terms.uses.is_some(), BOUNDED)
-        | flag(terms.node_name.is_some(), WITH_PATTERN)
-        | flag(terms.strict, STRICT);
+    let flags = (u8::from(secret.is_some()) * WITH_SECRET)
+        | (u8::from(terms.uses.is_some()) * BOUNDED)
+        | (u8::from(terms.node_name.is_some()) * WITH_PATTERN)
+        | (u8::from(terms.strict) * STRICT);
     let mut out = vec![flags];
     out.extend(terms.datacenter.0);
     write_string(&mut out, &terms.datacenter_name);
@@ -69,8 +68,13 @@ pub(super) fn encode_content(
     }
     write_varint(&mut out, terms.issued_ms);
     write_varint(&mut out, terms.expires_ms.wrapping_sub(terms.issued_ms));
-    terms.uses.iter().for_each(|uses| write_varint(&mut out, (*uses).into()));
-    terms.node_name.iter().for_each(|pattern| write_string(&mut out, pattern));
+    if let Some(uses) = terms.uses {
+        write_varint(&mut out, uses.into());
+    }
+    if let Some(pattern) = &terms.node_name {
+        write_string(&mut out, pattern);
+    }
+
     write_varint(&mut out, terms.seeds.len() as u64);
     for seed in &terms.seeds {
         if seed.node == terms.issuer {
@@ -80,7 +84,9 @@ pub(super) fn encode_content(
             out.extend(seed.node.0);
         }
         write_varint(&mut out, seed.addresses.len() as u64);
-        seed.addresses.iter().for_each(|address| write_address(&mut out, address));
+        for address in &seed.addresses {
+            write_address(&mut out, address);
+        }
     }
     out.extend(signature);
     out
@@ -97,21 +103,22 @@ pub(super) fn decode_content(bytes: &[u8]) -> Result<Content, TokenError> {
     if flags & !KNOWN_FLAGS != 0 {
         return Err(TokenError::Version);
     }
-    let has_flag = |flag: u8| flags & flag != 0;
+
     let datacenter = DataCenterId(reader.read_array()?);
     let datacenter_name = reader.read_string()?;
     let issuer = NodeId(reader.read_array()?);
     let issuer_name = reader.read_string()?;
-    let secret = has_flag(WITH_SECRET).then(|| reader.read_array().map(Secret)).transpose()?;
+    let secret = if flags & WITH_SECRET != 0 { Some(Secret(reader.read_array()?)) } else { None };
     let invite = match &secret {
         Some(secret) => secret.key().invite_id(),
         None => InviteId(reader.read_array()?),
     };
     let issued_ms = reader.read_varint()?;
     let expires_ms = issued_ms.wrapping_add(reader.read_varint()?);
-    let uses = has_flag(BOUNDED).then(|| reader.read_varint()).transpose()?;
+    let uses = if flags & BOUNDED != 0 { Some(reader.read_varint()?) } else { None };
     let uses = uses.map(u32::try_from).transpose().map_err(|_| TokenError::Damaged)?;
-    let node_name = has_flag(WITH_PATTERN).then(|| reader.read_string()).transpose()?;
+    let node_name = if flags & WITH_PATTERN != 0 { Some(reader.read_string()?) } else { None };
+
     let count = reader.read_varint()?;
     if count > SEEDS_MAX as u64 {
         return Err(TokenError::Damaged);
@@ -121,7 +128,7 @@ pub(super) fn decode_content(bytes: &[u8]) -> Result<Content, TokenError> {
     if !reader.0.is_empty() {
         return Err(TokenError::Damaged);
     }
-    let strict = has_flag(STRICT);
+    let strict = flags & STRICT != 0;
     let terms = Terms {
         datacenter,
         datacenter_name,

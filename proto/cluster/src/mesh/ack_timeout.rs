@@ -94,11 +94,11 @@ mod tests {
     /// in milliseconds, the total of frames sent that need an ACK, and the total of ACKs received.
     fn run_ack_check(steps: &[(u64, u64, u64)]) -> Vec<AckOutcome> {
         let mut check = AckCheck::new(Counts::default(), Duration::ZERO);
-        let step = |&(ms, questions, answers): &(u64, u64, u64)| {
+        let outcomes = steps.iter().map(|&(ms, questions, answers)| {
             let counts = Counts { handed_over: 0, questions, answers };
             check.after_step(counts, Duration::from_millis(400), Duration::from_millis(ms))
-        };
-        steps.iter().map(step).collect()
+        });
+        outcomes.collect()
     }
 
     #[test]

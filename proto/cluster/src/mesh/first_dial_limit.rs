@@ -25,8 +25,10 @@ pub(super) struct FirstDialLimiter {
 
 impl Default for FirstDialLimiter {
     fn default() -> Self {
-        let full = |limit| TokenBucket::full(limit, Duration::ZERO);
-        Self { bucket: full(FAILURES), gossip_bucket: full(FAILURES_ON_GOSSIP) }
+        Self {
+            bucket: TokenBucket::full(FAILURES, Duration::ZERO),
+            gossip_bucket: TokenBucket::full(FAILURES_ON_GOSSIP, Duration::ZERO),
+        }
     }
 }
 

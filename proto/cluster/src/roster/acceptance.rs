@@ -53,8 +53,8 @@ impl Roster {
     /// must not be awaiting acceptance itself. If every remaining member awaits acceptance, all are
     /// allowed, to avoid a deadlock.
     pub fn may_accept(&self, id: &NodeId) -> bool {
-        let is_accepted = |member: &Member| member.unaccepted.is_none();
-        self.member(id).is_some_and(is_accepted) || !self.current().any(is_accepted)
+        self.member(id).is_some_and(|member| member.unaccepted.is_none())
+            || self.current().all(|member| member.unaccepted.is_some())
     }
 
     /// Returns a message on why a member cannot admit nodes. `None` if it can, or is not a current
@@ -112,11 +112,15 @@ impl Roster {
         for (invite, used) in used {
             let uses = self.invite(&invite).and_then(|record| record.uses());
             let Some(uses) = uses.filter(|uses| used > *uses) else { continue };
-            let beyond = self.invite_users(&invite).skip(uses as usize).map(|(_, id)| id);
-            // A node that has since rejoined with another invitation is evaluated against that one.
-            let counts = |m: &Member| m.invite == Some(invite) && m.accepted.is_none();
-            let beyond = beyond.filter(|id| self.member(id).is_some_and(counts));
-            found.extend(beyond.map(|id| (id, Unaccepted::Beyond { invite, uses })));
+            for (_, id) in self.invite_users(&invite).skip(uses as usize) {
+                // A node that has since rejoined with another invitation is evaluated against that.
+                if let Some(member) = self.member(&id)
+                    && member.invite == Some(invite)
+                    && member.accepted.is_none()
+                {
+                    found.insert(id, Unaccepted::Beyond { invite, uses });
+                }
+            }
         }
         // Add the nodes admitted by unaccepted members, transitively, until a round finds none.
         while !found.is_empty() {

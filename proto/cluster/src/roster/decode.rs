@@ -20,15 +20,7 @@ impl Member {
     /// record has a removal. The membership status is computed later from all records
     /// ([`removal`]).
     pub(super) fn from_document(id: NodeId, document: &Document) -> Option<Self> {
-        // If the admitting node equivocated (signed two changes with one sequence number), the
-        // admission may survive only as a quote in the proof of that. The quote still provides the
-        // name and addresses.
-        let value = |field: &str| {
-            document
-                .value(field)
-                .or_else(|| document.quoted_changes(ADMITTED).last()?.set.get(field))
-        };
-        let given_name = match value("name").and_then(Value::as_str) {
+        let given_name = match value_or_quote(document, "name").and_then(Value::as_str) {
             Some(name) if name.parse::<NodeName>().is_ok() => name.to_owned(),
             _ => format!("node-{}", id.short()),
         };
@@ -39,14 +31,12 @@ impl Member {
             None => changes_setting(document, "removed").next()?,
         };
         let admitted = tenure.as_ref().map_or(admission.stamp(), |tenure| tenure.admitted);
-        let texts = |name: &str| {
-            let list = value(name).and_then(Value::as_array);
-            list.into_iter().flatten().filter_map(Value::as_str)
-        };
-        let addresses = texts("addresses").filter_map(|text| text.parse().ok());
+
+        let addresses = strings(document, "addresses").filter_map(|text| text.parse().ok());
         let addresses = addresses.map(Address::canonical).take(ADDRESSES_MAX).collect();
-        let seen = texts("seen").filter_map(|text| text.parse().ok());
+        let seen = strings(document, "seen").filter_map(|text| text.parse().ok());
         let seen = seen.map(canonical).take(SEEN_MAX).collect();
+
         let admission_terms = tenure.as_ref().and_then(|tenure| tenure.terms);
         let invite = admission_terms
             .and_then(|admission_terms| admission_terms.get("invite")?.as_str()?.parse().ok());
@@ -89,10 +79,22 @@ impl Member {
     }
 }
 
+/// Returns a field of a member record. If the admitting node equivocated (signed two changes with
+/// one sequence number), the admission may survive only as a quote in the proof of that. The quote
+/// still provides the name and addresses.
+fn value_or_quote<'d>(document: &'d Document, field: &str) -> Option<&'d Value> {
+    document.value(field).or_else(|| document.quoted_changes(ADMITTED).last()?.set.get(field))
+}
+
+fn strings<'d>(document: &'d Document, field: &str) -> impl Iterator<Item = &'d str> {
+    let list = value_or_quote(document, field).and_then(Value::as_array);
+    list.into_iter().flatten().filter_map(Value::as_str)
+}
+
 /// Returns the public key that a member published for receiving encrypted secrets. Only values
 /// written by the member itself count.
 fn sealing_key(id: NodeId, document: &Document) -> Option<SealingId> {
     let own = document.siblings(SEALING).filter(|change| change.dot.writer.node == id);
-    let key = |text: &str| text.split_once('.')?.0.parse().ok();
-    own.filter_map(|change| key(change.set.get(SEALING)?.as_str()?)).last()
+    own.filter_map(|change| change.set.get(SEALING)?.as_str()?.split_once('.')?.0.parse().ok())
+        .last()
 }

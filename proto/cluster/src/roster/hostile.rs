@@ -119,15 +119,10 @@ fn equivocation_does_not_undo_admission_or_removal() {
 /// Returns a change by node 2 that has the same sequence number as `first` and wins over it on all
 /// nodes.
 fn conflicting_change(first: &SignedChange) -> SignedChange {
-    let other = |n| {
-        write_edit(
-            &mut replica(2),
-            &"x".parse().unwrap(),
-            edit_setting_fields([("n", json!(n))]),
-            50,
-        )
-    };
-    (0..).map(other).find(|conflicting| conflicting.hash() < first.hash()).unwrap()
+    let path = "x".parse().unwrap();
+    let mut others = (0..)
+        .map(|n| write_edit(&mut replica(2), &path, edit_setting_fields([("n", json!(n))]), 50));
+    others.find(|conflicting| conflicting.hash() < first.hash()).unwrap()
 }
 
 fn membership_states(replica: &Replica) -> Vec<(String, MembershipState)> {

@@ -51,9 +51,12 @@ impl InviteRecord {
 }
 
 fn read_signed_terms(document: &Document) -> Option<Invitation> {
-    let bytes = |field| BASE64URL_NOPAD.decode(document.value(field)?.as_str()?.as_bytes()).ok();
-    let signature: [u8; SIGNATURE_LEN] = bytes(SIGNATURE)?.try_into().ok()?;
-    Invitation::verify(&bytes(TERMS)?, &signature).ok()
+    let signature: [u8; SIGNATURE_LEN] = decode_field(document, SIGNATURE)?.try_into().ok()?;
+    Invitation::verify(&decode_field(document, TERMS)?, &signature).ok()
+}
+
+fn decode_field(document: &Document, field: &str) -> Option<Vec<u8>> {
+    BASE64URL_NOPAD.decode(document.value(field)?.as_str()?.as_bytes()).ok()
 }
 
 impl Roster {

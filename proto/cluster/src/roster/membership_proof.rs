@@ -6,7 +6,7 @@ use peerage_types::id::NodeId;
 
 use super::precedence::{admission_of, changes_setting};
 use super::records::{ADMITTED, AGAIN, LEFT, member_id_from_path};
-use super::{Member, MembershipState, Roster, member_path, removal};
+use super::{MembershipState, Roster, member_path, removal};
 
 /// Whether a change admits a node.
 pub fn is_admission(change: &SignedChange) -> bool {
@@ -58,15 +58,19 @@ pub fn departure_proof(replica: &Replica, roster: &Roster, node: &NodeId) -> Vec
 /// none of them ends the membership of `node`.
 pub fn filter_departure_proof(mut changes: Vec<SignedChange>, node: &NodeId) -> Vec<SignedChange> {
     let path = member_path(node);
-    let is_left = |change: &SignedChange| change.path == path && change.set.contains_key(LEFT);
-    let removals = changes.iter().filter(|change| removal::is_removal(change));
-    let writers: Vec<_> = removals.map(|removal| member_path(&removal.dot.writer.node)).collect();
-    let ends = |change: &SignedChange| removal::is_removal(change) || is_left(change);
-    if !changes.iter().any(|change| change.path == path && ends(change)) {
+    if !changes.iter().any(|change| {
+        change.path == path && (removal::is_removal(change) || change.set.contains_key(LEFT))
+    }) {
         return Vec::new();
     }
-    changes
-        .retain(|change| ends(change) || (is_admission(change) && writers.contains(&change.path)));
+
+    let removals = changes.iter().filter(|change| removal::is_removal(change));
+    let writers: Vec<_> = removals.map(|removal| member_path(&removal.dot.writer.node)).collect();
+    changes.retain(|change| {
+        removal::is_removal(change)
+            || (change.path == path && change.set.contains_key(LEFT))
+            || (is_admission(change) && writers.contains(&change.path))
+    });
     changes
 }
 
@@ -79,10 +83,10 @@ pub fn admissions_by(
     limit: usize,
 ) -> Vec<SignedChange> {
     let theirs = roster.current().filter(|member| member.admitted_by == *node);
-    let admission = |member: &Member| {
-        admission_of(member.id, replica.document(&member_path(&member.id))?).cloned()
-    };
-    let mut admissions: Vec<_> = theirs.filter_map(admission).collect();
+    let records =
+        theirs.filter_map(|member| Some((member.id, replica.document(&member_path(&member.id))?)));
+    let mut admissions =
+        Vec::from_iter(records.filter_map(|(id, record)| admission_of(id, record).cloned()));
     admissions.sort_by_key(|change| change.stamp());
     let surplus = admissions.len().saturating_sub(limit);
     admissions.split_off(surplus)

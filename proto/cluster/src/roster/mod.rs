@@ -173,8 +173,8 @@ impl Roster {
     /// Returns the current member whose display name is `name`. Falls back to a member that was
     /// assigned `name` but displays it with a conflict suffix.
     pub fn holder_of(&self, name: &str) -> Option<&Member> {
-        let given = || self.current().find(|m| is_same_name(&m.given_name, name));
-        self.current().find(|m| is_same_name(&m.name, name)).or_else(given)
+        let shown = self.current().find(|member| is_same_name(&member.name, name));
+        shown.or_else(|| self.current().find(|member| is_same_name(&member.given_name, name)))
     }
 
     /// Returns the member that won the conflict over `member`'s assigned name. `None` if `member`
@@ -192,8 +192,10 @@ impl Roster {
     /// # Errors
     /// [`ResolveError`].
     pub fn resolve(&self, text: &str) -> Result<&Member, ResolveError> {
-        let named = |m: &&Member| is_same_name(&m.name, text);
-        let by_name = self.current().find(named).or_else(|| self.all().filter(named).last());
+        let by_name = self
+            .current()
+            .find(|member| is_same_name(&member.name, text))
+            .or_else(|| self.all().filter(|member| is_same_name(&member.name, text)).last());
         if let Some(member) = by_name {
             return Ok(member);
         }

@@ -67,29 +67,32 @@ impl<'d> MemberTenure<'d> {
         document: &'d Document,
         assigned_name: &str,
     ) -> Option<Self> {
-        let is_own = |change: &&SignedChange| change.dot.writer.node == id;
-        let first = changes_setting(document, ADMITTED)
-            .filter(|change| !is_own(change) || is_founding(change));
-        let first: Vec<_> = first.collect();
-        let again = changes_setting(document, AGAIN).filter(|change| !is_own(change));
-        let left = changes_setting(document, LEFT).filter(is_own).last();
-        let counts = |change: &&SignedChange| left.is_none_or(|left| change.stamp() > left.stamp());
-        let valid = first.iter().copied().filter(counts);
-        let again: Vec<_> = again.filter(counts).collect();
+        let first: Vec<_> = changes_setting(document, ADMITTED)
+            .filter(|change| change.dot.writer.node != id || is_founding(change))
+            .collect();
+        let left =
+            changes_setting(document, LEFT).filter(|change| change.dot.writer.node == id).last();
+
+        // Only admissions after the member's last leave count. `None` sorts before every stamp.
+        let left_at = left.map(|left| left.stamp());
+        let valid = first.iter().copied().filter(|change| Some(change.stamp()) > left_at);
+        let again: Vec<_> = changes_setting(document, AGAIN)
+            .filter(|change| change.dot.writer.node != id && Some(change.stamp()) > left_at)
+            .collect();
         let admission =
             valid.clone().next_back().or(again.first().copied()).or(first.last().copied())?;
-        let times = || valid.clone().chain(again.iter().copied()).map(|change| change.stamp());
-        let is_out = times().next().is_none();
-        let since = if is_out { first.last().map(|c| c.at) } else { times().map(|s| s.at).min() };
-        let since = since.unwrap_or(admission.at);
-        let gives = |change: &&SignedChange| {
-            change.set.get("name").and_then(Value::as_str).is_some_and(|name| name == assigned_name)
-        };
-        let named = changes_setting(document, "name").find(gives).map_or(since, |change| change.at);
+
+        let stamps = valid.chain(again.iter().copied()).map(|change| change.stamp());
+        let earliest = stamps.clone().map(|stamp| stamp.at).min();
+        let is_out = earliest.is_none();
+        let since = earliest.or(first.last().map(|change| change.at)).unwrap_or(admission.at);
+        let naming = changes_setting(document, "name")
+            .find(|change| change.set.get("name").and_then(Value::as_str) == Some(assigned_name));
+        let named = naming.map_or(since, |change| change.at);
         Some(Self {
             admission,
             terms: first.last().and_then(|change| change.set.get(ADMITTED)),
-            admitted: times().max().unwrap_or(admission.stamp()),
+            admitted: stamps.max().unwrap_or(admission.stamp()),
             since,
             claim: named.max(since),
             left: left.filter(|_| is_out),
@@ -110,8 +113,9 @@ pub(super) fn admission_of(node: NodeId, document: &Document) -> Option<&SignedC
 /// Whether `admission` is the founder's self-admission that created the cluster.
 pub(super) fn is_founding(admission: &SignedChange) -> bool {
     let at_ms = admission.set.get(ADMITTED).and_then(|admitted| admitted["at_ms"].as_u64());
-    let founded = |at_ms| DataCenterId::founded(&admission.dot.writer.node, at_ms);
-    at_ms.map(founded) == Some(admission.datacenter)
+    at_ms.is_some_and(|at_ms| {
+        DataCenterId::founded(&admission.dot.writer.node, at_ms) == admission.datacenter
+    })
 }
 
 /// Returns the changes that set `field`, earliest first. Includes all concurrent values of the
@@ -138,11 +142,13 @@ fn fold_case(name: &str) -> Cow<'_, str> {
 impl Roster {
     /// Transfers the name claims of replaced members to their replacements.
     pub(super) fn update_claims(&mut self) {
-        let differs = |member: &Member| {
+        let mut claims = Vec::new();
+        for member in self.all() {
             let claim = self.earliest_name_claim(member);
-            (claim != member.claim).then_some((member.id, claim))
-        };
-        let claims: Vec<_> = self.all().filter_map(differs).collect();
+            if claim != member.claim {
+                claims.push((member.id, claim));
+            }
+        }
         for (id, claim) in claims {
             self.update_member(&id, |member| member.claim = claim);
         }
@@ -181,17 +187,19 @@ impl Roster {
         claims.sort_unstable();
         let later = claims.windows(2).filter(|pair| pair[0].0 == pair[1].0);
         let later: BTreeSet<NodeId> = later.map(|pair| pair[1].2).collect();
-        let renamed = |member: &Member| {
+
+        let mut renamed = Vec::new();
+        for member in self.all() {
             if later.contains(&member.id) {
                 // Valid names never contain '~', so this one cannot collide.
                 let name = format!("{}~{}", member.given_name, member.id.short());
-                (member.name != name).then_some((member.id, name))
-            } else {
-                let given = &member.given_name;
-                (member.name != *given).then(|| (member.id, given.clone()))
+                if member.name != name {
+                    renamed.push((member.id, name));
+                }
+            } else if member.name != member.given_name {
+                renamed.push((member.id, member.given_name.clone()));
             }
-        };
-        let renamed: Vec<_> = self.all().filter_map(renamed).collect();
+        }
         for (id, name) in renamed {
             self.update_member(&id, |member| member.name = name);
         }

@@ -56,15 +56,13 @@ impl Removal {
     pub(super) fn votes_in_document(document: &Document) -> Vec<Self> {
         let mut votes = BTreeMap::new();
         for change in changes_setting(document, REMOVED) {
-            let dot = change.dot;
-            let stamp = change.stamp();
-            let first = || Self {
-                dot,
-                stamp,
+            let vote = votes.entry(change.dot.writer.node).or_insert_with(|| Self {
+                dot: change.dot,
+                stamp: change.stamp(),
                 numbers: BTreeSet::new(),
                 asked: MembershipStamp::from_change(change),
-            };
-            votes.entry(dot.writer.node).or_insert_with(first).numbers.extend(vote_number(change));
+            });
+            vote.numbers.extend(vote_number(change));
         }
         let mut removals: Vec<_> = votes.into_values().collect();
         removals.sort_unstable_by_key(|removal| removal.stamp);
@@ -151,32 +149,42 @@ impl Roster {
         {
             *number_uses.entry(number).or_default() += 1;
         }
-        let settled = |member: &Member| {
-            let removals = &member.removals;
-            let can_vote = |removal: &&Removal| {
-                self.member(&removal.asked.by).is_some_and(|voter| voter.admission.is_some())
-            };
-            let votes = || removals.iter().filter(can_vote);
-            let is_enough = |removal: &Removal| {
-                removal.asked.by == member.id
-                    || removal.solo_numbers().any(|number| number_uses[&number] == 1)
-            };
-            let is_final = votes().count() >= VOTES_REQUIRED || votes().any(is_enough);
-            let removed = removals.first().filter(|_| is_final || !member.has_refuted_removal);
+
+        let mut settled = Vec::new();
+        for member in self.all() {
+            let is_final = self.has_final_removal(member, &number_uses);
+            let removed =
+                member.removals.first().filter(|_| is_final || !member.has_refuted_removal);
             let standing = match (removed, &member.left) {
                 (Some(removal), _) => MembershipState::Removed(removal.asked.clone()),
                 (None, Some(ending)) => MembershipState::Left(ending.clone()),
                 (None, None) => MembershipState::Member,
             };
-            let has_changed = (&standing, is_final) != (&member.standing, member.is_removal_final);
-            has_changed.then_some((member.id, standing, is_final))
-        };
-        let settled: Vec<_> = self.all().filter_map(settled).collect();
+            if standing != member.standing || is_final != member.is_removal_final {
+                settled.push((member.id, standing, is_final));
+            }
+        }
         for (id, standing, is_final) in settled {
             self.update_member(&id, |member| {
                 (member.standing, member.is_removal_final) = (standing, is_final)
             });
         }
+    }
+
+    /// Returns whether `member` has enough votes against it, or one vote that suffices alone.
+    fn has_final_removal(
+        &self,
+        member: &Member,
+        number_uses: &BTreeMap<(NodeId, u64), usize>,
+    ) -> bool {
+        let mut votes = member.removals.iter().filter(|removal| {
+            self.member(&removal.asked.by).is_some_and(|voter| voter.admission.is_some())
+        });
+        votes.clone().count() >= VOTES_REQUIRED
+            || votes.any(|removal| {
+                removal.asked.by == member.id
+                    || removal.solo_numbers().any(|number| number_uses[&number] == 1)
+            })
     }
 }
 
@@ -189,29 +197,38 @@ pub(super) fn removal_proof(
     member: &Member,
 ) -> Vec<SignedChange> {
     let mut others = roster.all().filter(|other| other.id != member.id && !member.is_removal_final);
-    let record = |node: &NodeId| replica.document(&member_path(node));
-    // Of several votes by one member, use the one with the lowest number.
-    let change_of = |node: &NodeId, removal: &Removal| {
-        let written = changes_setting(record(node)?, REMOVED)
-            .filter(|change| change.dot.writer.node == removal.asked.by);
-        written.min_by_key(|change| {
-            vote_number(change).filter(|number| *number > 0).unwrap_or(u64::MAX)
-        })
-    };
     let given: BTreeSet<_> = member.removals.iter().flat_map(Removal::solo_numbers).collect();
     let twice = others.find_map(|other| {
         let same = other
             .removals
             .iter()
             .find(|removal| removal.solo_numbers().any(|one| given.contains(&one)))?;
-        change_of(&other.id, same)
+        vote_change(replica, &other.id, same)
     });
-    let admission = |removal: &Removal| admission_of(removal.asked.by, record(&removal.asked.by)?);
+
     let (known, unknown): (Vec<_>, Vec<_>) =
-        member.removals.iter().partition(|removal| admission(removal).is_some());
+        member.removals.iter().partition(|removal| voter_admission(replica, removal).is_some());
     let votes = known.into_iter().chain(unknown).take(VOTES_REQUIRED);
-    let votes = votes.flat_map(|removal| [admission(removal), change_of(&member.id, removal)]);
+    let votes = votes.flat_map(|removal| {
+        [voter_admission(replica, removal), vote_change(replica, &member.id, removal)]
+    });
     twice.into_iter().chain(votes.flatten()).cloned().collect()
+}
+
+/// Returns the change that cast a vote against `node`. Of several by one member, it is the one with
+/// the lowest number.
+fn vote_change<'r>(
+    replica: &'r Replica,
+    node: &NodeId,
+    removal: &Removal,
+) -> Option<&'r SignedChange> {
+    changes_setting(replica.document(&member_path(node))?, REMOVED)
+        .filter(|change| change.dot.writer.node == removal.asked.by)
+        .min_by_key(|change| vote_number(change).filter(|number| *number > 0).unwrap_or(u64::MAX))
+}
+
+fn voter_admission<'r>(replica: &'r Replica, removal: &Removal) -> Option<&'r SignedChange> {
+    admission_of(removal.asked.by, replica.document(&member_path(&removal.asked.by))?)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use peerage_types::sealing::{EpochId, EpochKey, SealingId, SecretLocation, epoch
 use rand::CryptoRng;
 use serde_json::Value;
 
-use crate::roster::{Member, Roster};
+use crate::roster::Roster;
 
 /// The epoch record field that counts the leaves and removals known to the epoch's creator.
 const ENDED: &str = "ended";
@@ -21,8 +21,9 @@ const EPOCH_FILTER_THRESHOLD: usize = 16;
 
 /// Counts ended memberships, including those of nodes that rejoined. The count never decreases.
 fn count_ended_memberships(roster: &Roster) -> u64 {
-    let ended = |member: &Member| member.memberships_before() + usize::from(!member.is_current());
-    roster.all().map(ended).sum::<usize>() as u64
+    let ended =
+        roster.all().map(|member| member.memberships_before() + usize::from(!member.is_current()));
+    ended.sum::<usize>() as u64
 }
 
 /// Whether `path` is an epoch record.
@@ -41,10 +42,9 @@ impl Epoch<'_> {
     /// encrypted for, and those that encrypted it. The record's whole retained history is searched,
     /// so a node cannot hide by overwriting a change.
     fn key_holders(&self, roster: &Roster) -> BTreeSet<NodeId> {
-        let changes = || self.document.history().map(|(change, _)| change);
-        let named = changes().flat_map(|change| change.set.keys());
+        let named = self.document.history().flat_map(|(change, _)| change.set.keys());
         let named = named.filter_map(|field| field.as_str().strip_prefix(KEY)?.parse().ok());
-        let nodes = named.chain(changes().map(|change| change.dot.writer.node));
+        let nodes = named.chain(self.document.history().map(|(change, _)| change.dot.writer.node));
         nodes.filter(|node| roster.member(node).is_some()).collect()
     }
 
@@ -52,11 +52,12 @@ impl Epoch<'_> {
     /// them had the key.
     fn is_safe_for_new_secrets(&self, replica: &Replica, roster: &Roster) -> bool {
         let me = replica.node_id();
-        let may = |node: &NodeId| *node == me || is_trusted(roster, node);
-        let made = self.document.siblings(ENDED).last().filter(|made| may(&made.dot.writer.node));
-        let knew = made.and_then(|made| made.set.get(ENDED)?.as_u64());
-        knew.is_some_and(|knew| knew >= count_ended_memberships(roster))
-            && self.key_holders(roster).iter().all(may)
+        let Some(made) = self.document.siblings(ENDED).last() else { return false };
+        let maker = made.dot.writer.node;
+        let ended_then = made.set.get(ENDED).and_then(Value::as_u64);
+        (maker == me || is_trusted(roster, &maker))
+            && ended_then.is_some_and(|ended| ended >= count_ended_memberships(roster))
+            && self.key_holders(roster).iter().all(|node| *node == me || is_trusted(roster, node))
     }
 
     fn has_key_for(&self, node: &NodeId) -> bool {
@@ -78,8 +79,9 @@ fn epochs(replica: &Replica) -> impl Iterator<Item = Epoch<'_>> {
 /// Whether a node is allowed to receive epoch keys: it is a current member, and is not awaiting
 /// acceptance after joining beyond an invitation's use limit.
 fn is_trusted(roster: &Roster, node: &NodeId) -> bool {
-    let is_accepted = |member: &Member| roster.why_unaccepted(member).is_none();
-    roster.member(node).is_some_and(|member| member.is_current() && is_accepted(member))
+    roster
+        .member(node)
+        .is_some_and(|member| member.is_current() && roster.why_unaccepted(member).is_none())
 }
 
 /// Encrypts secret values. Creates a new key epoch if no existing key is safe to use.
@@ -141,15 +143,15 @@ impl<'r> Sealer<'r> {
 
     fn exposed_ciphertext(&self, path: &Path, field: &Field, value: &Value) -> Option<&'r Value> {
         let Self { replica, roster, .. } = *self;
-        let is_exposed = |id| {
-            let epoch = epochs(replica).find(|epoch| epoch.id == id);
+        let stored =
+            replica.document(path)?.history().filter_map(|(change, _)| change.set.get(field));
+        let mut exposed = stored.filter(|sealed| {
+            let epoch =
+                epoch_of(sealed).and_then(|id| epochs(replica).find(|epoch| epoch.id == id));
             epoch.is_some_and(|epoch| {
                 epoch.key_holders(roster).iter().any(|node| !roster.is_current(node))
             })
-        };
-        let stored =
-            replica.document(path)?.history().filter_map(|(change, _)| change.set.get(field));
-        let mut exposed = stored.filter(|sealed| epoch_of(sealed).is_some_and(is_exposed));
+        });
         exposed.find(|sealed| replica.open(path, field, sealed).as_ref() == Ok(value))
     }
 
@@ -193,8 +195,8 @@ pub struct Epochs(BTreeMap<Path, String>);
 impl Epochs {
     /// Builds the fingerprint from a replica.
     pub fn of(replica: &Replica) -> Self {
-        let tag = |(path, document): (&Path, &Document)| (path.clone(), document.tag());
-        Self(replica.stored_documents(ROOT).map(tag).collect())
+        let records = replica.stored_documents(ROOT);
+        Self(records.map(|(path, document)| (path.clone(), document.tag())).collect())
     }
 
     /// Returns the fingerprint updated for changes at these paths.
@@ -236,18 +238,19 @@ fn needed_epochs(replica: &Replica) -> Vec<Epoch<'_>> {
 pub fn missing_keys(replica: &Replica, roster: &Roster) -> Vec<(Wrap, BTreeSet<NodeId>)> {
     let mut missing = Vec::new();
     for epoch in needed_epochs(replica) {
-        let lacks = |member: &&Member| {
+        let lacking = roster.current().filter(|member| {
             member.sealing.is_some()
                 && !epoch.has_key_for(&member.id)
                 && is_trusted(roster, &member.id)
-        };
-        let lacking: Vec<NodeId> = roster.current().filter(lacks).map(|member| member.id).collect();
+        });
+        let lacking: Vec<NodeId> = lacking.map(|member| member.id).collect();
         if lacking.is_empty() || epoch.key(replica).is_none() {
             continue;
         }
         let holders = epoch.key_holders(roster);
-        let wrap = |node| (Wrap { epoch: epoch.id, node }, holders.clone());
-        missing.extend(lacking.into_iter().map(wrap));
+        for node in lacking {
+            missing.push((Wrap { epoch: epoch.id, node }, holders.clone()));
+        }
     }
     missing
 }
@@ -278,12 +281,12 @@ pub fn prepare_wrap_jobs(
     wraps: &BTreeSet<Wrap>,
 ) -> Vec<KeyWrapJob> {
     let datacenter = replica.datacenter();
-    let wrapping = |Wrap { epoch: id, node }: &Wrap| {
+    let jobs = wraps.iter().filter_map(|Wrap { epoch: id, node }| {
         let epoch = Epoch { id: *id, document: replica.document(&epoch_path(id))? };
         let to = roster.member(node).filter(|_| is_trusted(roster, node))?.sealing?;
         Some(KeyWrapJob { datacenter, key: epoch.key(replica)?, node: *node, recipient_key: to })
-    };
-    wraps.iter().filter_map(wrapping).collect()
+    });
+    jobs.collect()
 }
 
 /// Returns edits that repair this node's wrapped keys after another member overwrote them. A key is
@@ -297,8 +300,11 @@ pub fn repair_own_keys(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path
     let mut edits = Vec::new();
     for epoch in needed_epochs(replica) {
         let Some(stored) = epoch.document.value(field.as_str()) else { continue };
-        let opens = |wrap| ring.own().unwrap_epoch_key(datacenter, &me, &epoch.id, wrap).is_some();
-        if stored.as_str().is_some_and(|wrap| ring.is_valid_wrap(&epoch.id, wrap, || opens(wrap))) {
+        if let Some(wrap) = stored.as_str()
+            && ring.is_valid_wrap(&epoch.id, wrap, || {
+                ring.own().unwrap_epoch_key(datacenter, &me, &epoch.id, wrap).is_some()
+            })
+        {
             continue;
         }
         let mut edit = Edit::default();
@@ -333,13 +339,14 @@ pub struct SecretExposure {
 
 /// Returns the secrets that former members know, and those that no member can decrypt.
 pub fn exposed_secrets(replica: &Replica, roster: &Roster) -> Vec<SecretExposure> {
-    let gone = |epoch: Epoch| {
+    let mut holders_by_epoch = BTreeMap::new();
+    for epoch in epochs(replica) {
         let holders = epoch.key_holders(roster);
         let is_held = holders.iter().any(|node| roster.is_current(node));
         let gone = holders.into_iter().filter(|node| !roster.is_current(node)).collect::<Vec<_>>();
-        (epoch.id, (gone, is_held))
-    };
-    let epochs: BTreeMap<_, _> = epochs(replica).map(gone).collect();
+        holders_by_epoch.insert(epoch.id, (gone, is_held));
+    }
+
     let mut exposed = Vec::new();
     // Secrets are stored in the settings, user records (TOTP keys), realms and the backup schedule.
     for (path, document) in ["", "@access/user/", "@access/realm/", "@backup/"]
@@ -348,7 +355,7 @@ pub fn exposed_secrets(replica: &Replica, roster: &Roster) -> Vec<SecretExposure
     {
         for (field, value, _) in document.fields() {
             let Some(id) = epoch_of(value) else { continue };
-            let to = match epochs.get(&id) {
+            let to = match holders_by_epoch.get(&id) {
                 Some((gone, true)) if gone.is_empty() => continue,
                 Some((gone, true)) => gone.clone(),
                 _ => Vec::new(),

@@ -65,9 +65,10 @@ impl<'a> RelayMessage<'a> {
     /// [`DecodeError`] if the input is malformed, too long or of an unknown kind.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         super::check_len(bytes.len(), RELAY_BYTES_MAX)?;
-        let malformed = |what: &str| DecodeError::Malformed(what.to_owned());
-        let (kind, rest) = bytes.split_first().ok_or_else(|| malformed("empty"))?;
-        let (node, packet) = rest.split_first_chunk().ok_or_else(|| malformed("cut short"))?;
+        let (kind, rest) =
+            bytes.split_first().ok_or_else(|| DecodeError::Malformed("empty".into()))?;
+        let (node, packet) =
+            rest.split_first_chunk().ok_or_else(|| DecodeError::Malformed("cut short".into()))?;
         let node = NodeId(*node);
         match *kind {
             CARRY => Ok(Self::Carry { to: node, packet }),
