@@ -106,33 +106,34 @@ impl Connectivity {
     /// Assesses connectivity from the status of the other members and of the local network.
     pub fn of<'a>(others: impl IntoIterator<Item = &'a MemberStatus>, network: &Network) -> Self {
         let others: Vec<&MemberStatus> = others.into_iter().collect();
-        let count = |states: &[State]| others.iter().filter(|o| states.contains(&o.state)).count();
-        let reach = Reach { members: others.len() + 1, reached: count(&[State::Alive]) + 1 };
+        let reach =
+            Reach { members: others.len() + 1, reached: count_in(&others, &[State::Alive]) + 1 };
         // A member that sent a leave message is silent because it left or was stopped, not because
         // of the network.
-        let expected = others.len() - count(&[State::Left]);
+        let expected = others.len() - count_in(&others, &[State::Left]);
+
         // Members that were never seen since this agent started all seem to have failed at the same
         // moment. They count as evidence of isolation only if no member is reachable; otherwise
         // they might simply have been offline for a long time.
-        let never = |o: &MemberStatus| o.why == StateReason::NeverHeard || !o.was_alive;
-        let counts =
-            |o: &&MemberStatus| o.state == State::Down && (reach.reached == 1 || !never(o));
-        let mut silent: Vec<&MemberStatus> = others.iter().copied().filter(counts).collect();
-        silent.sort_by_key(|o| o.since);
+        let down = others.iter().copied().filter(|other| other.state == State::Down);
+        let mut silent: Vec<_> =
+            down.filter(|other| reach.reached == 1 || !is_never_seen(other)).collect();
+        silent.sort_by_key(|other| other.since);
+
         let is_certain = network.has_no_working_interface()
             && reach.reached == 1
-            && count(&[State::Suspect, State::Down, State::Unknown]) > 0;
-        let together = |first: &MemberStatus| {
-            let later = silent.iter().filter(|o| o.since >= first.since);
-            later.filter(|o| o.since - first.since <= CORRELATION_WINDOW).count()
-        };
-        let at_once = silent.iter().map(|first| together(first)).max().unwrap_or(0);
+            && count_in(&others, &[State::Suspect, State::Down, State::Unknown]) > 0;
+        let failed_together = silent.iter().map(|first| {
+            let later = silent.iter().filter(|other| other.since >= first.since);
+            later.filter(|other| other.since - first.since <= CORRELATION_WINDOW).count()
+        });
+        let at_once = failed_together.max().unwrap_or(0);
         let is_likely = at_once >= SILENT_MIN && at_once * 2 > expected;
         let isolation = (is_certain || is_likely).then(|| Isolation {
             reach,
             since_the_start: reach.reached == 1
                 && !silent.is_empty()
-                && silent.iter().all(|o| never(o)),
+                && silent.iter().copied().all(is_never_seen),
             down: network.down_interfaces(),
             is_gone: *network == Network::Gone,
             is_certain,
@@ -151,6 +152,14 @@ impl Connectivity {
         let is_certain = self.isolation.as_ref().is_some_and(|isolation| isolation.is_certain);
         self.reach.is_minority() || is_certain
     }
+}
+
+fn count_in(members: &[&MemberStatus], states: &[State]) -> usize {
+    members.iter().filter(|member| states.contains(&member.state)).count()
+}
+
+fn is_never_seen(member: &MemberStatus) -> bool {
+    member.why == StateReason::NeverHeard || !member.was_alive
 }
 
 impl Isolation {

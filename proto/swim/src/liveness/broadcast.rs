@@ -165,11 +165,15 @@ impl Liveness {
             indexes
                 .extend(self.table.ring().index_of(&node).filter(|index| !indexes.contains(index)));
         }
-        let update = |index: RingIndex| match index == self.table.own_index() {
-            true => Some(self.own_update()),
-            false => self.table.current_update(index).filter(|update| update.state != State::Left),
-        };
-        let updates: Vec<MemberUpdate> = indexes.into_iter().filter_map(update).collect();
+
+        let updates =
+            indexes.into_iter().filter_map(|index| match index == self.table.own_index() {
+                true => Some(self.own_update()),
+                false => {
+                    self.table.current_update(index).filter(|update| update.state != State::Left)
+                }
+            });
+        let updates: Vec<MemberUpdate> = updates.collect();
         let fanout = match uses_high_fanout {
             true if has_down_update && self.table.len() > config::DOWN_UPDATE_TO_ALL_THRESHOLD => {
                 ACTIVE_VIEW_MAX
@@ -185,13 +189,10 @@ impl Liveness {
         let BroadcastQueue { unsent_challenges, challenged, .. } = &mut self.broadcasts;
         let nodes =
             unsent_challenges.drain(..unsent_challenges.len().min(config::UPDATES_PER_ROUND));
-        let down = |(generation, _): &(Generation, _)| MemberUpdate {
-            generation: *generation,
-            incarnation: 0,
-            state: State::Down,
-        };
-        let updates: Vec<MemberUpdate> =
-            nodes.filter_map(|node| challenged.get(&node).map(down)).collect();
+        let updates: Vec<MemberUpdate> = nodes
+            .filter_map(|node| challenged.get(&node))
+            .map(|&(generation, _)| MemberUpdate { generation, incarnation: 0, state: State::Down })
+            .collect();
         if !updates.is_empty() {
             let relays =
                 self.overlay.active_view().gossip_targets(config::FANOUT_OF_MANY, &mut self.rng);

@@ -216,12 +216,11 @@ impl Liveness {
             [Side::After, Side::Before].map(|side| self.overlay.monitored_neighbour(side));
         let others =
             self.overlay.active_view().alive.iter().filter(|node| !watched.contains(&Some(**node)));
-        let spoken = |node: &&NodeId| {
-            self.details
-                .get(node)
-                .and_then(|details| details.last_heard.max(details.last_extra_heartbeat))
-        };
-        if let Some(node) = others.min_by_key(spoken).copied() {
+        let longest_silent = others.min_by_key(|node| {
+            let details = self.details.get(node)?;
+            details.last_heard.max(details.last_extra_heartbeat)
+        });
+        if let Some(&node) = longest_silent {
             self.details_mut(node).last_extra_heartbeat = Some(self.now);
             self.outputs.send.push((node, heartbeat.encode()));
         }

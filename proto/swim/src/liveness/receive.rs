@@ -7,7 +7,6 @@ use peerage_types::token_bucket::TokenBucket;
 use super::codec::{Datagram, HEARTBEAT, Heartbeat, LEAVE, Message};
 use super::identity::{Generation, Incarnation, MemberUpdate};
 use super::suspicion::REFUSED_PROBE;
-use super::table::MemberDetails;
 use super::transition::Cause;
 use super::{Evidence, Liveness, LivenessError, Outputs, State, config};
 use crate::overlay::RingIndex;
@@ -136,12 +135,16 @@ impl Liveness {
     /// The peer normally repairs its table from its ring predecessor, which might have missed the
     /// same updates.
     fn send_corrections(&mut self, peer: NodeId, updates: &[MemberUpdate]) {
-        let is_down = |update: &MemberUpdate| {
-            let known =
-                self.known_update(&update.generation.node).filter(|_| update.state.is_active());
-            known.filter(|known| known.generation >= update.generation && !known.state.is_active())
-        };
-        let down: Vec<MemberUpdate> = updates.iter().filter_map(is_down).collect();
+        let mut down = Vec::new();
+        for update in updates {
+            if update.state.is_active()
+                && let Some(known) = self.known_update(&update.generation.node)
+                && known.generation >= update.generation
+                && !known.state.is_active()
+            {
+                down.push(known);
+            }
+        }
         if !down.is_empty() {
             self.send_message(peer, Message::Feed, down);
         }
@@ -170,15 +173,17 @@ impl Liveness {
         {
             return;
         }
-        let mut send = |to: Generation, message| self.send_message(to.node, message, Vec::new());
+
         match message {
-            Message::Ping(number) => send(src, Message::Ack(number)),
-            Message::PingReq(target, number) => send(target, Message::IndirectPing(src, number)),
+            Message::Ping(number) => self.send_message(src.node, Message::Ack(number), Vec::new()),
+            Message::PingReq(target, number) => {
+                self.send_message(target.node, Message::IndirectPing(src, number), Vec::new());
+            }
             Message::IndirectPing(origin, number) => {
-                send(src, Message::IndirectAck(origin, number));
+                self.send_message(src.node, Message::IndirectAck(origin, number), Vec::new());
             }
             Message::IndirectAck(origin, number) => {
-                send(origin, Message::ForwardedAck(src, number));
+                self.send_message(origin.node, Message::ForwardedAck(src, number), Vec::new());
             }
             Message::Ack(_) => self.on_probe_ack(src.node),
             Message::ForwardedAck(target, _) => {
@@ -237,13 +242,13 @@ impl Liveness {
     /// admission might still be in transit. A later update about the node replaces or removes the
     /// buffered one.
     fn buffer_early_update(&mut self, from: NodeId, update: MemberUpdate) {
-        let is_of_node = |known: &MemberUpdate| known.generation.node == update.generation.node;
+        let node = update.generation.node;
         self.early_updates.retain(|(heard_at, _, known)| {
             self.now < *heard_at + config::EARLY_TTL
-                && !(is_of_node(known) && update.overrides(known))
+                && !(known.generation.node == node && update.overrides(known))
         });
         if update.state == State::Alive
-            && !self.early_updates.iter().any(|(.., known)| is_of_node(known))
+            && !self.early_updates.iter().any(|(.., known)| known.generation.node == node)
         {
             self.early_updates.truncate(config::EARLY_MAX - 1);
             self.early_updates.push_front((self.now, from, update));
@@ -275,13 +280,12 @@ impl Liveness {
         down_report: &MemberUpdate,
     ) -> bool {
         let node = down_report.generation.node;
-        let is_second = |details: &MemberDetails| {
-            details.first_down_reporter.is_some_and(|first| first != from)
-                && self.now >= details.trusted_until
-        };
         let refutation_time = match self.details.get(&node) {
             Some(details) if details.evidence == Some(Evidence::Refused) => config::REFUTATION_MIN,
-            Some(details) if is_second(details) => {
+            Some(details)
+                if details.first_down_reporter.is_some_and(|first| first != from)
+                    && self.now >= details.trusted_until =>
+            {
                 self.response_timeout(config::REFUTATION_MIN, &node)
             }
             _ => config::gossip_refutation_time(self.table.len()),

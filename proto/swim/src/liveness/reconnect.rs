@@ -166,13 +166,13 @@ impl Liveness {
             if alive == 0 && has_waited { self.table.count_in_state(State::Unknown) } else { 0 };
         let share = ((self.absent_count() + unseen) * config::SEEKERS) as f64 / (alive + 1) as f64;
         let count = ((share + self.rng.random::<f64>()) as usize).min(config::SEEK_FANOUT);
-        let is_sought = |index: &RingIndex| match self.table.state(*index) {
+
+        let rotation = self.members_in_rotation(self.reconnect.last_contacted_absent);
+        let indexes = rotation.filter(|index| match self.table.state(*index) {
             State::Down | State::Left => true,
             State::Unknown => unseen > 0,
             State::Alive | State::Suspect => false,
-        };
-        let indexes =
-            self.members_in_rotation(self.reconnect.last_contacted_absent).filter(is_sought);
+        });
         for node in
             indexes.take(count).map(|index| self.table.node_id_at(index)).collect::<Vec<_>>()
         {
@@ -201,14 +201,9 @@ impl Liveness {
     /// Asks `node` about specific unseen members, in rotation. Used once most members are known,
     /// when a random sample of its table would rarely contain the missing ones.
     fn query_unseen_by_id(&mut self, node: NodeId) {
-        let has_just_joined = |index| {
-            self.table.state_since(index) > self.started
-                && self.was_added_within(index, config::NEW_MEMBER_QUERY_DELAY)
-        };
-        let is_sought = |index: &RingIndex| {
-            self.table.state(*index) == State::Unknown && !has_just_joined(*index)
-        };
-        let indexes = self.members_in_rotation(self.reconnect.last_queried).filter(is_sought);
+        let indexes = self.members_in_rotation(self.reconnect.last_queried).filter(|&index| {
+            self.table.state(index) == State::Unknown && !self.has_just_joined(index)
+        });
         let nodes = Vec::from_iter(
             indexes.take(config::QUERIED_BY_ID_MAX).map(|index| self.table.node_id_at(index)),
         );
@@ -220,6 +215,11 @@ impl Liveness {
                 Vec::new(),
             );
         }
+    }
+
+    fn has_just_joined(&self, index: RingIndex) -> bool {
+        self.table.state_since(index) > self.started
+            && self.was_added_within(index, config::NEW_MEMBER_QUERY_DELAY)
     }
 
     /// Iterates once around the ring over all other members, starting after `last`.

@@ -92,8 +92,10 @@ impl Table {
     /// Replaces the member set. New members start as unknown. Returns the removed members.
     pub(super) fn set_ring(&mut self, ring: Ring, now: Duration) -> Vec<NodeId> {
         let (ring, me) = ring.with_node(self.node_id_at(self.me));
-        let row = |id| self.ring.index_of(id).map_or(Row::unknown(now), |index| self.rows[index]);
-        let rows = ring.ids().iter().map(row).collect();
+        let old_indexes = ring.ids().iter().map(|id| self.ring.index_of(id));
+        let rows = old_indexes
+            .map(|old| old.map_or(Row::unknown(now), |index| self.rows[index]))
+            .collect();
         let gone =
             self.ring.ids().iter().filter(|id| ring.index_of(id).is_none()).copied().collect();
         *self = Self { ring, me, rows, counts: [0; 5], view_hash_sum: 0 };

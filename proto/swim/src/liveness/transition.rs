@@ -131,10 +131,6 @@ impl Liveness {
             return StateReason::Met;
         }
         let details = self.details.get(&self.table.node_id_at(index));
-        let tried = || match details.and_then(|details| details.attempts.clone()) {
-            Some((since, tried)) => ProbeAttempts { over: self.now - since, ..tried },
-            None => ProbeAttempts::default(),
-        };
         match (to, cause) {
             (State::Alive, _) if restarted || !from.is_active() => {
                 let away = self.now - self.table.state_since(index);
@@ -159,10 +155,17 @@ impl Liveness {
                     silent: silent.filter(|silent| *silent < config::VISIT_INTERVAL),
                 }
             }
-            _ if details.is_some_and(|details| details.evidence == Some(Evidence::Refused)) => {
-                StateReason::Refused { tried: tried() }
+            _ => {
+                let tried = match details.and_then(|details| details.attempts.clone()) {
+                    Some((since, tried)) => ProbeAttempts { over: self.now - since, ..tried },
+                    None => ProbeAttempts::default(),
+                };
+                if details.is_some_and(|details| details.evidence == Some(Evidence::Refused)) {
+                    StateReason::Refused { tried }
+                } else {
+                    StateReason::NoAnswer { tried }
+                }
             }
-            _ => StateReason::NoAnswer { tried: tried() },
         }
     }
 

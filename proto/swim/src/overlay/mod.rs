@@ -191,10 +191,14 @@ impl Overlay {
     pub fn set_presence(&mut self, ring_index: RingIndex, presence: Presence) {
         let before = std::mem::replace(&mut self.presences[ring_index], presence);
         for (index, side) in SIDES.into_iter().enumerate() {
-            let steps = |ring_index| self.ring.distance(self.me, ring_index, side);
             self.monitored[index] = match self.monitored[index] {
                 Some(monitored) if monitored == ring_index => self.nearest_live_member(side),
-                Some(monitored) if steps(monitored) < steps(ring_index) => continue,
+                Some(monitored)
+                    if self.ring.distance(self.me, monitored, side)
+                        < self.ring.distance(self.me, ring_index, side) =>
+                {
+                    continue;
+                }
                 _ if presence == Presence::Alive => Some(ring_index),
                 _ => continue,
             };
@@ -277,20 +281,23 @@ impl Overlay {
                 self.pending = PendingRefresh::Nothing;
             }
         }
-        let is_there = |ring_index: &RingIndex| self.presences[*ring_index] != Presence::Away;
+
         let mut indexes: BTreeSet<RingIndex> = match is_partial || self.is_starting {
             true => self.neighbours.iter().flatten().flatten().copied().collect(),
-            false => (0..self.presences.len()).filter(is_there).collect(),
+            false => (0..self.presences.len())
+                .filter(|&index| self.presences[index] != Presence::Away)
+                .collect(),
         };
         if !self.is_starting {
             indexes.extend(self.nearby_members(&indexes));
         }
-        let id = |ring_index: &RingIndex| self.ring.ids()[*ring_index];
-        let is_alive = |ring_index: &&RingIndex| self.presences[**ring_index] == Presence::Alive;
+
+        let ids = self.ring.ids();
+        let alive = indexes.iter().filter(|&&index| self.presences[index] == Presence::Alive);
         self.view = ActiveView {
             is_partial,
-            members: indexes.iter().map(id).collect(),
-            alive: indexes.iter().filter(is_alive).map(id).collect(),
+            members: indexes.iter().map(|&index| ids[index]).collect(),
+            alive: alive.map(|&index| ids[index]).collect(),
             next: self.monitored_neighbour(Side::After),
         };
         self.view_indexes = indexes.into_iter().collect();
@@ -325,20 +332,22 @@ impl Overlay {
     /// Returns the members with a short round-trip time to add to the view, excluding those already
     /// selected.
     fn nearby_members(&self, selected: &BTreeSet<RingIndex>) -> Vec<RingIndex> {
-        let rtt = |ring_index: &RingIndex| self.rtt(&self.ring.ids()[*ring_index]);
-        let mut usual: Vec<Duration> = selected.iter().filter_map(rtt).collect();
+        let mut usual: Vec<Duration> =
+            selected.iter().filter_map(|&index| self.rtt(&self.ring.ids()[index])).collect();
         usual.sort_unstable();
         let Some(usual) = usual.get(usual.len() / 2) else { return Vec::new() };
-        let is_near = |(node, rtt): &(&NodeId, &Duration)| {
-            (**rtt * NEAR_FACTOR).max(**rtt + NEAR_MARGIN) <= *usual
+
+        let mut near = Vec::new();
+        for (node, &rtt) in &self.rtts {
+            if (rtt * NEAR_FACTOR).max(rtt + NEAR_MARGIN) <= *usual
                 && !self.undialable.contains(node)
-        };
-        let mut near: Vec<(Duration, RingIndex)> = (self.rtts.iter().filter(is_near))
-            .filter_map(|(node, rtt)| Some((*rtt, self.ring.index_of(node)?)))
-            .filter(|(_, ring_index)| {
-                self.presences[*ring_index] == Presence::Alive && !selected.contains(ring_index)
-            })
-            .collect();
+                && let Some(ring_index) = self.ring.index_of(node)
+                && self.presences[ring_index] == Presence::Alive
+                && !selected.contains(&ring_index)
+            {
+                near.push((rtt, ring_index));
+            }
+        }
         near.sort_unstable();
         let capacity = NEAR_MAX.min(self.view_max.saturating_sub(selected.len()));
         near.into_iter().take(capacity).map(|(_, ring_index)| ring_index).collect()

@@ -55,10 +55,12 @@ impl ActiveView {
         let connected: BTreeSet<NodeId> = open.iter().map(|open| open.node).collect();
         let missing = self.members.iter().filter(|node| !connected.contains(node));
         let (dial, expect) = missing.partition(|node| dials_first(me, **node));
-        let is_unused = |open: &&OpenConnection| {
-            open.dialled && open.idle >= IDLE_TIMEOUT && !self.contains(&open.node)
-        };
-        let close = open.iter().filter(|_| self.is_partial).filter(is_unused);
+        let close = open.iter().filter(|open| {
+            self.is_partial
+                && open.dialled
+                && open.idle >= IDLE_TIMEOUT
+                && !self.contains(&open.node)
+        });
         Upkeep { dial, expect, close: close.map(|open| open.node).collect() }
     }
 }
