@@ -28,7 +28,7 @@ use tokio::io::Join;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::failure::{require_membership, resolve_error_to_api};
+use super::failure::{refused_error, require_membership, resolve_error_to_api};
 use super::{Agent, members};
 
 /// Timeout for a node to accept a call.
@@ -84,16 +84,10 @@ impl OutgoingCall {
         B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
     {
         let Self { stream, node } = self;
-        let broken = |error: &hyper::Error| {
-            let message = format!("the connection with {} broke: {error}", node.name);
-            ApiError::new(ErrorCode::NodeUnreachable, message).hint(
-                "it is unknown whether the request was carried out: check when the node is back \
-                 online",
-            )
-        };
-        let connection = HttpConnection::handshake(stream).await.map_err(|error| broken(&error))?;
+        let connection =
+            HttpConnection::handshake(stream).await.map_err(|error| broken_error(&node, &error))?;
         let response = tokio::select! {
-            response = connection.send_last_request(request) => response.map_err(|error| broken(&error))?,
+            response = connection.send_last_request(request) => response.map_err(|error| broken_error(&node, &error))?,
             silent = node.wait_until_unresponsive() => return Err(silent),
         };
         Ok(response)
@@ -137,6 +131,14 @@ impl OutgoingCall {
                 .unwrap_or_else(|error| unreadable_error(ErrorCode::Failed, &name, &error))),
         }
     }
+}
+
+fn broken_error(node: &OtherNode, error: &hyper::Error) -> ApiError {
+    let message = format!("the connection with {} broke: {error}", node.name);
+    ApiError::new(ErrorCode::NodeUnreachable, message).hint(
+        "it is unknown whether the request was carried out: check when the node is back \
+                 online",
+    )
 }
 
 impl OtherNode {
@@ -194,8 +196,7 @@ impl Agent {
             self.sign_in.rights().policy().identity_to_forward(caller).ok_or_else(|| {
                 let message = "this request was already forwarded by another node, and cannot be \
                      forwarded again";
-                ApiError::new(ErrorCode::Refused, message)
-                    .hint(format!("run the command directly on {name}"))
+                refused_error(message).hint(format!("run the command directly on {name}"))
             })?;
         let head = CallHead { asker };
         match timeout(ACCEPT_TIMEOUT, open_call_stream(mesh, *id, &head)).await {
@@ -283,7 +284,7 @@ fn explain_missing_route(error: ApiError, name: &str) -> ApiError {
         return error;
     }
     let message = format!("{name} runs an older version, which does not support this");
-    ApiError::new(ErrorCode::Refused, message)
+    refused_error(message)
         .hint(format!("upgrade peerage on {name}"))
         .caused_by(ErrorCause::UnavailableOnNode)
 }
@@ -293,7 +294,7 @@ fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> ApiErro
 }
 
 fn just_joined_error() -> ApiError {
-    ApiError::new(ErrorCode::Refused, "this node has just joined a cluster").hint("try again")
+    refused_error("this node has just joined a cluster").hint("try again")
 }
 
 /// Why a node did not accept a call.

@@ -27,6 +27,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Agent;
 use super::calls::{CallStream, OtherNode};
+use crate::api::failure::refused_error;
 
 /// The header with the stream's number, which is random.
 pub(crate) const STREAM_HEADER: &str = "x-peerage-stream";
@@ -70,11 +71,8 @@ impl Agent {
         // An object that does not exist is reported on the socket, so only the route can be unknown.
         let first =
             stream.connect(&EncodedRequest::new(operation)?.uri).await?.ok_or_else(|| {
-                ApiError::new(
-                    ErrorCode::Refused,
-                    format!("{name} runs an older version, which does not support this"),
-                )
-                .hint(format!("upgrade peerage on {name}"))
+                refused_error(format!("{name} runs an older version, which does not support this"))
+                    .hint(format!("upgrade peerage on {name}"))
             })?;
         Ok(MessageSocket::for_traffic(resumable(first, stream, traffic), Role::Client, traffic)
             .await

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::invitation::TokenError;
 use peerage_cluster::roster::ResolveError;
-use peerage_crdt::{NameError, QuotaExceeded, WriteError};
+use peerage_crdt::{NameError, QuotaExceeded, Replica, WriteError};
 use peerage_node::admission::join::JoinError;
 use peerage_node::backup::{BackupError, BackupReadError};
 use peerage_node::feed::InvalidCursorError;
@@ -26,10 +26,30 @@ pub(super) fn require_membership(node: &Node) -> Result<Arc<Membership>, ApiErro
     })
 }
 
+/// Runs `read` on the replica's task and returns its result.
+pub(super) async fn read_replica<T: Send + 'static>(
+    membership: &Arc<Membership>,
+    read: impl FnOnce(&Replica) -> T + Send + 'static,
+) -> ApiResult<T> {
+    membership.replica.read(read).await.map_err(write_error_to_api)
+}
+
 /// Returns the error for a node that is not in a cluster.
 pub(super) fn standalone_error() -> ApiError {
     ApiError::new(ErrorCode::Refused, "this node is standalone")
         .hint("create a cluster (`peerage create NAME`) or join one (`peerage join`) first")
+}
+
+pub(super) fn bad_request(message: impl ToString) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, message.to_string())
+}
+
+pub(super) fn failed_error(message: impl ToString) -> ApiError {
+    ApiError::new(ErrorCode::Failed, message.to_string())
+}
+
+pub(super) fn refused_error(message: impl ToString) -> ApiError {
+    ApiError::new(ErrorCode::Refused, message.to_string())
 }
 
 /// Converts an invalid name, path or field to an API error.

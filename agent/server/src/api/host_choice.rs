@@ -4,11 +4,13 @@
 use std::io;
 use std::path::Path;
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::ApiError;
 use peerage_base::atomic_file::Replacement;
 use peerage_base::task::spawn_blocking;
 use peerage_datacenter::host_setup::Part;
 use serde::{Deserialize, Serialize};
+
+use crate::api::failure::failed_error;
 
 const FILE: &str = "setup.json";
 
@@ -36,18 +38,17 @@ impl Choice {
         };
         choice.map_err(|error| {
             let message = format!("cannot read {}: {error}", file.display());
-            ApiError::new(ErrorCode::Failed, message)
-                .hint("delete the file, and run `peerage setup` again")
+            failed_error(message).hint("delete the file, and run `peerage setup` again")
         })
     }
 
     pub(super) async fn save(self, data_dir: &Path) -> Result<(), ApiError> {
         let file = data_dir.join(FILE);
         let name = file.display().to_string();
-        let write = move || Replacement::new(&file).write(&serde_json::to_vec(&self)?);
-        let written = spawn_blocking(write).await.unwrap_or_else(|error| Err(error.into()));
-        written.map_err(|error| {
-            ApiError::new(ErrorCode::Failed, format!("cannot write {name}: {error}"))
-        })
+        let written =
+            spawn_blocking(move || Replacement::new(&file).write(&serde_json::to_vec(&self)?))
+                .await
+                .unwrap_or_else(|error| Err(error.into()));
+        written.map_err(|error| failed_error(format!("cannot write {name}: {error}")))
     }
 }

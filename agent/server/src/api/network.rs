@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_access_proto::{Caller, Privilege, Resource};
+use peerage_api::ApiResult;
 use peerage_api::network::{
     AttachedGuests, Interface, LinkState, ListAttachedGuests, ListInterfaces,
 };
 use peerage_api::target::Target as Selector;
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_base::task::spawn_blocking;
-use peerage_crdt::{Path, Replica};
+use peerage_crdt::Path;
 use peerage_host::links::{Device, learned_macs, list_devices};
 use peerage_network::{Host, SECTION, guest_bridges, read_documents};
 
-use super::failure::{bad_name_error, require_membership, write_error_to_api};
+use super::failure::{bad_name_error, failed_error, read_replica, require_membership};
 use super::rights::authorize;
 use super::{Agent, List, Serve, Target};
 
@@ -26,29 +26,33 @@ impl Serve<ListInterfaces> for Agent {
         let devices = read_devices().await?;
         let planned = self.programs.network_devices();
         let by_index = BTreeMap::from_iter(devices.iter().map(|device| (device.index, device)));
-        let master_of = |device: &Device| by_index.get(&device.master?).copied();
         let (guests, own): (Vec<_>, Vec<_>) = devices.iter().partition(|device| {
-            master_of(device).is_some_and(|master| device.is_guest_port_of(master))
+            master_of(device, &by_index).is_some_and(|master| device.is_guest_port_of(master))
                 && !planned.contains(&device.name)
         });
-        let describe = |device: &Device| Interface {
-            name: device.name.clone(),
-            kind: device.kind.clone(),
-            state: match (device.is_up, device.has_carrier) {
-                (true, true) => LinkState::Up,
-                (true, false) => LinkState::NoCarrier,
-                (false, _) => LinkState::Down,
-            },
-            mtu: device.mtu,
-            mac: device.mac.clone(),
-            addresses: device.addresses.clone(),
-            master: master_of(device).map(|master| master.name.clone()),
-            guest_ports: guests.iter().filter(|port| port.master == Some(device.index)).count()
-                as u32,
-            managed: device.is_managed(),
-        };
-        Ok(own.into_iter().filter(|device| !device.is_loopback).map(describe).collect())
+        let interfaces =
+            own.into_iter().filter(|device| !device.is_loopback).map(|device| Interface {
+                name: device.name.clone(),
+                kind: device.kind.clone(),
+                state: match (device.is_up, device.has_carrier) {
+                    (true, true) => LinkState::Up,
+                    (true, false) => LinkState::NoCarrier,
+                    (false, _) => LinkState::Down,
+                },
+                mtu: device.mtu,
+                mac: device.mac.clone(),
+                addresses: device.addresses.clone(),
+                master: master_of(device, &by_index).map(|master| master.name.clone()),
+                guest_ports: guests.iter().filter(|port| port.master == Some(device.index)).count()
+                    as u32,
+                managed: device.is_managed(),
+            });
+        Ok(interfaces.collect())
     }
+}
+
+fn master_of<'d>(device: &Device, by_index: &BTreeMap<u32, &'d Device>) -> Option<&'d Device> {
+    by_index.get(&device.master?).copied()
 }
 
 impl Serve<ListAttachedGuests> for Agent {
@@ -61,14 +65,16 @@ impl Serve<ListAttachedGuests> for Agent {
         let membership = require_membership(&self.node)?;
         let id = path.as_str().strip_prefix(SECTION).unwrap_or_default().to_owned();
         let roster = membership.roster();
-        let read = move |replica: &Replica| guest_bridges(&read_documents(replica, &roster), &id);
-        let bridges = membership.replica.read(read).await.map_err(write_error_to_api)?;
+        let bridges = read_replica(&membership, move |replica| {
+            guest_bridges(&read_documents(replica, &roster), &id)
+        })
+        .await?;
         let roster = membership.roster();
         let is_forwarded = matches!(caller, Caller::Forwarded(_));
-        let has_bridge =
-            |host: &Host| bridges.values().any(|nodes| host.is_among(nodes.as_deref()));
         let named = roster.current().filter(|member| member.id != membership.me && !is_forwarded);
-        let named = named.map(Host::from_member).filter(has_bridge);
+        let named = named
+            .map(Host::from_member)
+            .filter(|host| bridges.values().any(|nodes| host.is_among(nodes.as_deref())));
         let named = BTreeMap::from_iter(named.map(|host| (host.id, host.name)));
         let mut all = vec![self.own_attached_guests(caller, bridges.into_keys().collect()).await?];
         if !named.is_empty() {
@@ -98,12 +104,11 @@ impl Agent {
         let bridges =
             devices.iter().filter(|device| device.is_managed() && bridges.contains(&device.name));
         let bridges = BTreeSet::from_iter(bridges.map(|bridge| Some(bridge.index)));
-        let is_guest = |device: &&Device| {
+        let ports = Vec::from_iter(devices.iter().filter(|device| {
             bridges.contains(&device.master)
                 && !device.is_managed()
                 && !planned.contains(&device.name)
-        };
-        let ports = Vec::from_iter(devices.iter().filter(is_guest));
+        }));
         let mut report = AttachedGuests {
             node: self.node.name(),
             ports: Some(ports.len() as u32),
@@ -142,7 +147,5 @@ impl Agent {
 
 pub(super) async fn read_devices() -> ApiResult<Vec<Device>> {
     let listed = spawn_blocking(list_devices).await.unwrap_or_else(|error| Err(error.into()));
-    listed.map_err(|error| {
-        ApiError::new(ErrorCode::Failed, format!("the host's interfaces cannot be listed: {error}"))
-    })
+    listed.map_err(|error| failed_error(format!("the host's interfaces cannot be listed: {error}")))
 }

@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use peerage_access_proto::{Caller, Privilege, PrivilegeArea, Resource, decide};
 use peerage_api::cluster::members::MemberState;
 use peerage_api::target::Target;
-use peerage_cluster::roster::member_path;
+use peerage_cluster::roster::{Roster, member_path};
 use peerage_crdt::{Field, Replica};
-use peerage_inventory::Guest;
 
 use super::Agent;
 
@@ -38,19 +37,21 @@ impl Agent {
         });
         let visibility = self.visibility_filter(caller);
         let creates_vms = visibility.is_allowed(Privilege::GuestCreate.on(Resource::Anywhere));
-        let is_permitted = |id: &str| {
-            privileges
-                .clone()
-                .any(|privilege| decide(&policy, caller, privilege.on(Resource::Node(id))).allows())
-                || (creates_vms && visibility.may_create_in_pool(id))
-        };
         let nodes = self.matching_nodes(&Target::default()).into_iter();
         let nodes = nodes.map(|node| NodeOutline {
             id: node.id.to_string(),
             name: node.name,
             state: node.state,
         });
-        let nodes = Vec::from_iter(nodes.map(|node| (is_permitted(&node.id), node)));
+        let nodes = Vec::from_iter(nodes.map(|node| {
+            let resource = Resource::Node(&node.id);
+            let is_permitted = privileges
+                .clone()
+                .any(|privilege| decide(&policy, caller, privilege.on(resource)).allows())
+                || (creates_vms && visibility.may_create_in_pool(&node.id));
+            (is_permitted, node)
+        }));
+
         let with_guests: BTreeSet<String> = if nodes.iter().all(|(is_permitted, _)| *is_permitted) {
             BTreeSet::new()
         } else if nodes.len() <= WATCHED_NODES_MAX {
@@ -59,22 +60,22 @@ impl Agent {
                 .map(|branch| branch.id)
                 .collect()
         } else {
-            let inventories = self
-                .guests
-                .known_inventories()
-                .into_iter()
-                .map(|(node, inventory)| (node.to_string(), inventory));
-            let can_see = |node: &str, guest: &Guest| {
-                let resource =
-                    Resource::Guest { node, engine: guest.engine.as_str(), key: guest.key() };
-                decide(&policy, caller, Privilege::GuestAudit.on(resource)).allows()
-            };
-            inventories
-                .filter(|(node, inventory)| {
-                    inventory.guests.iter().any(|guest| can_see(node, guest))
-                })
-                .map(|(node, _)| node)
-                .collect()
+            let mut with_guests = BTreeSet::new();
+            for (node, inventory) in self.guests.known_inventories() {
+                let node = node.to_string();
+                let sees_guest = inventory.guests.iter().any(|guest| {
+                    let resource = Resource::Guest {
+                        node: &node,
+                        engine: guest.engine.as_str(),
+                        key: guest.key(),
+                    };
+                    decide(&policy, caller, Privilege::GuestAudit.on(resource)).allows()
+                });
+                if sees_guest {
+                    with_guests.insert(node);
+                }
+            }
+            with_guests
         };
         let visible = nodes
             .into_iter()
@@ -99,20 +100,23 @@ impl Agent {
         if roster.all().any(|member| member.name.eq_ignore_ascii_case(&name)) {
             return None;
         }
-        let find = move |replica: &Replica| {
-            let field = Field::named("name").ok()?;
-            let named = roster.current().filter_map(|member| {
-                let changes =
-                    replica.document(&member_path(&member.id))?.history().map(|(change, _)| change);
-                let had_name = changes.filter(|change| {
-                    let given = change.set.get(&field).and_then(|value| value.as_str());
-                    given.is_some_and(|given| given.eq_ignore_ascii_case(&name))
-                });
-                Some((had_name.map(|change| change.stamp()).max()?, member.id))
-            });
-            named.max().map(|(_, id)| id.to_string())
-        };
-        let id = membership.replica.read(find).await.ok()??;
+        let id =
+            membership.replica.read(move |replica| last_holder_of_name(replica, &roster, &name));
+        let id = id.await.ok()??;
         self.permitted_nodes(caller).iter().any(|node| node.id == id).then_some(id)
     }
+}
+
+fn last_holder_of_name(replica: &Replica, roster: &Roster, name: &str) -> Option<String> {
+    let field = Field::named("name").ok()?;
+    let named = roster.current().filter_map(|member| {
+        let changes =
+            replica.document(&member_path(&member.id))?.history().map(|(change, _)| change);
+        let had_name = changes.filter(|change| {
+            let given = change.set.get(&field).and_then(|value| value.as_str());
+            given.is_some_and(|given| given.eq_ignore_ascii_case(name))
+        });
+        Some((had_name.map(|change| change.stamp()).max()?, member.id))
+    });
+    named.max().map(|(_, id)| id.to_string())
 }

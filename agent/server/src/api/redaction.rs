@@ -3,15 +3,15 @@
 //! [`VisibilityFilter::is_visible`] filters whole items. This module covers everything else that can reveal a path
 //! which the caller did not supply: errors, dry runs, notices and their events.
 
-use peerage_access_proto::{Privilege, Resource, decide, is_allowed_everywhere};
+use peerage_access_proto::{Privilege, Resource, decide};
 use peerage_api::settings::audit::{LostField, RevertedDocument};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Field, Path, WriteError};
 use peerage_node::replica::WriteFailure;
 use peerage_types::notice::{NoticeTopic, SharedNotice};
 
+use super::VisibilityFilter;
 use super::failure::write_error_to_api;
-use super::{VisibilityFilter, authorize};
 
 /// Placeholder for the path of a document that the caller may not read.
 pub(super) const HIDDEN: &str = "(hidden)";
@@ -71,8 +71,7 @@ impl VisibilityFilter {
     /// Checks that the caller is allowed to write a document that a bulk operation affects but the
     /// request does not name. The error hides the path if the caller cannot read it.
     pub(super) fn authorize_indirect_write(&self, path: &Path) -> ApiResult<()> {
-        let admitted =
-            authorize(&self.policy, &self.caller, WRITE.on(Resource::Setting(path.as_str())));
+        let admitted = self.authorize(WRITE.on(Resource::Setting(path.as_str())));
         admitted.map_err(
             |error| if self.can_read(path.as_str()) { error } else { hidden_document_error() },
         )
@@ -89,9 +88,9 @@ impl VisibilityFilter {
 
     /// Returns the filter for the notices that the caller is shown.
     pub(super) fn notice_filter(&self) -> NoticeFilter {
-        let has = |privilege| is_allowed_everywhere(&self.policy, &self.caller, privilege);
-        let settings = has(READ);
-        NoticeFilter { settings, certificates: settings || has(Privilege::CertAudit) }
+        let settings = self.is_allowed_everywhere(READ);
+        let certificates = settings || self.is_allowed_everywhere(Privilege::CertAudit);
+        NoticeFilter { settings, certificates }
     }
 }
 
@@ -179,10 +178,10 @@ impl NoticeFilter {
     }
 
     pub(super) fn redact_notices(self, notices: &[SharedNotice]) -> Vec<SharedNotice> {
-        let filtered = |notice: &SharedNotice| SharedNotice {
+        let redacted = notices.iter().map(|notice| SharedNotice {
             message: self.redact_message(&notice.kind, &notice.message),
             ..notice.clone()
-        };
-        notices.iter().map(filtered).collect()
+        });
+        redacted.collect()
     }
 }

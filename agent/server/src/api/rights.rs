@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use peerage_access_proto::{
     Caller, Decision, Forwarded, Policy, Privilege, Requirement, Resource, decide,
+    is_allowed_everywhere,
 };
 use peerage_api::{ApiError, ErrorCode, Operation, Restricted};
 use peerage_types::id::NodeId;
@@ -86,15 +87,20 @@ impl VisibilityFilter {
         privilege: Privilege,
         nodes: impl IntoIterator<Item = &'n NodeId>,
     ) -> Result<(), ApiError> {
-        let check = |node: &NodeId| {
-            authorize(&self.policy, &self.caller, privilege.on(Resource::Node(&node.to_string())))
-        };
-        nodes.into_iter().try_for_each(check)
+        for node in nodes {
+            self.authorize(privilege.on(Resource::Node(&node.to_string())))?;
+        }
+        Ok(())
     }
 
     /// Returns whether the caller has a privilege.
     pub(super) fn is_allowed(&self, requirement: Requirement<'_>) -> bool {
         decide(&self.policy, &self.caller, requirement).allows()
+    }
+
+    /// Returns whether the caller has a privilege on every resource, without a deny rule.
+    pub(super) fn is_allowed_everywhere(&self, privilege: Privilege) -> bool {
+        is_allowed_everywhere(&self.policy, &self.caller, privilege)
     }
 
     /// Returns whether a deny rule takes this privilege from the caller.

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::storage::{ListStorage, StorageOnNode, StorageState, StorageStatus};
-use peerage_cluster::roster::{Member, Roster};
+use peerage_cluster::roster::Roster;
 use peerage_crdt::{Document, Path, Replica};
 use peerage_settings::{TYPE, applies_to_node, effective_fields};
 use peerage_types::id::NodeId;
 
-use super::failure::{require_membership, write_error_to_api};
+use super::failure::{read_replica, require_membership};
 use super::{Agent, List, Serve};
 
 const SECTION: &str = "storage/";
@@ -29,7 +29,7 @@ impl Serve<ListStorage> for Agent {
                     unreported_status(path, document, &members, only)
                 }))
             };
-        let mut storages = membership.replica.read(read).await.map_err(write_error_to_api)?;
+        let mut storages = read_replica(&membership, read).await?;
         let mut reports = BTreeMap::new();
         for (from, storage) in self.list_from_members(caller, &ListStorage {}, |_| true).await {
             // A member reports only for itself.
@@ -67,12 +67,14 @@ fn unreported_status(
         true => (StorageState::Disabled, None),
         false => (StorageState::Unknown, Some("the node does not answer")),
     };
-    let is_named = |member: &&Member| {
-        only.is_none_or(|only| only == member.id) && applies_to_node(&fields, roster, &member.id)
-    };
-    let status =
-        |member: &Member| StorageOnNode::new(member.name.clone(), state, reason.map(str::to_owned));
-    let mut nodes = Vec::from_iter(roster.current().filter(is_named).map(status));
+
+    let mut nodes = Vec::new();
+    for member in roster.current() {
+        if only.is_none_or(|only| only == member.id) && applies_to_node(&fields, roster, &member.id)
+        {
+            nodes.push(StorageOnNode::new(member.name.clone(), state, reason.map(str::to_owned)));
+        }
+    }
     nodes.sort_by(|one, other| one.node.cmp(&other.node));
     Some(StorageStatus {
         id: path.as_str().strip_prefix(SECTION)?.to_owned(),

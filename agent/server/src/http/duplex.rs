@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
@@ -52,16 +52,17 @@ impl DuplexRoutes {
 
     /// Adds the route at which a member resumes a stream that it has opened.
     pub(super) fn add_resumption(self, router: Router) -> Router {
-        let resume = move |mut request: Request| {
-            let stream = self.incoming.find(&stream_key(&request)?)?;
-            let (headers, upgrade) = take_upgrade(&mut request)?;
-            spawn(async move { stream.send(to_mesh_connection(upgrade.await.ok()?)?).await.ok() });
-            Some((StatusCode::SWITCHING_PROTOCOLS, headers))
-        };
         router.route(
             RESUME_PATH,
-            get(move |request| async move { resume(request).ok_or(StatusCode::NOT_FOUND) }),
+            get(move |request| async move { self.resume(request).ok_or(StatusCode::NOT_FOUND) }),
         )
+    }
+
+    fn resume(&self, mut request: Request) -> Option<impl IntoResponse + use<>> {
+        let stream = self.incoming.find(&stream_key(&request)?)?;
+        let (headers, upgrade) = take_upgrade(&mut request)?;
+        spawn(async move { stream.send(to_mesh_connection(upgrade.await.ok()?)?).await.ok() });
+        Some((StatusCode::SWITCHING_PROTOCOLS, headers))
     }
 
     /// Adds the route of the operation `O`.

@@ -141,10 +141,9 @@ impl FairLimiter {
     }
 
     fn reserved_units_for(&self, client: LimiterKey) -> usize {
-        let is = |of| usize::from(client == of);
-        let users = is(LimiterKey::User(ROOT)) + is(LimiterKey::User(self.0.agent_uid));
-        let times = users + is(LimiterKey::Proxy);
-        times * self.0.size.reserved
+        let reserved_for =
+            [LimiterKey::User(ROOT), LimiterKey::User(self.0.agent_uid), LimiterKey::Proxy];
+        reserved_for.iter().filter(|key| **key == client).count() * self.0.size.reserved
     }
 
     fn lock_usage(&self) -> MutexGuard<'_, LimiterUsage> {

@@ -243,8 +243,7 @@ fn identity_validator(
 }
 
 fn filter_headers(names: &[HeaderName], headers: &HeaderMap) -> HeaderMap {
-    let has = |name: &HeaderName| Some((name.clone(), headers.get(name)?.clone()));
-    names.iter().filter_map(has).collect()
+    names.iter().filter_map(|name| Some((name.clone(), headers.get(name)?.clone()))).collect()
 }
 
 /// Serves calls that other members forward, until `shutdown`.

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::HeaderMap;
 use axum::http::header::{
     ACCEPT, AUTHORIZATION, CACHE_CONTROL, COOKIE, HeaderValue, SET_COOKIE, USER_AGENT,
 };
+use axum::http::{HeaderMap, HeaderName};
 use axum::middleware::Next;
 use axum::response::Response;
 use peerage_access::{
@@ -45,14 +45,17 @@ pub(super) async fn identify_caller(
             (context, peer.limiter_key, renewed)
         }
     };
+
     let has_node_session = context.ticket.is_some()
         && context.ticket.as_deref() == cookie_value(request.headers(), &node_cookie);
     request.extensions_mut().insert(context);
     request.extensions_mut().insert(client);
     let mut response = next.run(request).await;
+
     // Do not add the ticket to a cacheable response: a shared cache could serve it to other users.
-    let has = |name| response.headers().contains_key(name);
-    let renewed = renewed.filter(|_| !has(SET_COOKIE) && !has(CACHE_CONTROL));
+    let headers = response.headers();
+    let renewed = renewed
+        .filter(|_| !headers.contains_key(SET_COOKIE) && !headers.contains_key(CACHE_CONTROL));
     if let Some(renewed) = &renewed {
         response.headers_mut().append(SET_COOKIE, session_cookie(renewed));
     }
@@ -89,28 +92,25 @@ fn authenticate(
     headers: &HeaderMap,
     node_cookie: &str,
 ) -> (RequestContext, Option<IssuedTicket>) {
-    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-    let from = ClientInfo { address, browser: text(USER_AGENT).map(str::to_owned) };
-    let refused = |why: SignInError| Err(UnauthenticatedReason::Refused(why));
+    let from = ClientInfo { address, browser: header_text(headers, USER_AGENT).map(str::to_owned) };
     let mut tickets = [node_cookie, COOKIE_NAME]
         .into_iter()
         .filter_map(|name| cookie_value(headers, name))
         .peekable();
+
     // A peerage token takes precedence over a cookie. Any other may be a proxy's own, and only
     // serves to explain the refusal if there is no cookie.
-    let tokens = || {
-        headers
-            .get_all(AUTHORIZATION)
-            .into_iter()
-            .filter_map(|header| bearer_token(header.to_str().ok()?))
-    };
-    let token = tokens().find(|token| token.starts_with(TOKEN_PREFIX));
-    if let Some(token) = token.or_else(|| tokens().next().filter(|_| tickets.peek().is_none())) {
-        let who = sign_in.by_token(token).map(Arc::new).or_else(refused);
+    let token = bearer_tokens(headers).find(|token| token.starts_with(TOKEN_PREFIX));
+    if let Some(token) =
+        token.or_else(|| bearer_tokens(headers).next().filter(|_| tickets.peek().is_none()))
+    {
+        let who = sign_in.by_token(token).map(Arc::new).map_err(UnauthenticatedReason::Refused);
         return (RequestContext { who, from: Some(from), ticket: None }, None);
     }
+
     // Event streams and automatic refreshes do not count as user activity.
-    let follows = text(ACCEPT).is_some_and(|accept| accept.contains("text/event-stream"));
+    let follows =
+        header_text(headers, ACCEPT).is_some_and(|accept| accept.contains("text/event-stream"));
     let is_active = !follows && !headers.contains_key(REFRESH);
     let mut first_error = None;
     for ticket in tickets {
@@ -123,8 +123,20 @@ fn authenticate(
             Err(error) => drop(first_error.get_or_insert(SignInError::Ticket(error))),
         }
     }
-    let who = first_error.map_or(Err(UnauthenticatedReason::Silent), refused);
+    let who =
+        Err(first_error.map_or(UnauthenticatedReason::Silent, UnauthenticatedReason::Refused));
     (RequestContext { who, from: Some(from), ticket: None }, None)
+}
+
+fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok())
+}
+
+fn bearer_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    headers
+        .get_all(AUTHORIZATION)
+        .into_iter()
+        .filter_map(|header| bearer_token(header.to_str().ok()?))
 }
 
 fn bearer_token(authorization: &str) -> Option<&str> {

@@ -99,15 +99,16 @@ pub(super) fn agent_uid() -> u32 {
 /// Parses a process's groups from proc_pid_status(5). Returns none unless all its UIDs equal `uid`,
 /// because the process may have exited and its PID been reused.
 fn process_groups(status: &str, uid: u32) -> Vec<u32> {
-    let numbers = |key: &str| -> Vec<u32> {
-        let line = status.lines().find_map(|line| line.strip_prefix(key));
-        let words = line.unwrap_or_default().split_ascii_whitespace();
-        words.filter_map(|word| word.parse().ok()).collect()
-    };
-    if numbers("Uid:") != [uid; 4] {
+    if status_numbers(status, "Uid:") != [uid; 4] {
         return Vec::new();
     }
-    numbers("Groups:")
+    status_numbers(status, "Groups:")
+}
+
+fn status_numbers(status: &str, key: &str) -> Vec<u32> {
+    let line = status.lines().find_map(|line| line.strip_prefix(key));
+    let words = line.unwrap_or_default().split_ascii_whitespace();
+    words.filter_map(|word| word.parse().ok()).collect()
 }
 
 #[cfg(test)]

@@ -180,14 +180,13 @@ async fn url_fields(parts: &mut Parts) -> Result<Vec<(String, String)>, ApiError
 
 /// Decodes `%41` and `+` in a query.
 fn decode_query_part(text: &str) -> Result<String, ApiError> {
-    let malformed = || {
+    text::url_decoded(text).ok_or_else(|| {
         ApiError::new(
             ErrorCode::BadRequest,
             format!("{text:?} in the query is not percent-encoded"),
         )
         .hint("write a percent sign as %25, and other bytes as UTF-8")
-    };
-    text::url_decoded(text).ok_or_else(malformed)
+    })
 }
 
 /// Middleware that charges web UI forms and pages to the same memory budget as API bodies. A form

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::HeaderMap;
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderName, HeaderValue, ORIGIN,
     REFERRER_POLICY, UPGRADE, X_CONTENT_TYPE_OPTIONS,
@@ -66,15 +67,19 @@ async fn check_upgrade_origin(
     next: Next,
 ) -> Response {
     let headers = request.headers();
-    let is_own = |origin: &HeaderValue| {
-        let hosts = origin.as_bytes().strip_prefix(b"https://").zip(headers.get(HOST));
-        hosts.is_some_and(|(named, own)| named.eq_ignore_ascii_case(own.as_bytes()))
-            || trusted.iter().any(|allowed| allowed == origin)
-    };
-    if headers.contains_key(UPGRADE) && !headers.get_all(ORIGIN).iter().all(is_own) {
+    let mut origins = headers.get_all(ORIGIN).iter();
+    if headers.contains_key(UPGRADE)
+        && !origins.all(|origin| is_allowed_origin(origin, headers, &trusted))
+    {
         return cross_site_response();
     }
     next.run(request).await
+}
+
+fn is_allowed_origin(origin: &HeaderValue, headers: &HeaderMap, trusted: &[String]) -> bool {
+    let hosts = origin.as_bytes().strip_prefix(b"https://").zip(headers.get(HOST));
+    hosts.is_some_and(|(named, own)| named.eq_ignore_ascii_case(own.as_bytes()))
+        || trusted.iter().any(|allowed| allowed == origin)
 }
 
 fn cross_site_response() -> Response<Body> {

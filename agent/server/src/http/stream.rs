@@ -38,10 +38,9 @@ impl StreamLimiter {
     /// Creates the limiters. Streams end at `shutdown`, and their items are charged to the memory
     /// budget.
     pub(super) fn new(budget: MemoryBudget, shutdown: CancellationToken) -> Self {
-        let limiter = |size| FairLimiter::new(size, agent_uid());
-        let of_host = limiter(LOCAL_STREAMS);
-        let of_pages = limiter(REMOTE_STREAMS);
-        Self { local: of_host, remote: of_pages, budget, shutdown }
+        let local = FairLimiter::new(LOCAL_STREAMS, agent_uid());
+        let remote = FairLimiter::new(REMOTE_STREAMS, agent_uid());
+        Self { local, remote, budget, shutdown }
     }
 
     /// Acquires a permit, to be held while a stream is open.

@@ -133,13 +133,20 @@ pub const METRICS: &[Metric] = &[
         single_sample(count_members(f, |m| m.maintenance.is_some()))
     }),
     gauge("peerage_guests", Some("state"), "The guests of this node by their state.", |f| {
-        let count = |state| f.guests.guests.iter().filter(|guest| guest.state == state).count();
-        State::ALL.map(|state| labelled_sample(state.as_str(), count(state))).into()
+        State::ALL
+            .map(|state| {
+                let guests = f.guests.guests.iter().filter(|guest| guest.state == state);
+                labelled_sample(state.as_str(), guests.count())
+            })
+            .into()
     }),
     gauge("peerage_engines", Some("health"), "The engines of this node by their health.", |f| {
-        let count =
-            |health| f.guests.sources.iter().filter(|source| source.health == health).count();
-        Health::ALL.map(|health| labelled_sample(health.as_str(), count(health))).into()
+        Health::ALL
+            .map(|health| {
+                let engines = f.guests.sources.iter().filter(|source| source.health == health);
+                labelled_sample(health.as_str(), engines.count())
+            })
+            .into()
     }),
     counter(
         "peerage_guest_actions_total",
@@ -156,8 +163,10 @@ pub const METRICS: &[Metric] = &[
         Some("member"),
         "Round-trip time to each member that responds.",
         |f| {
-            let timed = |m: &Member| Some(labelled_sample(&m.name, m.rtt_ms? / 1e3));
-            f.members.iter().filter_map(timed).collect()
+            f.members
+                .iter()
+                .filter_map(|member| Some(labelled_sample(&member.name, member.rtt_ms? / 1e3)))
+                .collect()
         },
     ),
     gauge(
@@ -518,17 +527,19 @@ pub(super) fn collect_samples(
     snapshot: &MetricsSnapshot,
     host: Option<&HostSnapshot>,
 ) -> Vec<metrics::Sample> {
-    let of_metric = |metric: &'static Metric| {
-        metric.samples(snapshot, host).into_iter().filter_map(|(of, value)| {
-            Some(metrics::Sample {
+    let mut samples = Vec::new();
+    for metric in METRICS {
+        for (of, value) in metric.samples(snapshot, host) {
+            let Ok(value) = value.parse() else { continue };
+            samples.push(metrics::Sample {
                 name: metric.name,
                 is_counter: metric.kind == MetricKind::Counter,
                 label: metric.label.filter(|_| !of.is_empty()).map(|label| (label, of)),
-                value: value.parse().ok()?,
-            })
-        })
-    };
-    METRICS.iter().flat_map(of_metric).collect()
+                value,
+            });
+        }
+    }
+    samples
 }
 
 /// Escapes backslashes, quotes and newlines in a label value.

@@ -40,14 +40,17 @@ const CACHE_TTL: Duration = Duration::from_secs(1);
 /// Returns the monitoring routes. With `is_open`, the metrics need no authentication.
 pub fn routes(agent: Agent, is_open: bool) -> Router {
     let state = MonitoringState { agent, is_open, cache: Arc::default() };
-    let serve_metrics = |State(state): State<MonitoringState>,
-                         Extension(context): Extension<RequestContext>| async move {
-        state.metrics_response(&context).await.unwrap_or_else(|error| error_response(&error))
-    };
     Router::new()
         .route("/healthz", get(serve_health_check))
         .route("/metrics", get(serve_metrics))
         .with_state(state)
+}
+
+async fn serve_metrics(
+    State(state): State<MonitoringState>,
+    Extension(context): Extension<RequestContext>,
+) -> Response {
+    state.metrics_response(&context).await.unwrap_or_else(|error| error_response(&error))
 }
 
 /// Returns a source of the metrics that `/metrics` serves, for pushing them to external metric
@@ -112,15 +115,14 @@ impl MonitoringState {
             },
         };
         let CachedMetrics { agent, host, .. } = cache.insert(cached);
-        let is_hidden = |label: &str, value: &str| {
+        let text = metrics::render_prometheus_text(agent, host.as_ref(), |label, value| {
             let Some(visibility) = &visibility else { return false };
             if label != metrics::VM_LABEL {
                 return names_denied_object(visibility, label, value);
             }
             let vm = host.as_ref().and_then(|host| host.vm_named(value));
             !vm.is_some_and(|vm| visibility.is_visible(vm))
-        };
-        let text = metrics::render_prometheus_text(agent, host.as_ref(), is_hidden);
+        });
         Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use peerage_access_proto::{
     Caller, Grantee, KnownObjects, Privilege, Resource, is_mistyped_path, unmatched_path_warning,
 };
+use peerage_api::ApiResult;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants};
 use peerage_api::guests::Guest;
 use peerage_api::target::Target;
-use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_crdt::Replica;
 use peerage_inventory::{Engine, Health};
 
+use crate::api::failure::bad_request;
 use crate::api::{Agent, List, Serve, VisibilityFilter};
 
 /// The objects that a caller may see.
@@ -49,7 +49,7 @@ impl Agent {
         let objects = self.objects_for(caller, &[&rule.path]).await;
         match unmatched_path_warning(&rule.path, rule.propagate, &objects) {
             Some(why) => {
-                let error = ApiError::new(ErrorCode::BadRequest, why);
+                let error = bad_request(why);
                 if rule.propagate && rule.path.starts_with("/settings/") {
                     let hint =
                         "correct the path, or create the document before you deny access to it";
@@ -73,10 +73,10 @@ impl Agent {
         let names_documents =
             paths.iter().any(|path| path.starts_with("/settings/") || path.starts_with("/certs/"));
         if let Some(membership) = self.node.membership().filter(|_| names_documents) {
-            let list = |replica: &Replica| {
+            let paths = membership.replica.read(|replica| {
                 Vec::from_iter(replica.documents("").map(|(path, _)| path.to_string()))
-            };
-            let paths = membership.replica.read(list).await.unwrap_or_default();
+            });
+            let paths = paths.await.unwrap_or_default();
             objects.documents =
                 paths.into_iter().filter(|path| objects.visibility.can_read(path)).collect();
         }
@@ -121,13 +121,10 @@ impl VisibleObjects {
         let policy = &self.visibility.policy;
         let roster = &policy.roster;
         let stored = policy.access.grant_named(&grant.id)?;
-        let no_effect = |subject: &str| {
-            format!("{subject} names a former member, so the permission has no effect")
-        };
         if let Grantee::Local(_, Some(node)) = stored.to
             && !roster.is_current(&node)
         {
-            return Some(no_effect(&grant.to));
+            return Some(no_effect_warning(&grant.to));
         }
 
         let node = stored.place.node()?;
@@ -138,7 +135,7 @@ impl VisibleObjects {
         let (current, former): (Vec<_>, Vec<_>) =
             hosts.into_iter().partition(|host| roster.is_current(host));
         if current.is_empty() {
-            return Some(no_effect(&grant.path));
+            return Some(no_effect_warning(&grant.path));
         }
 
         // The VM may have migrated to a node that was then removed.
@@ -155,9 +152,13 @@ impl VisibleObjects {
         let engine = Engine::of_uuid(uuid);
         let vm = Resource::Guest { node, engine: engine.as_str(), key: uuid };
         self.listed_engines.contains(&(node.to_owned(), engine))
-            && self.visibility.authorize(Privilege::GuestAudit.on(vm)).is_ok()
+            && self.visibility.is_allowed(Privilege::GuestAudit.on(vm))
             && !self.guests.iter().any(|guest| guest.node_id == node && guest.key == uuid)
     }
+}
+
+fn no_effect_warning(subject: &str) -> String {
+    format!("{subject} names a former member, so the permission has no effect")
 }
 
 impl KnownObjects for VisibleObjects {

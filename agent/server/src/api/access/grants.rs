@@ -1,19 +1,22 @@
 //! Handlers that add, list and remove grants.
 
+use std::time::Duration;
+
 use peerage_access_proto::{
     Access, BuiltInRole, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, ResourcePath,
     RoleRef, Subject,
 };
 use peerage_api::access::{self as api, AddGrant, ListGrants, RemoveGrant};
-use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
+use peerage_api::{ApiError, ApiResult, AtField as _};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
+use peerage_node::replica::Edits;
 use peerage_types::id::GrantId;
 
 use super::write::{
     AccessTxContext, check_length, commit_access_edits, expiry_ms, not_found_error,
 };
-use crate::api::failure::resolve_error_to_api;
+use crate::api::failure::{bad_request, refused_error, resolve_error_to_api};
 use crate::api::settings::parse_trial_duration;
 use crate::api::{Agent, List, Serve};
 
@@ -61,30 +64,11 @@ fn grant_to_api(grant: &Grant, policy: &Policy) -> api::Grant {
 
 /// Parses a grantee such as `user:NAME` or `local:root@NODE`.
 fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Grantee> {
-    let invalid_grantee = || {
-        let message = format!(
-            "{:?} is not a valid user, group or token",
-            text.chars().take(80).collect::<String>()
-        );
-        ApiError::new(ErrorCode::BadRequest, message).hint(
-            "use user:NAME, group:NAME, token:NAME, local:root, local:group or local:others; add \
-             @NODE for one node",
-        )
-    };
-    let (kind, name) = text.split_once(':').ok_or_else(invalid_grantee)?;
-    match kind {
-        "user" => access
-            .account_named(name)
-            .map(|a| Grantee::User(a.id))
-            .ok_or_else(|| not_found_error(kind, name)),
-        "group" => access
-            .group_named(name)
-            .map(|g| Grantee::Group(g.id))
-            .ok_or_else(|| not_found_error(kind, name)),
-        "token" => access
-            .token_named(name)
-            .map(|t| Grantee::Token(t.id))
-            .ok_or_else(|| not_found_error(kind, name)),
+    let (kind, name) = text.split_once(':').ok_or_else(|| invalid_grantee(text))?;
+    let grantee = match kind {
+        "user" => access.account_named(name).map(|account| Grantee::User(account.id)),
+        "group" => access.group_named(name).map(|group| Grantee::Group(group.id)),
+        "token" => access.token_named(name).map(|token| Grantee::Token(token.id)),
         "local" => {
             let (rank, node) = match name.split_once('@') {
                 Some((rank, node)) => {
@@ -92,14 +76,23 @@ fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Gran
                 }
                 None => (name, None),
             };
-            let rank = Rank::ALL
-                .into_iter()
-                .find(|one| one.as_str() == rank)
-                .ok_or_else(invalid_grantee)?;
-            Ok(Grantee::Local(rank, node))
+            let rank = Rank::ALL.into_iter().find(|one| one.as_str() == rank);
+            Some(Grantee::Local(rank.ok_or_else(|| invalid_grantee(text))?, node))
         }
-        _ => Err(invalid_grantee()),
-    }
+        _ => return Err(invalid_grantee(text)),
+    };
+    grantee.ok_or_else(|| not_found_error(kind, name))
+}
+
+fn invalid_grantee(text: &str) -> ApiError {
+    let message = format!(
+        "{:?} is not a valid user, group or token",
+        text.chars().take(80).collect::<String>()
+    );
+    bad_request(message).hint(
+        "use user:NAME, group:NAME, token:NAME, local:root, local:group or local:others; add \
+         @NODE for one node",
+    )
 }
 
 impl Agent {
@@ -112,52 +105,19 @@ impl Agent {
             .at_field("reason")?;
         if request.until.is_some_and(|span| span.duration().is_zero()) {
             let message = "this permission would expire immediately";
-            return Err(ApiError::new(ErrorCode::BadRequest, message)
+            return Err(bad_request(message)
                 .hint("choose a later expiry, or none for a permanent permission")
                 .at("until"));
         }
         request.path = self.resolve_guest_path(caller, request.path).await;
         self.check_deny_path(caller, &request).await.at_field("path")?;
+
         let id = GrantId(rand::random());
-        let decide = move |tx: &AccessTxContext<'_>, request| {
-            let AddGrant { to, role, path, propagate, until, reason, forbid } = request;
-            let access = tx.access;
-            let roster = &tx.policy.roster;
-            let place = access.parse_resource_path(&path, roster).map_err(|error| {
-                ApiError::new(ErrorCode::BadRequest, error.to_string()).at("path")
-            })?;
-            let role = access
-                .role_named(&role)
-                .ok_or_else(|| not_found_error("role", &role).at("role"))?;
-            let grant = Grant {
-                id: Some(id),
-                propagate,
-                forbid,
-                until_ms: until.and_then(|span| expiry_ms(span, tx.audit_stamp.at_ms)),
-                reason: reason.filter(|reason| !reason.is_empty()),
-                ..Grant::new(parse_grantee(&to, access, roster).at_field("to")?, role, place)
-            };
-            let is_same = |other: &&Grant| {
-                let parts =
-                    |grant: &Grant| (grant.to, grant.propagate, grant.forbid, grant.until_ms);
-                !other.is_suspended_at(tx.audit_stamp.at_ms)
-                    && parts(other) == parts(&grant)
-                    && (&other.role, &other.place) == (&grant.role, &grant.place)
-            };
-            if let Some(id) = access.grants().find(is_same).and_then(|same| same.id) {
-                let message = format!("the permission {} already grants this", id.short());
-                return Err(ApiError::new(ErrorCode::Refused, message).hint("no change is needed"));
-            }
-            let definition = match role {
-                RoleRef::BuiltIn(role) => role.record_edit(tx.audit_stamp),
-                RoleRef::Custom(_) => None,
-            };
-            let mut edits =
-                Vec::from_iter(definition.filter(|(path, _)| tx.replica.document(path).is_none()));
-            edits.push((Subject::Grant(id).path(), grant.create_edit(tx.audit_stamp)));
-            Ok(((), edits))
-        };
-        let ((), policy) = commit_access_edits(self, caller, request, decide).await?;
+        let ((), policy) = commit_access_edits(self, caller, request, move |tx, request| {
+            add_grant(tx, request, id)
+        })
+        .await?;
+
         let grant = policy.access.grant_named(&id.to_string());
         grant
             .map(|grant| grant_to_api(grant, &policy))
@@ -165,46 +125,95 @@ impl Agent {
     }
 }
 
+fn add_grant(tx: &AccessTxContext<'_>, request: AddGrant, id: GrantId) -> ApiResult<((), Edits)> {
+    let AddGrant { to, role, path, propagate, until, reason, forbid } = request;
+    let access = tx.access;
+    let roster = &tx.policy.roster;
+    let place = access.parse_resource_path(&path, roster).map_err(bad_request).at_field("path")?;
+    let role = access.role_named(&role).ok_or_else(|| not_found_error("role", &role).at("role"))?;
+    let grant = Grant {
+        id: Some(id),
+        propagate,
+        forbid,
+        until_ms: until.and_then(|span| expiry_ms(span, tx.audit_stamp.at_ms)),
+        reason: reason.filter(|reason| !reason.is_empty()),
+        ..Grant::new(parse_grantee(&to, access, roster).at_field("to")?, role, place)
+    };
+
+    let same = access.grants().find(|other| {
+        !other.is_suspended_at(tx.audit_stamp.at_ms) && has_same_effect(other, &grant)
+    });
+    if let Some(id) = same.and_then(|same| same.id) {
+        let message = format!("the permission {} already grants this", id.short());
+        return Err(refused_error(message).hint("no change is needed"));
+    }
+
+    let definition = match role {
+        RoleRef::BuiltIn(role) => role.record_edit(tx.audit_stamp),
+        RoleRef::Custom(_) => None,
+    };
+    let mut edits =
+        Vec::from_iter(definition.filter(|(path, _)| tx.replica.document(path).is_none()));
+    edits.push((Subject::Grant(id).path(), grant.create_edit(tx.audit_stamp)));
+    Ok(((), edits))
+}
+
+fn has_same_effect(one: &Grant, other: &Grant) -> bool {
+    one.to == other.to
+        && one.role == other.role
+        && one.place == other.place
+        && one.propagate == other.propagate
+        && one.forbid == other.forbid
+        && one.until_ms == other.until_ms
+}
+
 impl Serve<RemoveGrant> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveGrant) -> ApiResult<api::Grant> {
         let trial_duration = request.try_for.map(parse_trial_duration).transpose()?;
-        let decide = move |tx: &AccessTxContext<'_>, request: RemoveGrant| {
-            let touch = tx.audit_stamp;
-            let policy = tx.policy;
-            let until_ms = trial_duration
-                .map(|trial_duration| touch.at_ms + trial_duration.as_millis() as u64);
-            let ending = match until_ms {
-                Some(until_ms) => Grant::suspend_edit(touch, until_ms),
-                None => Grant::revoke_edit(touch),
-            };
-            // A built-in default grant is not stored, so it cannot be deleted. An explicit grant on
-            // `/` overrides it, so store one that is already revoked, with a role that all releases know.
-            if let Some(rank) = request.id.strip_prefix(DEFAULT_ID_PREFIX) {
-                if until_ms.is_some() {
-                    let message = "a default permission cannot be suspended temporarily";
-                    return Err(ApiError::new(ErrorCode::BadRequest, message).hint(
-                        "remove it permanently, or add the permission that replaces it first",
-                    ));
-                }
-                let mut defaults = tx.access.defaults_of(policy.me);
-                let is_it = |grant: &&Grant| matches!(grant.to, Grantee::Local(one, _) if one.as_str() == rank);
-                let default =
-                    defaults.find(is_it).ok_or_else(|| not_found_error("grant", &request.id))?;
-                let auditor = BuiltInRole::Auditor.reference();
-                let mut edit =
-                    Grant::new(default.to, auditor, ResourcePath::root()).create_edit(touch);
-                edit.set.extend(ending.set);
-                let path = Subject::Grant(GrantId(rand::random())).path();
-                return Ok((grant_to_api(default, policy), vec![(path, edit)]));
-            }
-            let grant = tx.access.grant_named(&request.id);
-            let grant = grant.ok_or_else(|| not_found_error("grant", &request.id))?;
-            let path = grant.id.map(|id| Subject::Grant(id).path());
-            let path = path.ok_or_else(|| not_found_error("grant", &request.id))?;
-            let removed =
-                api::Grant { rests_until: until_ms.map(rfc3339), ..grant_to_api(grant, policy) };
-            Ok((removed, vec![(path, ending)]))
-        };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        let commit = commit_access_edits(self, caller, request, move |tx, request| {
+            remove_grant(tx, request, trial_duration)
+        });
+        Ok(commit.await?.0)
     }
+}
+
+fn remove_grant(
+    tx: &AccessTxContext<'_>,
+    request: RemoveGrant,
+    trial_duration: Option<Duration>,
+) -> ApiResult<(api::Grant, Edits)> {
+    let touch = tx.audit_stamp;
+    let policy = tx.policy;
+    let until_ms =
+        trial_duration.map(|trial_duration| touch.at_ms + trial_duration.as_millis() as u64);
+    let ending = match until_ms {
+        Some(until_ms) => Grant::suspend_edit(touch, until_ms),
+        None => Grant::revoke_edit(touch),
+    };
+
+    // A built-in default grant is not stored, so it cannot be deleted. An explicit grant on
+    // `/` overrides it, so store one that is already revoked, with a role that all releases know.
+    if let Some(rank) = request.id.strip_prefix(DEFAULT_ID_PREFIX) {
+        if until_ms.is_some() {
+            let message = "a default permission cannot be suspended temporarily";
+            return Err(bad_request(message)
+                .hint("remove it permanently, or add the permission that replaces it first"));
+        }
+        let mut defaults = tx.access.defaults_of(policy.me);
+        let default = defaults
+            .find(|grant| matches!(grant.to, Grantee::Local(one, _) if one.as_str() == rank))
+            .ok_or_else(|| not_found_error("grant", &request.id))?;
+        let auditor = BuiltInRole::Auditor.reference();
+        let mut edit = Grant::new(default.to, auditor, ResourcePath::root()).create_edit(touch);
+        edit.set.extend(ending.set);
+        let path = Subject::Grant(GrantId(rand::random())).path();
+        return Ok((grant_to_api(default, policy), vec![(path, edit)]));
+    }
+
+    let grant = tx.access.grant_named(&request.id);
+    let grant = grant.ok_or_else(|| not_found_error("grant", &request.id))?;
+    let path = grant.id.map(|id| Subject::Grant(id).path());
+    let path = path.ok_or_else(|| not_found_error("grant", &request.id))?;
+    let removed = api::Grant { rests_until: until_ms.map(rfc3339), ..grant_to_api(grant, policy) };
+    Ok((removed, vec![(path, ending)]))
 }

@@ -1,22 +1,23 @@
 //! Handlers that list, add, change and remove groups and roles.
 
 use peerage_access_proto::{
-    Access, AccountUpdate, BuiltInRole, COMMENT_CHARS_MAX, Caller, CustomRole, Group, NESTING_MAX,
-    Policy, Privilege, PrivilegeSet, RoleRef, Subject,
+    Access, AccountUpdate, BuiltInRole, Caller, CustomRole, Group, NESTING_MAX, Policy, Privilege,
+    PrivilegeSet, RoleRef, Subject,
 };
 use peerage_api::access::{
     self as api, AddGroup, AddRole, Gone, ListGroups, ListRoles, RemoveGroup, RemoveRole, SetGroup,
     SetRole,
 };
-use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
+use peerage_api::{ApiResult, AtField as _};
 use peerage_node::replica::Edits;
 use peerage_types::id::{GroupId, RoleId};
 use peerage_types::time::Hlc;
 
 use super::write::{
-    AccessTxContext, check_length, check_no_deny_rules, commit_access_edits, not_found_error,
+    AccessTxContext, check_comment, check_no_deny_rules, commit_access_edits, not_found_error,
     removal_edits, resolve_groups, resolve_groups_to_leave, validate_new_name,
 };
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::{Agent, List, Serve};
 
 impl Serve<ListGroups> for Agent {
@@ -52,10 +53,10 @@ fn updated_group_to_api((id, policy): (GroupId, Policy)) -> ApiResult<api::Group
 
 impl Serve<AddGroup> for Agent {
     async fn serve(&self, caller: &Caller, request: AddGroup) -> ApiResult<api::Group> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
-            .at_field("comment")?;
+        check_comment(request.comment.as_deref())?;
         let id = GroupId(rand::random());
-        let decide = move |tx: &AccessTxContext<'_>, request| {
+
+        let commit = commit_access_edits(self, caller, request, move |tx, request| {
             let AddGroup { name, comment, groups: into } = request;
             let taken = tx.access.groups().map(|group| group.name.shown.as_str());
             let name = Some(validate_new_name(&name, "group", taken).at_field("name")?);
@@ -64,39 +65,37 @@ impl Serve<AddGroup> for Agent {
             let edits = vec![(Subject::Group(id).path(), update.create_edit(tx.audit_stamp))];
             check_nesting(tx, id, &edits)?;
             Ok((id, edits))
-        };
-        updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)
+        });
+        updated_group_to_api(commit.await?)
     }
 }
 
 impl Serve<SetGroup> for Agent {
     async fn serve(&self, caller: &Caller, request: SetGroup) -> ApiResult<api::Group> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
-            .at_field("comment")?;
-        let decide = |tx: &AccessTxContext<'_>, request| {
-            let SetGroup { group, name, comment, join, quit } = request;
-            let group =
-                tx.access.group_named(&group).ok_or_else(|| not_found_error("group", &group))?;
-            let id = group.id;
-            let others = tx.access.groups().filter(|other| other.id != id);
-            let others = others.map(|other| other.name.shown.as_str());
-            let name = name
-                .map(|name| validate_new_name(&name, "group", others))
-                .transpose()
-                .at_field("name")?;
-            let enters = resolve_groups(tx.access, &join)?;
-            let quits = resolve_groups_to_leave(tx.access, &group.groups, &quit)?;
-            let enters_any = !enters.is_empty();
-            let update = AccountUpdate { name, comment, enters, quits, ..AccountUpdate::default() };
-            let subject = Subject::Group(id);
-            let edits = vec![(subject.path(), Access::update_edit(tx.replica, subject, &update))];
-            if enters_any {
-                check_nesting(tx, id, &edits)?;
-            }
-            Ok((id, edits))
-        };
-        updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)
+        check_comment(request.comment.as_deref())?;
+        updated_group_to_api(commit_access_edits(self, caller, request, update_group).await?)
     }
+}
+
+fn update_group(tx: &AccessTxContext<'_>, request: SetGroup) -> ApiResult<(GroupId, Edits)> {
+    let SetGroup { group, name, comment, join, quit } = request;
+    let group = tx.access.group_named(&group).ok_or_else(|| not_found_error("group", &group))?;
+    let id = group.id;
+    let others = tx.access.groups().filter(|other| other.id != id);
+    let others = others.map(|other| other.name.shown.as_str());
+    let name =
+        name.map(|name| validate_new_name(&name, "group", others)).transpose().at_field("name")?;
+
+    let enters = resolve_groups(tx.access, &join)?;
+    let quits = resolve_groups_to_leave(tx.access, &group.groups, &quit)?;
+    let enters_any = !enters.is_empty();
+    let update = AccountUpdate { name, comment, enters, quits, ..AccountUpdate::default() };
+    let subject = Subject::Group(id);
+    let edits = vec![(subject.path(), Access::update_edit(tx.replica, subject, &update))];
+    if enters_any {
+        check_nesting(tx, id, &edits)?;
+    }
+    Ok((id, edits))
 }
 
 /// Checks that the edits neither make the group contain itself nor nest it too deeply.
@@ -109,22 +108,19 @@ fn check_nesting(tx: &AccessTxContext<'_>, id: GroupId, edits: &Edits) -> ApiRes
     let message = format!(
         "the group {name} would contain itself, or be nested more than {NESTING_MAX} levels deep"
     );
-    Err(ApiError::new(ErrorCode::Refused, message)
-        .hint("`peerage group list` shows how the groups are nested"))
+    Err(refused_error(message).hint("`peerage group list` shows how the groups are nested"))
 }
 
 impl Serve<RemoveGroup> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveGroup) -> ApiResult<Gone> {
-        let decide = |tx: &AccessTxContext<'_>, request: RemoveGroup| {
+        let commit = commit_access_edits(self, caller, request, |tx, request| {
             let name = &request.group;
             let group =
                 tx.access.group_named(name).ok_or_else(|| not_found_error("group", name))?;
             let (ended, edits) = removal_edits(tx, Subject::Group(group.id))?;
-            let name = group.name.shown.clone();
-            let id = group.id.to_string();
-            Ok((Gone { name, id, ended }, edits))
-        };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+            Ok((Gone { name: group.name.shown.clone(), id: group.id.to_string(), ended }, edits))
+        });
+        Ok(commit.await?.0)
     }
 }
 
@@ -163,12 +159,11 @@ fn parse_privileges(names: &[String]) -> ApiResult<PrivilegeSet> {
         names.iter().map(|name| name.parse::<Privilege>()).collect();
     match privileges {
         Ok(privileges) if !privileges.is_empty() => Ok(PrivilegeSet::of(privileges)),
-        Ok(_) => Err(ApiError::new(ErrorCode::BadRequest, "a role needs at least one privilege")
-            .hint(
-                "for example, settings.audit; `peerage role list` shows the privileges of other \
+        Ok(_) => Err(bad_request("a role needs at least one privilege").hint(
+            "for example, settings.audit; `peerage role list` shows the privileges of other \
                  roles",
-            )),
-        Err(error) => Err(ApiError::new(ErrorCode::BadRequest, error.to_string())),
+        )),
+        Err(error) => Err(bad_request(error)),
     }
 }
 
@@ -189,19 +184,20 @@ fn role_names<'a>(
 
 impl Serve<AddRole> for Agent {
     async fn serve(&self, caller: &Caller, request: AddRole) -> ApiResult<api::Role> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
-            .at_field("comment")?;
+        check_comment(request.comment.as_deref())?;
         let id = RoleId(rand::random());
         let privileges = parse_privileges(&request.rights)?;
-        let decide = move |tx: &AccessTxContext<'_>, AddRole { name, comment, .. }| {
+
+        let commit = commit_access_edits(self, caller, request, move |tx, request| {
+            let AddRole { name, comment, .. } = request;
             let name =
                 validate_new_name(&name, "role", role_names(tx.access, None)).at_field("name")?;
             let edit =
                 CustomRole::update_edit(None, Some(&name), comment.as_deref(), Some(privileges));
             let edit = tx.audit_stamp.stamp_creation(edit);
             Ok((id, vec![(Subject::Role(id).path(), edit)]))
-        };
-        updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)
+        });
+        updated_role_to_api(commit.await?)
     }
 }
 
@@ -217,7 +213,7 @@ fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomR
                 "the role {} is built in, and cannot be changed",
                 access.name_of_role(&role.reference())
             );
-            Err(ApiError::new(ErrorCode::Refused, message)
+            Err(refused_error(message)
                 .hint("create a custom role with `peerage role add NAME PRIVILEGE...`"))
         }
         None => Err(not_found_error("role", name)),
@@ -226,10 +222,11 @@ fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomR
 
 impl Serve<SetRole> for Agent {
     async fn serve(&self, caller: &Caller, request: SetRole) -> ApiResult<api::Role> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
-            .at_field("comment")?;
+        check_comment(request.comment.as_deref())?;
         let privileges = request.rights.as_deref().map(parse_privileges).transpose()?;
-        let decide = move |tx: &AccessTxContext<'_>, SetRole { role, name, comment, .. }| {
+
+        let commit = commit_access_edits(self, caller, request, move |tx, request| {
+            let SetRole { role, name, comment, .. } = request;
             let role = find_custom_role(tx.access, &role)?;
             let taken = role_names(tx.access, Some(role.id));
             let name = name
@@ -248,20 +245,18 @@ impl Serve<SetRole> for Agent {
                 privileges,
             );
             Ok((role.id, vec![(Subject::Role(role.id).path(), edit)]))
-        };
-        updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)
+        });
+        updated_role_to_api(commit.await?)
     }
 }
 
 impl Serve<RemoveRole> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveRole) -> ApiResult<Gone> {
-        let decide = |tx: &AccessTxContext<'_>, request: RemoveRole| {
+        let commit = commit_access_edits(self, caller, request, |tx, request| {
             let role = find_custom_role(tx.access, &request.role)?;
             let (ended, edits) = removal_edits(tx, Subject::Role(role.id))?;
-            let name = role.name.shown.clone();
-            let id = role.id.to_string();
-            Ok((Gone { name, id, ended }, edits))
-        };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+            Ok((Gone { name: role.name.shown.clone(), id: role.id.to_string(), ended }, edits))
+        });
+        Ok(commit.await?.0)
     }
 }

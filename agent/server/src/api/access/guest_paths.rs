@@ -13,7 +13,6 @@ impl Agent {
     /// Replaces `NAME` or `ENGINE/NAME` after `/nodes/NODE/guests/` by the guest's engine and key. Any
     /// other path stays as it is, as does a name that several guests or no visible one has.
     pub(super) async fn resolve_guest_path(&self, caller: &Caller, path: String) -> String {
-        let is_engine = |text: &str| Engine::ALL.iter().any(|engine| engine.as_str() == text);
         let segments: Vec<&str> = path.trim().trim_end_matches('/').split('/').collect();
         let (node, engine, name) = match segments[..] {
             ["", "nodes", node, "guests", name] if !is_engine(name) => (node, None, name),
@@ -41,6 +40,10 @@ impl Agent {
         let Some((role, path)) = scope.split_once("@/") else { return scope };
         format!("{role}@{}", self.resolve_guest_path(caller, format!("/{path}")).await)
     }
+}
+
+fn is_engine(text: &str) -> bool {
+    Engine::ALL.iter().any(|engine| engine.as_str() == text)
 }
 
 /// Returns whether `text` is a UUID or a VMID, which may belong to a VM that is not listed now.

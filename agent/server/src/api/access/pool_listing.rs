@@ -58,8 +58,9 @@ impl VisibilityFilter {
         let mut pools = Vec::new();
         for pool in self.policy.access.pools().all() {
             let path = pool.path();
-            let may = |privilege: Privilege| self.is_allowed(privilege.on(Resource::Path(&path)));
-            let sees_pool = may(AUDIT) || may(Privilege::PoolModify);
+            let resource = Resource::Path(&path);
+            let sees_pool = self.is_allowed(AUDIT.on(resource))
+                || self.is_allowed(Privilege::PoolModify.on(resource));
             let mut guests = members.remove(&pool.id).unwrap_or_default();
             if !sees_pool && guests.is_empty() {
                 continue;

@@ -11,7 +11,8 @@ use peerage_node::replica::Edits;
 use peerage_types::id::{NodeId, PoolId};
 
 use super::pools::find_pool;
-use super::write::{AccessTxContext, commit_access_edits_unchecked};
+use super::write::commit_access_edits_unchecked;
+use crate::api::failure::refused_error;
 use crate::api::{Agent, Serve, authorize};
 
 const MODIFY: Privilege = Privilege::PoolModify;
@@ -77,11 +78,10 @@ impl Agent {
     async fn move_guest(&self, request: Move) -> ApiResult<PoolMove> {
         let caller = request.caller.clone();
         let node = request.node.to_string();
-        let decide = move |tx: &AccessTxContext<'_>| {
+        let commit = commit_access_edits_unchecked(self, &caller, move |tx| {
             let (pool, edits) = request.plan(tx.policy)?;
             Ok(((pool, !edits.is_empty()), edits))
-        };
-        let commit = async { commit_access_edits_unchecked(self, &caller, decide).await };
+        });
         let outcome = self.compare_selections(&caller, &node, commit).await?;
         let ((pool, changed), policy) = outcome.result;
 
@@ -118,7 +118,7 @@ impl Move {
             let is_member = before.maybe.contains(&pool.id);
             if !is_member && matches!(self.direction, Direction::Into { may_leave_other: false }) {
                 let message = format!("the guest is in the pool {}", other.name.shown);
-                return Err(ApiError::new(ErrorCode::Refused, message)
+                return Err(refused_error(message)
                     .hint("a guest is in one pool only: add --move to take it out of that one"));
             }
         }

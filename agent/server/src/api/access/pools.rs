@@ -1,20 +1,20 @@
 //! Handlers that add, change and remove pools.
 
 use peerage_access_proto::{
-    COMMENT_CHARS_MAX, Caller, ExpectedVm, Grant, POOLS_MAX, POOLS_PATH, Policy, Pool, Privilege,
-    Resource, Subject,
+    Caller, ExpectedVm, Grant, POOLS_MAX, POOLS_PATH, Policy, Pool, Privilege, Resource, Subject,
 };
 use peerage_api::access::pools::{AddPool, GetPool, RemovePool, SetPool};
 use peerage_api::access::{Gone, pools as api};
 use peerage_api::guests::backups::JobFilter;
-use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
+use peerage_api::{ApiResult, AtField as _};
 use peerage_backups::jobs::BackupJob;
 use peerage_node::replica::Edits;
 use peerage_types::id::PoolId;
 
 use super::write::{
-    AccessTxContext, check_length, commit_access_edits, not_found_error, validate_new_name,
+    AccessTxContext, check_comment, commit_access_edits, not_found_error, validate_new_name,
 };
+use crate::api::failure::refused_error;
 use crate::api::{Agent, Serve, VisibilityFilter, authorize};
 
 const MODIFY: Privilege = Privilege::PoolModify;
@@ -24,20 +24,22 @@ impl Serve<AddPool> for Agent {
         check_comment(request.comment.as_deref())?;
         let id = PoolId(rand::random());
         let requester = caller.clone();
-        let decide = move |tx: &AccessTxContext<'_>, AddPool { name, comment }| {
+        let commit = commit_access_edits(self, caller, request, move |tx, request| {
+            let AddPool { name, comment } = request;
             authorize(tx.policy, &requester, MODIFY.on(Resource::Path(POOLS_PATH)))?;
             let pools = tx.access.pools();
             if pools.all().count() >= POOLS_MAX {
                 let message = format!("the cluster has reached its limit of {POOLS_MAX} pools");
-                return Err(ApiError::new(ErrorCode::Refused, message));
+                return Err(refused_error(message));
             }
+
             let taken = pools.all().map(|pool| pool.name.shown.as_str());
             let name = validate_new_name(&name, "pool", taken).at_field("name")?;
             let edit = Pool::create_edit(id, &name, comment.as_deref(), tx.audit_stamp);
             let comment = comment.filter(|comment| !comment.is_empty());
             Ok((api::Pool { name, id: id.to_string(), comment, guests: Vec::new() }, vec![edit]))
-        };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        });
+        Ok(commit.await?.0)
     }
 }
 
@@ -45,7 +47,8 @@ impl Serve<SetPool> for Agent {
     async fn serve(&self, caller: &Caller, request: SetPool) -> ApiResult<api::Pool> {
         check_comment(request.comment.as_deref())?;
         let requester = caller.clone();
-        let decide = move |tx: &AccessTxContext<'_>, SetPool { pool, name, comment }| {
+        let (id, _) = commit_access_edits(self, caller, request, move |tx, request| {
+            let SetPool { pool, name, comment } = request;
             let pool = find_pool(tx.policy, &requester, &pool, MODIFY)?;
             let others = tx.access.pools().all().filter(|other| other.id != pool.id);
             let taken = others.map(|other| other.name.shown.as_str());
@@ -55,8 +58,8 @@ impl Serve<SetPool> for Agent {
                 .at_field("name")?;
             let edit = pool.update_edit(name.as_deref(), comment.as_deref());
             Ok((pool.id, Vec::from_iter(edit)))
-        };
-        let (id, _) = commit_access_edits(self, caller, request, decide).await?;
+        })
+        .await?;
         self.serve(caller, GetPool { pool: id.to_string() }).await
     }
 }
@@ -64,7 +67,7 @@ impl Serve<SetPool> for Agent {
 impl Serve<RemovePool> for Agent {
     async fn serve(&self, caller: &Caller, request: RemovePool) -> ApiResult<Gone> {
         let requester = caller.clone();
-        let decide = move |tx: &AccessTxContext<'_>, request: RemovePool| {
+        let commit = commit_access_edits(self, caller, request, move |tx, request| {
             let pool = find_pool(tx.policy, &requester, &request.pool, MODIFY)?;
             let mut edits = revoke_edits(tx, &requester, pool)?;
             check_no_backup_job(tx, pool)?;
@@ -73,9 +76,8 @@ impl Serve<RemovePool> for Agent {
             edits.push(pool.remove_edit(tx.audit_stamp));
             edits.extend(ExpectedVm::removal_edits(tx.replica, pool.id));
             Ok((Gone { name: pool.name.shown.clone(), id: pool.id.to_string(), ended }, edits))
-        };
-        let committed = commit_access_edits(self, caller, request, decide).await;
-        Ok(committed?.0)
+        });
+        Ok(commit.await?.0)
     }
 }
 
@@ -96,10 +98,6 @@ pub(super) fn find_pool<'p>(
     let pool = policy.access.pools().named(name).ok_or_else(|| not_found_error("pool", name))?;
     authorize(policy, caller, privilege.on(Resource::Path(&pool.path())))?;
     Ok(pool)
-}
-
-fn check_comment(comment: Option<&str>) -> ApiResult<()> {
-    check_length("the comment", comment, COMMENT_CHARS_MAX).at_field("comment")
 }
 
 /// Returns the edits that revoke the grants on a pool, if the caller may end all that applies through
@@ -127,7 +125,7 @@ fn revoke_edits(tx: &AccessTxContext<'_>, caller: &Caller, pool: &Pool) -> ApiRe
                 format!("a deny rule depends on it and must be removed first: {description}");
             let id = id.short();
             let hint = format!("to allow it, remove the deny rule: `peerage grant remove {id}`");
-            return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
+            return Err(refused_error(message).hint(hint));
         }
         if is_on_pool {
             edits.push((Subject::Grant(id).path(), Grant::revoke_edit(tx.audit_stamp)));
@@ -147,7 +145,7 @@ fn check_no_backup_job(tx: &AccessTxContext<'_>, pool: &Pool) -> ApiResult<()> {
             let hint = format!(
                 "first change its filters with `peerage guest backup-job set {id}`, or remove it"
             );
-            return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
+            return Err(refused_error(message).hint(hint));
         }
     }
     Ok(())

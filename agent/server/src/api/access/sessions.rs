@@ -21,19 +21,20 @@ use super::users::{recovery_codes_left, sign_out_update, user_edit};
 use super::write::{
     AccessTxContext, commit_access_edits, commit_access_edits_unchecked, not_found_error,
 };
+use crate::api::failure::refused_error;
 use crate::api::members::host_in_url;
 use crate::api::{Agent, List, Serve, WebStatus};
 
 impl Serve<GetSelf> for Agent {
     async fn serve(&self, caller: &Caller, _: GetSelf) -> ApiResult<CallerInfo> {
         let policy = self.sign_in.rights().policy();
-        let held = |privilege: Privilege| {
+        let rights = Privilege::all().filter_map(|privilege| {
             let everywhere = is_allowed_everywhere(&policy, caller, privilege);
             let on = if everywhere { Resource::Root } else { Resource::Anywhere };
             let decision = decide(&policy, caller, privilege.on(on));
             let reason = decision.allows().then(|| decision.reason(&policy))?;
             Some(HeldPrivilege { right: privilege.to_string(), everywhere, reason })
-        };
+        });
         Ok(CallerInfo {
             name: caller.to_string(),
             via: caller.actor().via,
@@ -41,7 +42,7 @@ impl Serve<GetSelf> for Agent {
             codes: caller
                 .user()
                 .and_then(|user| recovery_codes_left(policy.access.account(&user.id)?)),
-            rights: Privilege::all().filter_map(held).collect(),
+            rights: rights.collect(),
         })
     }
 }
@@ -55,33 +56,29 @@ impl Serve<MakeLink> for Agent {
             )
             .hint("use one of them, or try again in 10 seconds"));
         }
-        let not_served = |why: &str| {
-            ApiError::new(
-                ErrorCode::Refused,
-                format!("this agent does not serve the web UI: {why}"),
-            )
-        };
+
         let address = match &self.web {
             WebStatus::Serving { address, certificate } => {
                 certificate.current().await.map_err(|error| {
-                    not_served(&error.to_string()).hint(
+                    not_served_error(&error.to_string()).hint(
                         "fix the files that web_certificate and web_key point to, and try again",
                     )
                 })?;
                 *address
             }
             WebStatus::Off => {
-                return Err(not_served("`web` is off in its configuration")
+                return Err(not_served_error("`web` is off in its configuration")
                     .hint("remove `web = \"off\"` from the configuration, and restart the agent"));
             }
             WebStatus::Failed(why) => {
-                return Err(not_served(why)
+                return Err(not_served_error(why)
                     .hint("set `web` to another ADDRESS:PORT, and restart the agent"));
             }
         };
+
         let (secret, expires_ms) = self.sign_in.make_link(caller).ok_or_else(|| {
             let message = "a sign-in link can only be requested on the host itself";
-            ApiError::new(ErrorCode::Refused, message).hint("run `peerage ui` on the host")
+            refused_error(message).hint("run `peerage ui` on the host")
         })?;
         let mut hosts: Vec<String> = match address.ip().is_unspecified() {
             true => self.node.addresses().iter().map(host_in_url).collect(),
@@ -91,6 +88,7 @@ impl Serve<MakeLink> for Agent {
         if hosts.is_empty() {
             hosts.push("localhost".to_owned());
         }
+
         // The secret goes in the URL fragment. Browsers do not send the fragment to the server, so
         // it appears in no log.
         let port = address.port();
@@ -99,6 +97,10 @@ impl Serve<MakeLink> for Agent {
         let url = urls.next().unwrap_or_default();
         Ok(LinkMade { url, others: urls.collect(), expires: rfc3339(expires_ms) })
     }
+}
+
+fn not_served_error(why: &str) -> ApiError {
+    refused_error(format!("this agent does not serve the web UI: {why}"))
 }
 
 /// The user whose sessions are selected.

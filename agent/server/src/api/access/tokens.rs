@@ -2,14 +2,13 @@
 
 use peerage_access_proto::{Access, ApiToken, Caller, Policy, SCOPES_MAX, Scope, Subject, Token};
 use peerage_api::access::{self as api, CreateToken, CreatedToken, ListTokens, RevokeToken};
-use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode, Span};
+use peerage_api::{ApiError, ApiResult, AtField as _, Span};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_types::id::TokenId;
 
-use super::write::{
-    AccessTxContext, commit_access_edits, expiry_ms, find_user, not_found_error, validate_new_name,
-};
+use super::write::{commit_access_edits, expiry_ms, find_user, not_found_error, validate_new_name};
+use crate::api::failure::bad_request;
 use crate::api::{Agent, List, Serve};
 
 /// Default lifetime of a token, in seconds.
@@ -47,35 +46,37 @@ fn parse_scope(text: &str, access: &Access, roster: &Roster) -> ApiResult<Scope>
         "secrets" => return Ok(Scope::Secrets),
         _ => {}
     }
-    let bad_request = |message: String| {
-        ApiError::new(ErrorCode::BadRequest, message)
-            .hint("use read, secrets, all, or ROLE@PATH, such as SettingsEditor@/settings/storage")
-    };
     // Split at "@/", because a role name may contain '@'.
     let at =
-        text.find("@/").ok_or_else(|| bad_request(format!("{text:?} is not a valid scope")))?;
+        text.find("@/").ok_or_else(|| scope_error(format!("{text:?} is not a valid scope")))?;
     let role = &text[..at];
     let path = &text[at + 1..];
     let role = access.role_named(role).ok_or_else(|| not_found_error("role", role))?;
     let place =
-        access.parse_resource_path(path, roster).map_err(|error| bad_request(error.to_string()))?;
+        access.parse_resource_path(path, roster).map_err(|error| scope_error(error.to_string()))?;
     Ok(Scope::Role(role, place))
+}
+
+fn scope_error(message: String) -> ApiError {
+    bad_request(message)
+        .hint("use read, secrets, all, or ROLE@PATH, such as SettingsEditor@/settings/storage")
 }
 
 impl Serve<CreateToken> for Agent {
     async fn serve(&self, caller: &Caller, mut request: CreateToken) -> ApiResult<CreatedToken> {
         if request.scopes.len() > SCOPES_MAX {
             let message = format!("a token can have at most {SCOPES_MAX} scopes");
-            return Err(ApiError::new(ErrorCode::BadRequest, message).at("scopes"));
+            return Err(bad_request(message).at("scopes"));
         }
         self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         for scope in &mut request.scopes {
             *scope = self.resolve_guest_scope(caller, scope.clone()).await;
         }
+
         let token = ApiToken::new(TokenId(rand::random()), rand::random());
         let id = token.id;
         let text = token.text();
-        let decide = move |tx: &AccessTxContext<'_>, request| {
+        let commit = commit_access_edits(self, caller, request, move |tx, request| {
             let CreateToken { name, user, scopes, ttl, .. } = request;
             let access = tx.access;
             let roster = &tx.policy.roster;
@@ -90,14 +91,16 @@ impl Serve<CreateToken> for Agent {
                     .collect::<ApiResult<_>>()
                     .at_field("scopes")?,
             };
+
             let expires_ms = expiry_ms(
                 ttl.unwrap_or_else(|| Span::seconds(DEFAULT_TTL_S)),
                 tx.audit_stamp.at_ms,
             );
             let edit = Token::create_edit(&name, user, &token, &scopes, expires_ms, tx.audit_stamp);
             Ok(((), vec![(Subject::Token(id).path(), edit)]))
-        };
-        let ((), policy) = commit_access_edits(self, caller, request, decide).await?;
+        });
+        let ((), policy) = commit.await?;
+
         let created =
             policy.access.token(&id).ok_or_else(|| not_found_error("token", &id.short()))?;
         Ok(CreatedToken { token: text, about: token_to_api(created, &policy) })
@@ -106,13 +109,13 @@ impl Serve<CreateToken> for Agent {
 
 impl Serve<RevokeToken> for Agent {
     async fn serve(&self, caller: &Caller, request: RevokeToken) -> ApiResult<api::Token> {
-        let decide = |tx: &AccessTxContext<'_>, request: RevokeToken| {
+        let commit = commit_access_edits(self, caller, request, |tx, request| {
             let name = &request.token;
             let token =
                 tx.access.token_named(name).ok_or_else(|| not_found_error("token", name))?;
             let edit = Token::revoke_edit(tx.audit_stamp);
             Ok((token_to_api(token, tx.policy), vec![(Subject::Token(token.id).path(), edit)]))
-        };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        });
+        Ok(commit.await?.0)
     }
 }

@@ -10,7 +10,8 @@ use peerage_cluster::secrets::Sealer;
 use serde_json::json;
 
 use super::users::{is_own_session, sign_out_update, user_edit};
-use super::write::{AccessTxContext, commit_access_edits, find_user};
+use super::write::{commit_access_edits, find_user};
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::{Agent, Serve};
 
 impl Serve<SetTotp> for Agent {
@@ -21,8 +22,7 @@ impl Serve<SetTotp> for Agent {
             .and_then(|account| access.realms().of_user(&account.id));
         if realm.is_some_and(|realm| !realm.kind.is_directory()) && !request.off {
             let message = "TOTP has no effect on a sign-in with OpenID Connect";
-            return Err(ApiError::new(ErrorCode::Refused, message)
-                .hint("set up a second factor at the provider"));
+            return Err(refused_error(message).hint("set up a second factor at the provider"));
         }
         match request.key.take() {
             _ if request.off => self.disable_totp(caller, request).await,
@@ -47,8 +47,7 @@ fn check_can_enable_totp(caller: &Caller, account: &Account) -> ApiResult<()> {
     if account.codes.is_none() || !is_own_session(caller, account) {
         return Ok(());
     }
-    let message = "TOTP is already enabled for your account";
-    Err(ApiError::new(ErrorCode::Refused, message).hint("disable TOTP first"))
+    Err(refused_error("TOTP is already enabled for your account").hint("disable TOTP first"))
 }
 
 impl Agent {
@@ -59,7 +58,6 @@ impl Agent {
         mut request: SetTotp,
         key: &str,
     ) -> ApiResult<TotpStatus> {
-        let bad_request = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
         let key = TotpKey::read(key).ok_or_else(|| {
             bad_request("this is not a valid TOTP key")
                 .hint("send the request without a key first to generate one")
@@ -71,16 +69,19 @@ impl Agent {
                  and this host",
             )
         })?;
+
         let policy = self.sign_in.rights().policy();
         check_can_enable_totp(caller, find_user(&policy.access, &request.user)?)?;
         let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
+
         let recovery: Vec<String> =
             (0..RECOVERY_CODES).map(|_| recovery_code(rand::random())).collect();
         let recovery_codes = recovery.clone();
         let requester = caller.clone();
-        let decide = move |tx: &AccessTxContext<'_>, request: SetTotp| {
+        commit_access_edits(self, caller, request, move |tx, request| {
             let account = find_user(tx.access, &request.user)?;
             check_can_enable_totp(&requester, account)?;
+
             let path = Subject::User(account.id).path();
             let mut sealer = Sealer::new(tx.replica, &tx.policy.roster);
             let field = TotpState::key_field();
@@ -97,8 +98,8 @@ impl Agent {
             // attacker's.
             edit.set.extend(user_edit(tx, account.id, &sign_out_update()).1.set);
             Ok(((), [(path, edit)].into_iter().chain(sealer.into_new_epoch()).collect()))
-        };
-        commit_access_edits(self, caller, request, decide).await?;
+        })
+        .await?;
         Ok(TotpStatus { name, in_force: true, key: None, url: None, recovery })
     }
 
@@ -118,15 +119,15 @@ impl Agent {
                 why => ApiError::new(ErrorCode::Busy, why.to_string()),
             })?;
         }
-        let decide = |tx: &AccessTxContext<'_>, request: SetTotp| {
+        commit_access_edits(self, caller, request, |tx, request| {
             let account = find_user(tx.access, &request.user)?;
             let codes = account.codes.as_ref().ok_or_else(|| {
                 let message = format!("TOTP is already disabled for {}", account.name.shown);
-                ApiError::new(ErrorCode::Refused, message)
+                refused_error(message)
             })?;
             Ok(((), vec![(Subject::User(account.id).path(), codes.disable_edit())]))
-        };
-        commit_access_edits(self, caller, request, decide).await?;
+        })
+        .await?;
         Ok(TotpStatus { name, in_force: false, key: None, url: None, recovery: Vec::new() })
     }
 }

@@ -14,13 +14,15 @@ use peerage_api::access::{
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
+use peerage_node::replica::Edits;
 use peerage_types::id::{NodeId, SessionId, UserId};
 
 use super::tokens;
 use super::write::{
-    AccessTxContext, bad_name_error, check_length, commit_access_edits, expiry_ms, find_user,
+    AccessTxContext, check_comment, check_length, commit_access_edits, expiry_ms, find_user,
     not_found_error, removal_edits, resolve_groups, resolve_groups_to_leave, validate_new_name,
 };
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::{Agent, Serve};
 
 pub(super) fn user_to_api(account: &Account, access: &Access) -> api::User {
@@ -67,9 +69,7 @@ impl Agent {
     async fn hash_new_password(&self, password: String, user: &str) -> ApiResult<String> {
         let policy = self.sign_in.rights().policy();
         let names = [user, &policy.roster.datacenter_name, &policy.roster.name_of(&policy.me)];
-        check_password(&password, &names).map_err(|weak| {
-            ApiError::new(ErrorCode::BadRequest, weak.to_string()).at("password")
-        })?;
+        check_password(&password, &names).map_err(|weak| bad_request(weak).at("password"))?;
         let hashed = self.sign_in.hash(password).await;
         hashed.map_err(|crowded| ApiError::new(ErrorCode::Busy, crowded.to_string()))
     }
@@ -77,17 +77,17 @@ impl Agent {
 
 impl Serve<AddUser> for Agent {
     async fn serve(&self, caller: &Caller, mut request: AddUser) -> ApiResult<api::User> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
-            .at_field("comment")?;
+        check_comment(request.comment.as_deref())?;
         check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)
             .at_field("mail")?;
-        access_name(request.name.trim()).map_err(|error| bad_name_error(&error).at("name"))?;
+        access_name(request.name.trim()).map_err(bad_request).at_field("name")?;
         let password = match request.password.take() {
             Some(password) => Some(self.hash_new_password(password, &request.name).await?),
             None => None,
         };
+
         let id = UserId(rand::random());
-        let decide = move |tx: &AccessTxContext<'_>, request| {
+        let commit = commit_access_edits(self, caller, request, move |tx, request| {
             let AddUser { name, comment, mail, expires, groups: into, .. } = request;
             let name = validate_new_name(&name, "user", taken_user_names(tx.access, None))
                 .at_field("name")?;
@@ -102,47 +102,46 @@ impl Serve<AddUser> for Agent {
                 ..AccountUpdate::default()
             };
             Ok((id, vec![(Subject::User(id).path(), update.create_edit(tx.audit_stamp))]))
-        };
-        updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)
+        });
+        updated_user_to_api(commit.await?)
     }
 }
 
 impl Serve<SetUser> for Agent {
     async fn serve(&self, caller: &Caller, request: SetUser) -> ApiResult<api::User> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
-            .at_field("comment")?;
+        check_comment(request.comment.as_deref())?;
         check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)
             .at_field("mail")?;
-        let decide = |tx: &AccessTxContext<'_>, request| {
-            let SetUser { user, name, comment, mail, expires, enabled, join, quit } = request;
-            let account = find_user(tx.access, &user)?;
-            let id = account.id;
-            let taken = taken_user_names(tx.access, Some(id));
-            let name = name
-                .map(|name| validate_new_name(&name, "user", taken))
-                .transpose()
-                .at_field("name")?;
-            // Re-enabling or renewing an account must not revive its old sessions. Sessions are
-            // therefore ended on enabling as well as on disabling, which also covers accounts that
-            // expired or that version 0.1 disabled.
-            let is_renewed = expires.is_some() && account.has_expired(tx.audit_stamp.at_ms);
-            let ends_sessions = is_renewed || enabled == Some(account.disabled);
-            let update = AccountUpdate {
-                name,
-                comment,
-                mail,
-                expires_ms: expires.map(|span| expiry_ms(span, tx.audit_stamp.at_ms)),
-                enabled,
-                generation: ends_sessions.then(new_session_generation),
-                enters: resolve_groups(tx.access, &join)?,
-                quits: resolve_groups_to_leave(tx.access, &account.groups, &quit)?,
-                ..AccountUpdate::default()
-            };
-            check_groups_are_local(tx.access, account, &update)?;
-            Ok((id, vec![user_edit(tx, id, &update)]))
-        };
-        updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)
+        updated_user_to_api(commit_access_edits(self, caller, request, update_user).await?)
     }
+}
+
+fn update_user(tx: &AccessTxContext<'_>, request: SetUser) -> ApiResult<(UserId, Edits)> {
+    let SetUser { user, name, comment, mail, expires, enabled, join, quit } = request;
+    let account = find_user(tx.access, &user)?;
+    let id = account.id;
+    let taken = taken_user_names(tx.access, Some(id));
+    let name =
+        name.map(|name| validate_new_name(&name, "user", taken)).transpose().at_field("name")?;
+
+    // Re-enabling or renewing an account must not revive its old sessions. Sessions are
+    // therefore ended on enabling as well as on disabling, which also covers accounts that
+    // expired or that version 0.1 disabled.
+    let is_renewed = expires.is_some() && account.has_expired(tx.audit_stamp.at_ms);
+    let ends_sessions = is_renewed || enabled == Some(account.disabled);
+    let update = AccountUpdate {
+        name,
+        comment,
+        mail,
+        expires_ms: expires.map(|span| expiry_ms(span, tx.audit_stamp.at_ms)),
+        enabled,
+        generation: ends_sessions.then(new_session_generation),
+        enters: resolve_groups(tx.access, &join)?,
+        quits: resolve_groups_to_leave(tx.access, &account.groups, &quit)?,
+        ..AccountUpdate::default()
+    };
+    check_groups_are_local(tx.access, account, &update)?;
+    Ok((id, vec![user_edit(tx, id, &update)]))
 }
 
 /// Refuses a change to a membership that the rules of the user's realm decide.
@@ -161,20 +160,20 @@ fn check_groups_are_local(
         realm.name,
         access.name_of_group(group)
     );
-    Err(ApiError::new(ErrorCode::Refused, message)
-        .hint("change the membership at the provider, or use another group"))
+    Err(refused_error(message).hint("change the membership at the provider, or use another group"))
 }
 
 impl Serve<RemoveUser> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveUser) -> ApiResult<Gone> {
-        let decide = |tx: &AccessTxContext<'_>, request: RemoveUser| {
+        let commit = commit_access_edits(self, caller, request, |tx, request| {
             let account = find_user(tx.access, &request.user)?;
             let (ended, edits) = removal_edits(tx, Subject::User(account.id))?;
-            let name = account.name.shown.clone();
-            let id = account.id.to_string();
-            Ok((Gone { name, id, ended }, edits))
-        };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+            Ok((
+                Gone { name: account.name.shown.clone(), id: account.id.to_string(), ended },
+                edits,
+            ))
+        });
+        Ok(commit.await?.0)
     }
 }
 
@@ -182,18 +181,20 @@ impl Serve<SetPassword> for Agent {
     async fn serve(&self, caller: &Caller, mut request: SetPassword) -> ApiResult<PasswordChanged> {
         let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let hash = self.hash_new_password(mem::take(&mut request.password), &name).await?;
+
         let revokes = request.revoke_tokens;
-        let decide = move |tx: &AccessTxContext<'_>, request: SetPassword| {
+        let commit = commit_access_edits(self, caller, request, move |tx, request| {
             let id = find_user(tx.access, &request.user)?.id;
             if let Some(link) = tx.access.realms().link(&id) {
                 let message = format!(
                     "{name} signs in through the realm {}, and has no local password",
                     link.realm
                 );
-                return Err(ApiError::new(ErrorCode::Refused, message)
+                return Err(refused_error(message)
                     .hint("change the password at the provider")
                     .at("password"));
             }
+
             let mut edits = vec![user_edit(
                 tx,
                 id,
@@ -212,8 +213,9 @@ impl Serve<SetPassword> for Agent {
             }
             listed.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(((id, listed), edits))
-        };
-        let ((id, listed), policy) = commit_access_edits(self, caller, request, decide).await?;
+        });
+        let ((id, listed), policy) = commit.await?;
+
         let (tokens, revoked_tokens) =
             if revokes { (Vec::new(), listed) } else { (listed, Vec::new()) };
         Ok(PasswordChanged { user: updated_user_to_api((id, policy))?, tokens, revoked_tokens })
@@ -241,14 +243,18 @@ impl Agent {
         if !is_own_session(caller, account) || account.password.is_none() && !is_in_directory {
             return Ok(name);
         }
-        let refused = |message: &str| ApiError::new(ErrorCode::Forbidden, message).at("current");
-        let current = current.ok_or_else(|| refused("the current password is required"))?;
+        let current =
+            current.ok_or_else(|| current_password_error("the current password is required"))?;
         self.sign_in.confirm_password(account, current).await.map_err(|why| match why {
-            SignInError::Wrong => refused("the current password is wrong"),
+            SignInError::Wrong => current_password_error("the current password is wrong"),
             why => ApiError::new(ErrorCode::Busy, why.to_string()),
         })?;
         Ok(name)
     }
+}
+
+fn current_password_error(message: &str) -> ApiError {
+    ApiError::new(ErrorCode::Forbidden, message).at("current")
 }
 
 /// Returns whether the caller is signed in as `account` through a session.
@@ -275,12 +281,12 @@ pub(super) fn user_edit(
 
 impl Serve<SignOut> for Agent {
     async fn serve(&self, caller: &Caller, request: SignOut) -> ApiResult<SignedOut> {
-        let decide = |tx: &AccessTxContext<'_>, request: SignOut| {
+        let commit = commit_access_edits(self, caller, request, |tx, request| {
             let account = find_user(tx.access, &request.user)?;
             let name = account.name.shown.clone();
             Ok((SignedOut { name }, vec![user_edit(tx, account.id, &sign_out_update())]))
-        };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        });
+        Ok(commit.await?.0)
     }
 }
 
@@ -289,11 +295,10 @@ impl Serve<CanUser> for Agent {
         request.path = self.resolve_guest_path(asker, request.path).await;
         let policy = self.sign_in.rights().policy();
         let account = find_user(&policy.access, &request.user)?;
-        let bad_request = |message: String| ApiError::new(ErrorCode::BadRequest, message);
-        let privilege: Privilege =
-            request.right.parse().map_err(|e| bad_request(format!("{e}")))?;
+        let privilege: Privilege = request.right.parse().map_err(bad_request)?;
         let place = policy.access.parse_resource_path(&request.path, &policy.roster);
-        place.map_err(|error| bad_request(error.to_string()))?;
+        place.map_err(bad_request)?;
+
         let by = AuthMethod::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
         let user = User { id: account.id, name: account.name.shown.clone(), by };
         let caller = Caller::User(user);

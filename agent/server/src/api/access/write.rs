@@ -4,16 +4,18 @@
 use std::sync::Arc;
 
 use peerage_access_proto::{
-    Access, Account, AuditStamp, BadName, Caller, Groups, Policy, Rank, Subject, access_name,
-    same_name,
+    Access, Account, AuditStamp, COMMENT_CHARS_MAX, Caller, Groups, Policy, Rank, Subject,
+    access_name, same_name,
 };
-use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, Span};
+use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode, Operation, Span};
 use peerage_crdt::Replica;
-use peerage_node::replica::{Edits, TransactionError};
+use peerage_node::replica::Edits;
 use peerage_types::id::GroupId;
 use peerage_types::time::Hlc;
 
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{
+    bad_request, refused_error, require_membership, transaction_error_to_api,
+};
 use crate::api::revocation::wait_for_second_node;
 use crate::api::{Agent, authorize_operation};
 
@@ -36,11 +38,11 @@ pub(super) async fn commit_access_edits<O: Operation, T: Send + 'static>(
     decide: impl FnOnce(&AccessTxContext<'_>, O) -> ApiResult<(T, Edits)> + Send + 'static,
 ) -> ApiResult<(T, Policy)> {
     let requester = caller.clone();
-    let checked = move |tx: &AccessTxContext<'_>| {
+    commit_access_edits_unchecked(agent, caller, move |tx| {
         authorize_operation(tx.policy, &requester, &request)?;
         decide(tx, request)
-    };
-    commit_access_edits_unchecked(agent, caller, checked).await
+    })
+    .await
 }
 
 /// Commits the edits that `decide` returns, without checking the caller's privileges. If they can take
@@ -74,10 +76,7 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
         }
         Ok(((answer, is_revocation), edits))
     });
-    let ((answer, is_revocation), write) = transacted.await.map_err(|error| match error {
-        TransactionError::Decided(error) => error,
-        TransactionError::Failed(failure) => write_error_to_api(failure),
-    })?;
+    let ((answer, is_revocation), write) = transacted.await.map_err(transaction_error_to_api)?;
     if is_revocation {
         wait_for_second_node(&membership, &write).await?;
     }
@@ -91,11 +90,7 @@ fn check_no_lockout(now: &Policy, after: &Policy) -> ApiResult<()> {
     let message = "no administrator would be left who can sign in";
     let hint = "first give the role Administrator on / permanently to another user who has a \
          password; root on a node can override this";
-    Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
-}
-
-pub(super) fn bad_name_error(error: &BadName) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, error.to_string())
+    Err(refused_error(message).hint(hint))
 }
 
 /// Validates a new name and checks that it is not in `taken`.
@@ -104,10 +99,10 @@ pub(super) fn validate_new_name<'a>(
     label: &str,
     mut taken: impl Iterator<Item = &'a str>,
 ) -> ApiResult<String> {
-    let name = access_name(text.trim()).map_err(|error| bad_name_error(&error))?;
+    let name = access_name(text.trim()).map_err(bad_request)?;
     if taken.any(|other| same_name(other, &name)) {
         let message = format!("a {label} named {name} already exists");
-        return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name"));
+        return Err(refused_error(message).hint("choose another name"));
     }
     Ok(name)
 }
@@ -128,6 +123,10 @@ pub(super) fn check_length(label: &str, text: Option<&str>, chars_max: usize) ->
         }
         _ => Ok(()),
     }
+}
+
+pub(super) fn check_comment(comment: Option<&str>) -> ApiResult<()> {
+    check_length("the comment", comment, COMMENT_CHARS_MAX).at_field("comment")
 }
 
 /// Resolves group names to IDs.
@@ -157,7 +156,7 @@ pub(super) fn check_no_deny_rules(tx: &AccessTxContext<'_>, subject: Subject) ->
     let id = forbid.id.map(|id| id.short()).unwrap_or_default();
     let message = format!("a deny rule depends on it and must be removed first: {description}");
     let hint = format!("to allow it, remove the deny rule: `peerage grant remove {id}`");
-    Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
+    Err(refused_error(message).hint(hint))
 }
 
 /// Returns the edits that remove a user, group or role, preceded by the number of dependent records

@@ -26,7 +26,7 @@ use super::settings::written_change_to_api;
 use super::writes::commit::{commit_until_unchanged, local_only_wait_outcome};
 use super::writes::secrets;
 use super::writes::write_options::WriteOptions;
-use super::{Agent, Lazy, List, Serve, VisibilityFilter, authorize};
+use super::{Agent, Lazy, List, Serve, VisibilityFilter};
 
 /// Maximum number of invitations revoked per commit.
 const INVITES_MAX: usize = 1024;
@@ -44,23 +44,25 @@ impl Serve<ListAuditEntries> for Agent {
         let below = parse_path_filter(request.path.as_ref())?;
         let now_ms = self.now_ms();
         let since_ms = request.since.ms(now_ms);
+
         let look = membership.replica.read(move |replica| {
             let scope = AuditScope::of(replica, id, since_ms, now_ms)
                 .with_signers(unadmitted_signers(replica));
-            let is_meant = |change: &&SignedChange| {
-                below.as_ref().is_none_or(|below| change.path.is_at_or_below(below))
-            };
-            let is_in_force = |change: &SignedChange| {
-                replica.document(&change.path).is_some_and(|document| document.is_in_force(change))
-            };
-            let changes = scope.changes(replica).filter(is_meant);
-            let look = changes.map(|change| (change.clone(), is_in_force(change)));
-            look.collect::<Vec<(SignedChange, bool)>>()
+            let mut changes = Vec::new();
+            for change in scope.changes(replica) {
+                if below.as_ref().is_none_or(|below| change.path.is_at_or_below(below)) {
+                    let document = replica.document(&change.path);
+                    let is_in_force = document.is_some_and(|document| document.is_in_force(change));
+                    changes.push((change.clone(), is_in_force));
+                }
+            }
+            changes
         });
-        let mut look = look.await.map_err(write_error_to_api)?;
-        look.sort_by_key(|(change, _)| std::cmp::Reverse((change.at, change.dot)));
-        let held_bytes = size_of_val(&*look);
-        let entry = move |(change, is_in_effect): (SignedChange, bool)| {
+        let mut changes = look.await.map_err(write_error_to_api)?;
+        changes.sort_by_key(|(change, _)| std::cmp::Reverse((change.at, change.dot)));
+
+        let held_bytes = size_of_val(&*changes);
+        let entries = changes.into_iter().filter_map(move |(change, is_in_effect)| {
             let is_setting = !change.path.is_reserved();
             let summary =
                 if is_setting { None } else { Some(summarize_change(&change, &views, now_ms)?) };
@@ -68,8 +70,8 @@ impl Serve<ListAuditEntries> for Agent {
             Some(Lazy::new(change.size_bytes(), move || {
                 audit_entry(id, &change, is_in_effect, summary, &roster)
             }))
-        };
-        Ok(List::new(held_bytes, look.into_iter().filter_map(entry)))
+        });
+        Ok(List::new(held_bytes, entries))
     }
 }
 
@@ -115,30 +117,27 @@ fn audit_entry(
 fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option<ChangeSummary> {
     let Views { roster, access, .. } = views;
     let by = change.dot.writer.node;
-    let sets = |name: &str| change.set.contains_key(name);
-    let of_members =
-        |message, command| Some(ChangeSummary { kind: AuditEntryKind::Members, message, command });
     if let Some(id) = parse_record_id::<NodeId>(change, "@member/") {
         let name = roster.name_of(&id);
         let is_there = id != by && roster.is_current(&id);
-        return if sets("removed") {
-            of_members(format!("removed {name}: it must join again to return"), None)
+        return if change.set.contains_key("removed") {
+            member_summary(format!("removed {name}: it must join again to return"), None)
         } else if is_admission(change) && id != by {
             let removing = is_there.then(|| format!("peerage node remove {name}"));
-            of_members(format!("admitted {name}"), removing)
-        } else if sets("accepted") {
-            of_members(format!("accepted {name}"), None)
-        } else if sets("name") && id != by {
+            member_summary(format!("admitted {name}"), removing)
+        } else if change.set.contains_key("accepted") {
+            member_summary(format!("accepted {name}"), None)
+        } else if change.set.contains_key("name") && id != by {
             let renaming = is_there.then(|| format!("peerage node rename {name} NEW"));
-            of_members(format!("gave {name} its name"), renaming)
+            member_summary(format!("gave {name} its name"), renaming)
         } else {
             None
         };
     }
     if let Some(id) = parse_record_id::<InviteId>(change, "@invite/") {
         let short = id.short();
-        return if sets("revoked") {
-            of_members(format!("revoked the invitation {short}"), None)
+        return if change.set.contains_key("revoked") {
+            member_summary(format!("revoked the invitation {short}"), None)
         } else if roster.invite(&id).and_then(InviteRecord::issuer) != Some(by) {
             // Another node issued this invitation. The audited node only stored a copy when it
             // admitted a member with it, so omit the entry.
@@ -146,7 +145,7 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
         } else {
             let revoking = invites::is_invite_open(roster, &id, now_ms);
             let revoking = revoking.then(|| format!("peerage invite remove {short}"));
-            of_members(format!("created the invitation {short}"), revoking)
+            member_summary(format!("created the invitation {short}"), revoking)
         };
     }
     match access.describe_change(change, roster) {
@@ -155,11 +154,15 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
             message,
             command: undo_command(change, access),
         }),
-        None if sets("name") && !Access::is_access_path(&change.path) => {
-            of_members("named the cluster".to_owned(), None)
+        None if change.set.contains_key("name") && !Access::is_access_path(&change.path) => {
+            member_summary("named the cluster".to_owned(), None)
         }
         None => None,
     }
+}
+
+fn member_summary(message: String, command: Option<String>) -> Option<ChangeSummary> {
+    Some(ChangeSummary { kind: AuditEntryKind::Members, message, command })
 }
 
 /// Parses the ID from a change's path, if the path starts with `kind`.
@@ -230,11 +233,13 @@ async fn revert_node_changes(
     let since_ms = since.ms(now_ms);
     let below = parse_path_filter(path.as_ref())?;
     let back = NodeRevert { id, since_ms, now_ms, below };
+
     let look = back.clone();
     let viewer = visibility.clone();
     let look = membership.replica.read(move |replica| look.preview(replica, &viewer)).await;
     let (RevertReport { documents, lost }, invites, members) =
         look.map_err(write_error_to_api)??;
+
     let mut outcome = NodeRevertOutcome {
         node: Named { name, id: id.to_string() },
         documents,
@@ -248,14 +253,12 @@ async fn revert_node_changes(
     if dry_run {
         return Ok(outcome);
     }
+
     // A revoked invitation must outlast this node.
     let needs_second_node = !invites.is_empty() && roster.current().count() > 1;
     let wait = if needs_second_node && wait == Wait::Local { Wait::Nodes(2) } else { wait };
-    let decide = || {
-        let back = back.clone();
-        move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
-            back.next_commit_edits(replica, visibility)
-        }
+    let decide = move |replica: &Replica, _: &_, visibility: &VisibilityFilter| {
+        back.next_commit_edits(replica, visibility)
     };
     (outcome.commits, outcome.wait) =
         commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?;
@@ -315,22 +318,17 @@ impl NodeRevert {
     ) -> Vec<InviteId> {
         let roster = &visibility.policy.roster;
         if self.below.is_some()
-            || authorize(
-                &visibility.policy,
-                &visibility.caller,
-                Privilege::MemberInvite.on(Resource::Root),
-            )
-            .is_err()
+            || !visibility.is_allowed(Privilege::MemberInvite.on(Resource::Root))
         {
             return Vec::new();
         }
         let issued = scope.changes(replica).filter(|change| change.set.contains_key("terms"));
         let issued = issued.filter_map(|change| parse_record_id::<InviteId>(change, "@invite/"));
-        let is_its = |id: &InviteId| {
+        let open = issued.filter(|id| {
             let issuer = roster.invite(id).and_then(InviteRecord::issuer);
             issuer == Some(self.id) && invites::is_invite_open(roster, id, self.now_ms)
-        };
-        issued.filter(is_its).take(INVITES_MAX).collect()
+        });
+        open.take(INVITES_MAX).collect()
     }
 
     /// Returns the next batch of edits of the revert, as many as fit in one commit.
@@ -340,9 +338,9 @@ impl NodeRevert {
         visibility: &VisibilityFilter,
     ) -> ApiResult<Edits> {
         let scope = self.audit_scope(replica);
-        let revoking = |id| (invite_path(&id), Roster::revoke_edit());
         let invites = self.open_invites(&scope, replica, visibility);
-        let mut edits: Edits = invites.into_iter().map(revoking).collect();
+        let mut edits: Edits =
+            invites.into_iter().map(|id| (invite_path(&id), Roster::revoke_edit())).collect();
         let mut settings = scope.undo_edits(replica, self.below.as_ref(), edits.len());
         approval::truncate_to_fit_commit(&mut settings, edits.len());
         settings.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;

@@ -14,12 +14,12 @@ use peerage_crdt::{
     SignedChange, TrialMode, take_one_commit,
 };
 use peerage_host::clock::rfc3339;
-use peerage_node::replica::{Edits, Views};
+use peerage_node::replica::Edits;
 use peerage_types::id::NodeId;
 
 use super::parse_path_filter;
 use crate::api::agent::run_to_completion;
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, refused_error, require_membership, write_error_to_api};
 use crate::api::redaction::RevertReport;
 use crate::api::writes::commit::{commit_until_unchanged, local_only_wait_outcome};
 use crate::api::writes::write_options::WriteOptions;
@@ -48,6 +48,7 @@ async fn roll_back_settings(
     let target =
         RollbackTarget { at_ms: at.ms(now_ms), now_ms, below: parse_path_filter(path.as_ref())? };
     let visibility = agent.visibility_filter(caller);
+
     let look = target.clone();
     let viewer = visibility.clone();
     let look = membership.replica.read(move |replica| {
@@ -71,24 +72,14 @@ async fn roll_back_settings(
         Ok::<_, ApiError>(report)
     });
     let RevertReport { documents, lost } = look.await.map_err(write_error_to_api)??;
+
     let wait_here = local_only_wait_outcome(&membership.roster(), wait);
     let mut outcome = RollbackOutcome { documents, lost, commits: 0, dry_run, wait: wait_here };
     if dry_run {
         return Ok(outcome);
     }
-    let decide = || {
-        let target = target.clone();
-        move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
-            let edits = target.next_commit_edits(replica);
-            edits.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
-            let options = WriteOptions::for_revert(visibility);
-            match target.below {
-                // Only a subtree is rolled back. Documents outside it can refer to the reverted
-                // ones, so validate references.
-                Some(_) => validation::prepare_edits(replica, edits, options),
-                None => secrets::encrypt_secrets(replica, edits, options),
-            }
-        }
+    let decide = move |replica: &Replica, _: &_, visibility: &VisibilityFilter| {
+        target.prepare_commit(replica, visibility)
     };
     (outcome.commits, outcome.wait) =
         commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?;
@@ -111,7 +102,7 @@ impl RollbackTarget {
             return Ok(());
         }
         let message = format!("this cluster was created at {}", rfc3339(began));
-        Err(ApiError::new(ErrorCode::Refused, message).hint("choose a later time"))
+        Err(refused_error(message).hint("choose a later time"))
     }
 
     fn documents_in_scope<'r>(
@@ -150,6 +141,18 @@ impl RollbackTarget {
         (changes.then_some(edit), unknown)
     }
 
+    fn prepare_commit(&self, replica: &Replica, visibility: &VisibilityFilter) -> ApiResult<Edits> {
+        let edits = self.next_commit_edits(replica);
+        edits.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
+        let options = WriteOptions::for_revert(visibility);
+        match self.below {
+            // Only a subtree is rolled back. Documents outside it can refer to the reverted ones,
+            // so validate references.
+            Some(_) => validation::prepare_edits(replica, edits, options),
+            None => secrets::encrypt_secrets(replica, edits, options),
+        }
+    }
+
     /// Returns as many edits as fit in the next commit.
     fn next_commit_edits(&self, replica: &Replica) -> Edits {
         let edits = self.documents_in_scope(replica);
@@ -167,8 +170,7 @@ impl Serve<VerifyHistory> for Agent {
         let roster = membership.roster();
         let look =
             |replica: &Replica| (replica.changes().cloned().collect(), unadmitted_signers(replica));
-        let (changes, unadmitted) =
-            membership.replica.read(look).await.map_err(write_error_to_api)?;
+        let (changes, unadmitted) = read_replica(&membership, look).await?;
         // Verifying this many signatures is slow, so keep it off the async runtime.
         let verified = spawn_blocking(move || verify_changes(changes, &roster, &unadmitted)).await;
         let mut verified =

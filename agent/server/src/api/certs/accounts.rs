@@ -11,14 +11,13 @@ use peerage_certs::{OrderError, x509};
 use peerage_certs_proto::{
     ACCOUNTS, Account, DIRECTORIES, KeyType, check_ca_is_open, open_directories,
 };
-use peerage_crdt::Replica;
 use serde_json::{Value, json};
 
-use super::documents::{
-    bad_request, document_path, failed_error, json_to_edit, not_found_error, refused_error,
-};
+use super::documents::{document_path, json_to_edit, not_found_error};
 use crate::api::agent::run_to_completion;
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{
+    bad_request, failed_error, read_replica, refused_error, require_membership,
+};
 use crate::api::{Agent, List, Serve};
 
 /// Error hint for when the account key has been stored but the CA has not responded.
@@ -64,6 +63,7 @@ impl Serve<AddAccount> for Agent {
                     .at("eab_kid"));
             }
         }
+
         let key = x509::generate(KeyType::P256).map_err(failed_error)?;
         let session = context.outside.session(request.ca.as_deref().or(before.ca.as_deref()));
         let client =
@@ -90,28 +90,33 @@ impl Serve<AddAccount> for Agent {
                 )
                 .at("eab_kid"));
         }
+
         let is_new = before.url.is_none();
         // If the terms of service have no HTTP URL (the pebble test CA uses a `data:` URL), record
         // the URL of the ACME directory instead.
-        let place = |url: String| if url.starts_with("http") { url } else { directory.clone() };
+        let tos_url = meta.terms_of_service.filter(|_| request.agree);
+        let tos_url =
+            tos_url.map(|url| if url.starts_with("http") { url } else { directory.clone() });
         let mut edit = json_to_edit(json!({
             "directory": directory,
             "ca": request.ca,
             "contact": Some(request.contact).filter(|contact| is_new && !contact.is_empty()),
-            "tos_url": meta.terms_of_service.filter(|_| request.agree).map(place),
+            "tos_url": tos_url,
             "eab-kid": request.eab_kid.filter(|_| is_new),
             "eab-hmac-key": request.eab_hmac_key.filter(|_| is_new),
             "key": key,
         }))?;
         let path = document_path(ACCOUNTS, &name)?;
-        let first_key_stays = move |replica: &Replica, _: &_| {
+        self.commit_cert_edits(caller, move |replica, _| {
             edit.unset.clear();
+            // An account keeps its first key.
             if replica.document(&path).is_some_and(|document| document.value("key").is_some()) {
                 edit.set.remove("key");
             }
             Ok(vec![(path, edit)])
-        };
-        self.commit_cert_edits(caller, first_key_stays).await?;
+        })
+        .await?;
+
         match context.reconcile_account(&name).await {
             Ok(()) => Ok(self.account_to_api(caller, &name).await?),
             Err(OrderError::Ca(error)) if !error.is_transient() && before.directory.is_empty() => {
@@ -188,12 +193,13 @@ impl Serve<RolloverAccount> for Agent {
             let edit = json_to_edit(json!({"next-key": key}))?;
             // If a concurrent request has already stored a replacement key, keep that one: the CA
             // might already have accepted it.
-            let unless_begun = move |replica: &Replica, _: &_| {
+            self.commit_cert_edits(caller, move |replica, _| {
                 let begun = replica.document(&path).and_then(|document| document.value("next-key"));
                 Ok(begun.is_none().then_some((path, edit)).into_iter().collect())
-            };
-            self.commit_cert_edits(caller, unless_begun).await?;
+            })
+            .await?;
         }
+
         let old = self.acme_account(&name)?.key;
         let settled = context.reconcile_account(&name).await;
         let now = self.acme_account(&name)?;
@@ -264,23 +270,20 @@ impl Agent {
         let catalog = context.fleet().catalog;
         let path = document_path(ACCOUNTS, name)?;
         // The signed change that wrote `tos_url` records who agreed to the terms.
-        let agreement = move |replica: &Replica| {
+        let agreement = read_replica(&require_membership(&self.node)?, move |replica| {
             let mut fields = replica.document(&path)?.fields();
             let (.., change) = fields.find(|(field, ..)| field.as_str() == "tos_url")?;
             Some((change.actor.who.clone(), change.stamp().at.wall_ms()))
-        };
-        let agreement = require_membership(&self.node)?
-            .replica
-            .read(agreement)
-            .await
-            .map_err(write_error_to_api)?;
+        })
+        .await?;
         let (agreed_by, agreed_ms) = agreement.unzip();
         let key = context.account_key(name, &account).await;
         let visibility = self.visibility_filter(caller);
-        let uses = |cert: &String| {
+        let certs = catalog.specs.keys().map(ToString::to_string).filter(|cert| {
             catalog.spec(cert).is_ok_and(|spec| spec.account() == Some(name))
                 && visibility.can_read_cert(cert)
-        };
+        });
+
         Ok(AcmeAccount {
             name: name.to_owned(),
             state: account_state(&account),
@@ -292,7 +295,7 @@ impl Agent {
             agreed_by,
             agreed_ms,
             eab_kid: account.eab_kid,
-            certs: catalog.specs.keys().map(ToString::to_string).filter(uses).collect(),
+            certs: certs.collect(),
         })
     }
 }

@@ -14,8 +14,10 @@ use peerage_crdt::Replica;
 use peerage_node::replica::Edits;
 use serde_json::{Value, json};
 
-use super::documents::{bad_request, document_path, failed_error, json_to_edit, refused_error};
-use crate::api::failure::{require_membership, write_error_to_api};
+use super::documents::{document_path, json_to_edit};
+use crate::api::failure::{
+    bad_request, failed_error, refused_error, require_membership, write_error_to_api,
+};
 use crate::api::{Agent, Serve};
 
 /// Name of the certificate for the web UI.
@@ -57,17 +59,17 @@ impl Serve<InitCa> for Agent {
                 .hint("`peerage ca show` shows it, and `peerage ca rotate` gives it a new root"));
         }
         if unconstrained && !permit.is_empty() {
-            return Err(bad_request(
-                "specify either permitted names or an unconstrained CA, not both",
-            ));
+            let message = "specify either permitted names or an unconstrained CA, not both";
+            return Err(bad_request(message));
         }
         let permitted = (!unconstrained).then(|| Authority::constraints(&permit, &fleet.roster));
         let root = generate_root_ca(&fleet, permitted.as_deref())?;
         let certificate = root.certificate().map_err(failed_error)?;
         let mut extra = Edits::new();
         if !fleet.catalog.specs.contains_key(WEB_UI_CERT) {
-            let is_domain = |name: &&String| !name.contains('/') && name.parse::<IpAddr>().is_err();
-            let below = permit.iter().filter(is_domain).map(|domain| format!("{{node}}.{domain}"));
+            let domains =
+                permit.iter().filter(|name| !name.contains('/') && name.parse::<IpAddr>().is_err());
+            let below = domains.map(|domain| format!("{{node}}.{domain}"));
             let usual = ["{node}", "{node}.internal", "{address}", "localhost"].map(str::to_owned);
             let names: BTreeSet<_> = usual.into_iter().chain(below).collect();
             let pages = json!({"type": "internal", "names": names, "web": true});
@@ -84,9 +86,8 @@ impl Serve<RotateCa> for Agent {
         let authority = require_internal_ca(&fleet)?;
         let fields = match request.finish {
             true if !request.permit.is_empty() => {
-                return Err(bad_request(
-                    "--permit can only be used when a rotation starts, not with --finish",
-                ));
+                let message = "--permit can only be used when a rotation starts, not with --finish";
+                return Err(bad_request(message));
             }
             true => self.finish_rotation_fields(&fleet, authority, request.force).await?,
             false => self.start_rotation_fields(&fleet, authority, request.permit).await?,
@@ -243,12 +244,13 @@ fn lagging_nodes(fleet: &Fleet) -> Vec<String> {
         let issued = case.record.issued.as_ref();
         let is_new = issued
             .is_some_and(|issued| issued.source == source || issued.source == Source::Imported);
-        let serves = |node| {
-            is_new && case.deployment_status(node).is_some_and(|status| status.fault.is_none())
-        };
-        behind.extend(
-            case.nodes.iter().filter(|id| !serves(**id)).map(|id| fleet.roster.name_of(id)),
-        );
+        for node in case.nodes.iter() {
+            let serves = is_new
+                && case.deployment_status(*node).is_some_and(|status| status.fault.is_none());
+            if !serves {
+                behind.insert(fleet.roster.name_of(node));
+            }
+        }
     }
     behind.into_iter().collect()
 }

@@ -7,19 +7,18 @@ use std::sync::Arc;
 use peerage_access_proto::Caller;
 use peerage_api::certs::Dropped;
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ApiResult, ErrorCode, Wait, is_sealed};
+use peerage_api::{ApiError, ApiResult, ErrorCode, is_sealed};
 use peerage_certs::CertContext;
 use peerage_crdt::{Edit, Field, Path, Replica};
 use peerage_node::replica::{Edits, Views};
 use peerage_settings::{Section, TYPE};
 
 use crate::api::failure::{
-    bad_name_error, require_membership, standalone_error, write_error_to_api,
+    bad_name_error, bad_request, read_replica, require_membership, standalone_error,
 };
-use crate::api::writes::commit;
 use crate::api::writes::validation::prepare_edits;
 use crate::api::writes::write_options::{RevertScope, WriteOptions};
-use crate::api::{Agent, VisibilityFilter, settings};
+use crate::api::{Agent, settings};
 
 impl Agent {
     pub(super) fn cert_context(&self) -> ApiResult<Arc<CertContext>> {
@@ -34,7 +33,7 @@ impl Agent {
     ) -> ApiResult<BTreeMap<String, Fields>> {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
-        let look = move |replica: &Replica| {
+        read_replica(&membership, move |replica| {
             let shown = replica.documents(&prefix).filter_map(|(path, document)| {
                 let mut fields =
                     settings::snapshot_to_fields(&settings::snapshot_document(document), &roster);
@@ -42,8 +41,8 @@ impl Agent {
                 Some((Section::of(path.as_str())?.id_in(path.as_str())?.to_owned(), fields))
             });
             shown.collect()
-        };
-        membership.replica.read(look).await.map_err(write_error_to_api)
+        })
+        .await
     }
 
     /// Validates the edits that `decide` returns against the settings schema and writes them as one
@@ -53,22 +52,14 @@ impl Agent {
         caller: &Caller,
         decide: impl FnOnce(&Replica, &Views) -> ApiResult<Edits> + Send + 'static,
     ) -> ApiResult<()> {
-        let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
+        self.commit_locally(caller, move |replica, views, visibility| {
             // Relax validation so that the `type` field of a certificate or plugin, which is
             // normally immutable, can be changed.
             let options =
                 WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(visibility) };
             prepare_edits(replica, decide(replica, views)?, options)
-        };
-        commit::commit_boxed(
-            &self.node,
-            &self.visibility_filter(caller),
-            Wait::Local,
-            None,
-            Box::new(decide),
-        )
+        })
         .await
-        .map(drop)
     }
 
     /// Removes a document that nothing refers to.
@@ -80,11 +71,11 @@ impl Agent {
     ) -> ApiResult<Dropped> {
         let path = document_path(root, &name)?;
         let missing = not_found_error(root, &name);
-        let removal = move |replica: &Replica, _: &Views| {
+        self.commit_cert_edits(caller, move |replica, _| {
             replica.document(&path).filter(|document| document.exists()).ok_or(missing)?;
             Ok(vec![(path, Edit { remove: true, ..Edit::default() })])
-        };
-        self.commit_cert_edits(caller, removal).await?;
+        })
+        .await?;
         Ok(Dropped { name })
     }
 }
@@ -122,11 +113,11 @@ pub(super) fn build_edit(
     if let (Some(section), Some(document)) = (Section::of(path.as_str()), replica.document(path))
         && let Some(new) = edit.set.get(TYPE).and_then(|name| section.of_type(name.as_str()?))
     {
-        let is_foreign = |field: &&Field| {
+        let foreign = document.fields().map(|(field, ..)| field).filter(|field| {
             section.rule(field.as_str()).is_some()
                 && section.rules(Some(new)).all(|rule| rule.name != field.as_str())
-        };
-        edit.unset.extend(document.fields().map(|(field, ..)| field).filter(is_foreign).cloned());
+        });
+        edit.unset.extend(foreign.cloned());
     }
     Ok(edit)
 }
@@ -135,16 +126,4 @@ pub(super) fn not_found_error(root: &str, name: &str) -> ApiError {
     let command = root.trim_end_matches("s/").replace('/', " ");
     ApiError::new(ErrorCode::NotFound, format!("there is no {root}{name:.80}"))
         .hint(format!("`peerage {command} list` shows the valid names"))
-}
-
-pub(super) fn bad_request(message: impl Into<String>) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, message.into())
-}
-
-pub(super) fn refused_error(message: impl Into<String>) -> ApiError {
-    ApiError::new(ErrorCode::Refused, message.into())
-}
-
-pub(super) fn failed_error(message: impl Into<String>) -> ApiError {
-    ApiError::new(ErrorCode::Failed, message.into())
 }

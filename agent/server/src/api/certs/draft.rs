@@ -7,12 +7,14 @@ use peerage_access_proto::{Caller, Policy, Privilege, Resource};
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ApiResult, AtField as _};
 use peerage_certs_proto::{CERTS, Catalog, Fleet, Issuer, Spec};
+use peerage_cluster::roster::Roster;
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_settings::{FieldProblem, TYPE, deserialize_document};
 use serde_json::Value;
 
-use super::documents::{bad_request, build_edit, document_path, refused_error};
+use super::documents::{build_edit, document_path};
 use crate::api::authorize;
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::writes::validation;
 
 /// An edit, and the certificate spec that results from it.
@@ -96,14 +98,7 @@ impl Draft {
         policy: &Policy,
         caller: &Caller,
     ) -> ApiResult<Self> {
-        let on_hosts = |spec: &Spec| {
-            let has_effect = spec.web
-                || spec.files.folder.is_some()
-                || spec.files.reload.is_some()
-                || spec.files.check.is_some();
-            has_effect.then(|| (spec.files.clone(), spec.web, spec.nodes.clone()))
-        };
-        if on_hosts(&self.spec) != before.and_then(on_hosts) {
+        if host_effects(&self.spec) != before.and_then(host_effects) {
             authorize(policy, caller, Privilege::CertModify.on(Resource::Cert("")))?;
         }
         Ok(self)
@@ -117,35 +112,47 @@ impl Draft {
         if spec.disable {
             return Ok(());
         }
-        let clashes = |other: &Spec| {
-            let folders = spec.files.folder.as_ref().zip(other.files.folder.as_ref());
-            folders.is_some_and(|(own, other)| own.starts_with(other) || other.starts_with(own))
-                && !other.disable
-                && spec.members(roster).any(|member| other.is_for(member, roster))
-        };
         let mut others = fleet.catalog.specs.iter().filter(|(other, _)| &***other != name);
         // The error does not name the other certificate, because the caller might not be allowed to
         // see it.
-        if others.any(|(_, other)| other.value.as_ref().is_ok_and(clashes)) {
+        if others.any(|(_, other)| {
+            other.value.as_ref().is_ok_and(|other| shares_folder(spec, other, roster))
+        }) {
             return Err(FieldProblem::at(
                 "folder",
                 "another certificate already uses that directory: use a separate one for each",
             ));
         }
+
         let slots = Catalog::slots(name, spec, roster);
         let cases = slots.iter().filter_map(|slot| fleet.case_with(slot, spec));
-        let at_names = |why: String| FieldProblem::at("names", why);
         let verdicts = cases.map(|case| match spec.issuer {
-            Issuer::Manual => case.names.map(drop).map_err(at_names),
+            Issuer::Manual => case.names.map(drop).map_err(|why| FieldProblem::at("names", why)),
             _ => {
                 case.checked_source()?;
                 case.names
                     .and_then(|names| fleet.check_names_with_ca(spec, &names))
-                    .map_err(at_names)
+                    .map_err(|why| FieldProblem::at("names", why))
             }
         });
         verdicts.reduce(Result::or).unwrap_or(Ok(()))
     }
+}
+
+/// Returns the parts of a certificate that change its hosts, or `None` if it changes none.
+fn host_effects(spec: &Spec) -> Option<impl PartialEq + use<>> {
+    let has_effect = spec.web
+        || spec.files.folder.is_some()
+        || spec.files.reload.is_some()
+        || spec.files.check.is_some();
+    has_effect.then(|| (spec.files.clone(), spec.web, spec.nodes.clone()))
+}
+
+fn shares_folder(spec: &Spec, other: &Spec, roster: &Roster) -> bool {
+    let folders = spec.files.folder.as_ref().zip(other.files.folder.as_ref());
+    folders.is_some_and(|(own, other)| own.starts_with(other) || other.starts_with(own))
+        && !other.disable
+        && spec.members(roster).any(|member| other.is_for(member, roster))
 }
 
 fn name_if_only_entry<T>(all: &BTreeMap<Arc<str>, T>) -> Option<Value> {

@@ -6,13 +6,14 @@ use peerage_api::ApiResult;
 use peerage_api::certs::{Cert, ImportCert};
 use peerage_certs::KeyAndChain;
 use peerage_certs::x509::Chain;
-use peerage_certs_proto::{Entry, Issued, Key, Shape, Slot, Source};
+use peerage_certs_proto::{Entry, Key, Shape, Slot, Source};
 use peerage_host::clock::rfc3339;
 use serde_json::json;
 
-use super::documents::{bad_request, failed_error, refused_error};
 use super::draft::{Draft, Purpose};
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{
+    bad_request, failed_error, refused_error, require_membership, write_error_to_api,
+};
 use crate::api::{Agent, Serve};
 
 impl Serve<ImportCert> for Agent {
@@ -29,6 +30,7 @@ impl Serve<ImportCert> for Agent {
             ))
             .hint("`peerage cert add` orders a new one"));
         }
+
         if !fleet.catalog.specs.contains_key(name.as_str()) {
             let of_type = if fields.contains_key("account") { "acme" } else { "manual" };
             let is_own = fields.get("shape").is_none_or(|shape| shape != "shared");
@@ -43,6 +45,7 @@ impl Serve<ImportCert> for Agent {
                 fields.entry(field.to_owned()).or_insert(value);
             }
         }
+
         let drafted = membership.replica.read(move |replica| {
             (Draft::new(replica, &fleet, &name, (fields, &[]), Purpose::Write), fleet, name)
         });
@@ -50,6 +53,7 @@ impl Serve<ImportCert> for Agent {
         let before = fleet.catalog.spec(&name).ok();
         let policy = self.sign_in.rights().policy();
         let Draft { edit, spec } = draft?.authorize_host_effects(before, &policy, caller)?;
+
         let slot = Slot { name, node: (spec.shape != Shape::Shared).then_some(fleet.me) };
         let case = fleet.case_with(&slot, &spec).filter(|case| case.nodes.contains(&fleet.me));
         let case = case.ok_or_else(|| {
@@ -63,14 +67,15 @@ impl Serve<ImportCert> for Agent {
             ))
             .hint("pass its domains as names=, or import it under another name"));
         }
+
         // The other program's files may predate a renewal by peerage.
-        let is_better = |current: &&Issued| {
+        let newer = case.record.issued.as_ref().filter(|current| {
             current.leaf.from_ms > leaf.from_ms
                 && current.leaf.until_ms > fleet.now_ms
                 && case.record.revocation.is_none()
                 && case.names.iter().flatten().all(|name| current.leaf.names.contains(name))
-        };
-        if let Some(current) = case.record.issued.as_ref().filter(is_better) {
+        });
+        if let Some(current) = newer {
             let kept = &current.leaf.serial;
             let older = &leaf.serial;
             let what = format!(
@@ -81,6 +86,7 @@ impl Serve<ImportCert> for Agent {
             context.emit_event(&slot.name, &what);
             return self.cert_to_api(&slot.name).await;
         }
+
         let what = format!("was imported by {}: serial {}", caller.actor().who, leaf.serial);
         let (key, material) = context
             .vault

@@ -14,9 +14,12 @@ use peerage_certs_proto::{
 };
 use tokio::time::timeout;
 
-use super::documents::{bad_request, failed_error, not_found_error, refused_error};
+use super::documents::not_found_error;
 use super::draft::{Draft, Purpose};
-use crate::api::failure::{require_membership, resolve_error_to_api, write_error_to_api};
+use crate::api::failure::{
+    bad_request, failed_error, refused_error, require_membership, resolve_error_to_api,
+    write_error_to_api,
+};
 use crate::api::{Agent, List, Serve};
 
 /// Maximum number of nodes in a plan.
@@ -166,6 +169,7 @@ impl Serve<RevokeCert> for Agent {
                  `peerage ca rotate`",
             ));
         }
+
         let edits = revocations
             .iter()
             .map(|(slot, revocation)| slot.edit([Entry::Revocation(revocation.clone())]))
@@ -175,24 +179,27 @@ impl Serve<RevokeCert> for Agent {
             &name,
             &format!("is to be revoked at the request of {}", caller.actor().who),
         );
-        let outcomes = |fleet: &Fleet| -> Vec<_> {
-            let all = revocations
-                .iter()
-                .filter_map(|(slot, _)| fleet.catalog.record(slot).revocation.clone());
-            all.map(|revocation| revocation.outcome).collect()
-        };
-        let answered = context.wait_for_state(|fleet| !outcomes(fleet).contains(&Outcome::Asked));
+
+        let answered = context.wait_for_state(|fleet| {
+            !revocation_outcomes(fleet, &revocations).contains(&Outcome::Asked)
+        });
         timeout(REVOKE_TIMEOUT, answered).await.map_err(|_| {
             failed_error(format!("{name} is not revoked yet"))
                 .hint("its node keeps retrying while this certificate is valid")
         })?;
-        for outcome in outcomes(&context.fleet()) {
+        for outcome in revocation_outcomes(&context.fleet(), &revocations) {
             if let Outcome::Failed(why) = outcome {
                 return Err(failed_error(format!("{name} was not revoked: {why}")));
             }
         }
         self.cert_to_api(&name).await
     }
+}
+
+fn revocation_outcomes(fleet: &Fleet, revocations: &[(Slot, Revocation)]) -> Vec<Outcome> {
+    let all =
+        revocations.iter().filter_map(|(slot, _)| fleet.catalog.record(slot).revocation.clone());
+    all.map(|revocation| revocation.outcome).collect()
 }
 
 impl Serve<RemoveCert> for Agent {

@@ -12,10 +12,9 @@ use peerage_certs::challenges::Claim;
 use peerage_certs_proto::{Challenge, Issuer, PLUGINS, Plugin};
 use peerage_types::address::HostName;
 
-use super::documents::{
-    bad_request, build_edit, document_path, failed_error, not_found_error, refused_error,
-};
+use super::documents::{build_edit, document_path, not_found_error};
 use crate::api::agent::run_to_completion;
+use crate::api::failure::{bad_request, failed_error, refused_error};
 use crate::api::{Agent, List, Serve};
 
 /// How long a test waits for its challenge to be visible, in seconds. DNS needs time to propagate,
@@ -64,15 +63,15 @@ impl Serve<TestPlugin> for Agent {
             host.parse::<HostName>()
                 .map_err(|error| bad_request(format!("{domain:.80}: {error}")))?;
         }
+
         let most = if plugin.is_dns() { DNS_SECONDS_MAX } else { HTTP_SECONDS_MAX };
         let check_timeout =
             Duration::from_secs(most.min(plugin.validation_delay + plugin.self_check_timeout));
-        let random = || BASE64URL_NOPAD.encode(&rand::random::<[u8; 32]>());
-        let challenges = [Challenge { name: domain.clone(), token: random() }];
+        let challenges = [Challenge { name: domain.clone(), token: random_token() }];
         let claim = Claim {
             plugin: name,
             names: vec![domain],
-            thumbprint: random(),
+            thumbprint: random_token(),
             account_url: String::new(),
             caa_identities: Vec::new(),
         };
@@ -94,6 +93,10 @@ impl Serve<TestPlugin> for Agent {
     }
 }
 
+fn random_token() -> String {
+    BASE64URL_NOPAD.encode(&rand::random::<[u8; 32]>())
+}
+
 impl Serve<RemovePlugin> for Agent {
     async fn serve(&self, caller: &Caller, request: RemovePlugin) -> ApiResult<Dropped> {
         self.remove_document(caller, PLUGINS, request.name).await
@@ -106,12 +109,12 @@ impl Agent {
         let catalog = self.cert_context()?.fleet().catalog;
         let visibility = self.visibility_filter(caller);
         let shown = documents.into_iter().map(|(name, fields)| {
-            let uses = |cert: &String| {
+            let certs = catalog.specs.keys().map(ToString::to_string).filter(|cert| {
                 let issuer = catalog.spec(cert).map(|spec| &spec.issuer);
                 matches!(issuer, Ok(Issuer::Acme { plugin, .. }) if *plugin == name)
                     && visibility.can_read_cert(cert)
-            };
-            let certs = catalog.specs.keys().map(ToString::to_string).filter(uses).collect();
+            });
+            let certs = certs.collect();
             let challenge = catalog.plugin(&name).map_or("", Plugin::challenge_type).to_owned();
             AcmePlugin { name, challenge, fields, certs }
         });

@@ -3,10 +3,9 @@
 use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::cluster::former_nodes::{FormerNodes, ListFormerNodes};
-use peerage_crdt::Replica;
 use peerage_settings::{documents_with_nodes, former_nodes};
 
-use crate::api::failure::write_error_to_api;
+use crate::api::failure::read_replica;
 use crate::api::{Agent, List, Serve};
 
 impl Serve<ListFormerNodes> for Agent {
@@ -15,16 +14,14 @@ impl Serve<ListFormerNodes> for Agent {
             return Ok(List::from_vec(Vec::new()));
         };
         let roster = membership.roster();
-        let read = move |replica: &Replica| {
-            let documents = documents_with_nodes(replica).map(|(path, nodes)| FormerNodes {
-                path: path.to_string(),
-                nodes: former_nodes(&nodes, &roster)
-                    .iter()
-                    .map(|node| roster.name_of(node))
-                    .collect(),
+        let documents = read_replica(&membership, move |replica| {
+            let documents = documents_with_nodes(replica).map(|(path, nodes)| {
+                let former = former_nodes(&nodes, &roster);
+                let nodes = former.iter().map(|node| roster.name_of(node)).collect();
+                FormerNodes { path: path.to_string(), nodes }
             });
             documents.filter(|document| !document.nodes.is_empty()).collect()
-        };
-        membership.replica.read(read).await.map(List::from_vec).map_err(write_error_to_api)
+        });
+        Ok(List::from_vec(documents.await?))
     }
 }

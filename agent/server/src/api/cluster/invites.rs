@@ -10,18 +10,18 @@ use peerage_api::cluster::invites::{
 use peerage_api::{ApiError, ApiResult, ErrorCode, Named, Span};
 use peerage_cluster::invitation::{Invitation, JoinInformation, SEEDS_MAX, Secret, Seed, Terms};
 use peerage_cluster::roster::{InviteRecord, Roster, invite_path};
-use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
 use peerage_host::links::{Origin, OwnLinks, default_route_addresses};
 use peerage_node::membership::Members;
 use peerage_node::node::Node;
-use peerage_node::replica::Views;
 use peerage_types::address::Address;
 use peerage_types::id::InviteId;
 use peerage_types::links::{best_of, move_to_front};
 use peerage_types::time::HumanDuration;
 
-use crate::api::failure::{require_membership, transaction_error_to_api, write_error_to_api};
+use crate::api::failure::{
+    bad_request, refused_error, require_membership, transaction_error_to_api, write_error_to_api,
+};
 use crate::api::{Agent, List, Serve, members};
 
 /// Default lifetime of an invitation, in seconds.
@@ -51,24 +51,25 @@ async fn create_invite(
 ) -> ApiResult<CreatedInvite> {
     let membership = require_membership(node)?;
     let CreateInvite { ttl, uses, node_name, strict, no_secret } = request;
-    let bad = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
     if node_name.as_ref().is_some_and(|p| p.is_empty() || p.len() > PATTERN_BYTES_MAX) {
-        return Err(bad("the node name pattern must have 1 to 128 characters, such as pve-*")
-            .at("node_name"));
+        let message = "the node name pattern must have 1 to 128 characters, such as pve-*";
+        return Err(bad_request(message).at("node_name"));
     }
     let ttl = ttl.unwrap_or(Span::seconds(TTL_DEFAULT_S)).duration();
     if ttl.is_zero() {
-        return Err(bad("an invitation must be valid for more than zero seconds").at("ttl"));
+        return Err(bad_request("an invitation must be valid for more than zero seconds").at("ttl"));
     }
+
     let roster = membership.roster();
     if let Some(why) = members::local_unaccepted_reason(&membership.me, &roster) {
         let message = format!("this node may not admit other nodes yet: {why}");
-        return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
+        return Err(refused_error(message).hint(format!(
             "create the Join Information on another member, or accept this node there with \
                  `peerage node accept {}`",
             node.name()
         )));
     }
+
     let now_ms = node.now().wall_ms;
     let secret = Secret::new(rand::random());
     let seeds = select_seed_nodes(node, links, &membership.members, &roster, strict);
@@ -89,10 +90,12 @@ async fn create_invite(
     let terms = trim_seeds_to_fit(terms);
     let Terms { invite, expires_ms, .. } = terms;
     let invitation = Invitation::issue(terms, node.key());
+
     let actor = caller.actor();
     let edit = Roster::invite_edit(&invitation);
     let written = membership.replica.write(invite_path(&invite), edit, actor, false).await;
     written.map_err(write_error_to_api)?;
+
     let password = no_secret.then(|| secret.password());
     let secret = (!no_secret).then_some(secret);
     let token = JoinInformation { invitation, secret }.to_string();
@@ -119,17 +122,18 @@ fn select_seed_nodes(
     roster: &Roster,
     strict: bool,
 ) -> Vec<Seed> {
-    let best = |addresses: &[Address]| best_of(addresses, SEED_ADDRESSES_MAX);
     let mut own = own_addresses(node, links);
     let seen = roster.member(&members.me).map(|me| me.seen.as_slice()).unwrap_or_default();
     let seen = seen.iter().copied().map(Address::Ip).filter(|seen| !own.contains(seen));
     let seen: Vec<Address> = seen.collect();
     own.extend(seen);
-    let own = Seed { node: members.me, addresses: best(&own) };
+    let own = Seed { node: members.me, addresses: best_of(&own, SEED_ADDRESSES_MAX) };
+
     let others = members.alive().into_iter().filter_map(|id| {
         let met = node.mesh().peer(id).and_then(|peer| peer.path.address());
         let met: Vec<IpAddr> = met.map(|address| address.ip()).into_iter().collect();
-        let addresses = best(&move_to_front(&roster.member(&id)?.all_addresses(), &met));
+        let addresses = move_to_front(&roster.member(&id)?.all_addresses(), &met);
+        let addresses = best_of(&addresses, SEED_ADDRESSES_MAX);
         Some(Seed { node: id, addresses })
     });
     let count = if strict { 0 } else { SEEDS_MAX - 1 };
@@ -162,8 +166,7 @@ fn own_addresses(node: &Node, links: &OwnLinks) -> Vec<Address> {
 /// Returns warnings about why a host might fail to join through these seeds. The first seed is this
 /// node.
 fn seed_reachability_warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
-    let alone = |seed: &Seed| seed.addresses.iter().all(Address::is_loopback);
-    if seeds.iter().all(alone) {
+    if seeds.iter().flat_map(|seed| &seed.addresses).all(Address::is_loopback) {
         let why = match links.origin {
             Origin::Listen => "the agent listens only on that address (--listen)",
             Origin::Interfaces => "this host has no other address (yet)",
@@ -200,8 +203,10 @@ fn list_invites(node: &Node) -> Vec<Invite> {
     let Some(membership) = node.membership() else { return Vec::new() };
     let roster = membership.roster();
     let mut records: Vec<_> = roster.invites().collect();
-    let issued_ms = |record: &InviteRecord| record.terms.as_ref().map(|terms| terms.issued_ms);
-    records.sort_by_key(|record| std::cmp::Reverse((issued_ms(record), record.id)));
+    records.sort_by_key(|record| {
+        let issued_ms = record.terms.as_ref().map(|terms| terms.issued_ms);
+        std::cmp::Reverse((issued_ms, record.id))
+    });
     records.into_iter().map(|record| invite_to_api(record, &roster, node.now().wall_ms)).collect()
 }
 
@@ -243,15 +248,16 @@ impl Serve<RevokeInvite> for Agent {
         let membership = require_membership(&self.node)?;
         let actor = caller.actor();
         let now_ms = self.node.now().wall_ms;
-        let decide = move |_: &Replica, views: &Views| {
-            let record = find_invite(&views.roster, &request.id)?;
-            let revoking = || (invite_path(&record.id), Roster::revoke_edit());
-            let edits = (!record.revoked).then(revoking).into_iter().collect();
-            Ok::<_, ApiError>((InviteRecord { revoked: true, ..record.clone() }, edits))
-        };
         let wants_receipt = true;
-        let revoked = membership.replica.transact(actor, wants_receipt, decide).await;
-        let (revoked, write) = revoked.map_err(transaction_error_to_api)?;
+        let transaction = membership.replica.transact(actor, wants_receipt, move |_, views| {
+            let record = find_invite(&views.roster, &request.id)?;
+            let mut edits = Vec::new();
+            if !record.revoked {
+                edits.push((invite_path(&record.id), Roster::revoke_edit()));
+            }
+            Ok::<_, ApiError>((InviteRecord { revoked: true, ..record.clone() }, edits))
+        });
+        let (revoked, write) = transaction.await.map_err(transaction_error_to_api)?;
         crate::api::revocation::wait_for_second_node(&membership, &write).await?;
         Ok(invite_to_api(&revoked, &membership.roster(), now_ms))
     }
@@ -259,8 +265,9 @@ impl Serve<RevokeInvite> for Agent {
 
 /// Finds the one invitation whose ID starts with `id`, which needs at least four characters.
 fn find_invite<'a>(roster: &'a Roster, id: &str) -> ApiResult<&'a InviteRecord> {
-    let begins = |record: &&InviteRecord| id.len() >= 4 && record.id.to_string().starts_with(id);
-    let found: Vec<_> = roster.invites().filter(begins).collect();
+    let found =
+        roster.invites().filter(|record| id.len() >= 4 && record.id.to_string().starts_with(id));
+    let found: Vec<_> = found.collect();
     match found[..] {
         [record] => Ok(record),
         [] => {
@@ -272,7 +279,7 @@ fn find_invite<'a>(roster: &'a Roster, id: &str) -> ApiResult<&'a InviteRecord> 
         }
         _ => {
             let message = format!("the prefix {:?} matches several IDs", truncate_for_message(id));
-            Err(ApiError::new(ErrorCode::BadRequest, message).hint("use more digits of the ID"))
+            Err(bad_request(message).hint("use more digits of the ID"))
         }
     }
 }
@@ -290,8 +297,7 @@ impl Serve<Inspect> for Agent {
 fn inspect_invite(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
     let read = JoinInformation::parse(&request.token);
     let information = read.map_err(|error| {
-        ApiError::new(ErrorCode::BadRequest, error.to_string())
-            .hint("run `peerage invite` on any member to get Join Information")
+        bad_request(error).hint("run `peerage invite` on any member to get Join Information")
     })?;
     let terms = information.invitation.terms();
     let now_ms = node.now().wall_ms;

@@ -1,7 +1,6 @@
 //! Handlers that show and set this node's links (the addresses that it advertises), and show the
 //! network paths to other members.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -21,7 +20,9 @@ use peerage_types::id::NodeId;
 use peerage_types::links::{Link, LinkError, Priority, validate_and_sort};
 use tokio::time::timeout;
 
-use crate::api::failure::{require_membership, resolve_error_to_api, standalone_error};
+use crate::api::failure::{
+    bad_request, failed_error, require_membership, resolve_error_to_api, standalone_error,
+};
 use crate::api::settings::parse_trial_duration;
 use crate::api::{Agent, List, Serve, members};
 
@@ -37,25 +38,14 @@ impl Serve<GetLinks> for Agent {
 fn local_links(node: &Node, handle: &LinksHandle) -> Links {
     let own = handle.own();
     let peers = node.mesh().peers();
-    // The mesh has one port, so the IP address is enough to identify which local address a peer
-    // dialled.
-    let dialled_at = |address: &Address| {
-        let ips: Vec<IpAddr> = node
-            .mesh()
-            .resolve_cached(std::slice::from_ref(address))
-            .iter()
-            .map(|at| at.ip())
-            .collect();
-        let is_there = |p: &&PeerStatus| !p.dialled && p.local.is_some_and(|ip| ips.contains(&ip));
-        peers.iter().filter(is_there).count()
-    };
     let links = own.links.iter().enumerate().map(|(index, link)| OwnLink {
         address: link.address.to_string(),
         rank: u32::try_from(index + 1).unwrap_or(u32::MAX),
         priority: link.priority.into(),
         name: link.name.clone(),
         interface: link.interface.clone(),
-        peers_in: u32::try_from(dialled_at(&link.address)).unwrap_or(u32::MAX),
+        peers_in: u32::try_from(count_inbound_peers(node, &peers, &link.address))
+            .unwrap_or(u32::MAX),
     });
     let (source, layer) = match own.origin {
         Origin::Set => ("set", None),
@@ -73,6 +63,13 @@ fn local_links(node: &Node, handle: &LinksHandle) -> Links {
         links: links.collect(),
         peers: others.map(|member| peer_links(node, member)).collect(),
     }
+}
+
+/// Counts the peers that dialled `address`. The mesh has one port, so the IP address identifies it.
+fn count_inbound_peers(node: &Node, peers: &[PeerStatus], address: &Address) -> usize {
+    let resolved = node.mesh().resolve_cached(std::slice::from_ref(address));
+    let local_ips = peers.iter().filter(|peer| !peer.dialled).filter_map(|peer| peer.local);
+    local_ips.filter(|ip| resolved.iter().any(|at| at.ip() == *ip)).count()
 }
 
 impl Serve<GetNodeLinks> for Agent {
@@ -114,7 +111,7 @@ impl Serve<SetLinks> for Agent {
         let each: Result<Vec<Link>, LinkError> =
             request.links.into_iter().map(parse_link).collect();
         let wanted = each.and_then(validate_and_sort).map_err(|error| {
-            ApiError::new(ErrorCode::BadRequest, error.to_string()).hint(
+            bad_request(error).hint(
                 "for example, `peerage links set 10.0.1.5 pve-1.example.org:4747@2`; 1 is the \
                  highest priority",
             )
@@ -148,7 +145,7 @@ impl Serve<ResetLinks> for Agent {
 
 fn links_error(error: LinksError) -> ApiError {
     match error {
-        LinksError::Store(_) => ApiError::new(ErrorCode::Failed, error.to_string())
+        LinksError::Store(_) => failed_error(error)
             .hint("check the disk of the agent's data directory, and the agent's journal"),
         LinksError::Stopping => ApiError::new(ErrorCode::Busy, error.to_string()),
     }
@@ -165,14 +162,7 @@ impl Serve<ListReach> for Agent {
         let limit = request.limit.map_or(ListReach::MEMBERS_MAX, |limit| limit.get() as usize);
         let limit = limit.min(ListReach::MEMBERS_MAX);
         let after = request.after.clone().unwrap_or_default();
-        let listed = || -> Vec<Member> {
-            let members = members::list_members(&self.node).into_iter();
-            members
-                .filter(|member| !member.state.is_gone() && member.name > after)
-                .take(limit)
-                .collect()
-        };
-        let mut members = listed();
+        let mut members = member_page(&self.node, &after, limit);
         let own = self.node.id().to_string();
         let has_row =
             matches!(caller, Caller::Forwarded(_)) || members.iter().any(|member| member.id == own);
@@ -181,34 +171,36 @@ impl Serve<ListReach> for Agent {
                 .iter()
                 .filter(|member| member.state == MemberState::Alive && !member.is_self);
             let policy = self.sign_in.rights().policy();
-            let may_see = |member: &&Member| {
-                decide(&policy, caller, ListReach::PRIVILEGE.on(Resource::Node(&member.id)))
-                    .allows()
-            };
             let dials = alive
-                .filter(may_see)
+                .filter(|member| {
+                    decide(&policy, caller, ListReach::PRIVILEGE.on(Resource::Node(&member.id)))
+                        .allows()
+                })
                 .filter_map(|member| Some(self.node.mesh().connect(member.id.parse().ok()?)));
             // Wait only a third of the timeout, because this request is forwarded to the members in
             // up to two batches that must all respond within two seconds. Members not connected by
             // then are reported as not measured.
             let _ = timeout(MEASURE_TIMEOUT / 3, join_all(dials)).await;
-            members = listed();
+            members = member_page(&self.node, &after, limit);
         }
-        let to = |member: &Member| Reached {
-            id: member.id.clone(),
-            state: member.state.clone(),
-            path: member.path.clone(),
-            rtt_ms: member.rtt_ms,
-        };
+
         let mut rows = Vec::new();
         if has_row {
-            let to = members.iter().filter(|member| !member.is_self).map(to).collect();
-            rows.push(Reach { name: self.node.name(), id: own, to });
+            let to = members.iter().filter(|member| !member.is_self).map(|member| Reached {
+                id: member.id.clone(),
+                state: member.state.clone(),
+                path: member.path.clone(),
+                rtt_ms: member.rtt_ms,
+            });
+            rows.push(Reach { name: self.node.name(), id: own, to: to.collect() });
         }
+
         // Forward the same pagination parameters. The other nodes have the same member list, or
         // soon will, so they return the same page.
-        let is_wanted = |member: &Member| members.iter().any(|wanted| wanted.id == member.id);
-        let reported = self.list_from_members(caller, &request, is_wanted).await.into_iter();
+        let reported = self.list_from_members(caller, &request, |member| {
+            members.iter().any(|wanted| wanted.id == member.id)
+        });
+        let reported = reported.await.into_iter();
         // Discard any reachability row that a member reports on behalf of another node.
         rows.extend(
             reported.filter(|(from, row): &(_, Reach)| row.id == *from).map(|(_, row)| row),
@@ -216,4 +208,9 @@ impl Serve<ListReach> for Agent {
         rows.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         Ok(List::from_vec(rows))
     }
+}
+
+fn member_page(node: &Node, after: &str, limit: usize) -> Vec<Member> {
+    let members = members::list_members(node).into_iter();
+    members.filter(|member| !member.state.is_gone() && *member.name > *after).take(limit).collect()
 }

@@ -8,19 +8,21 @@ use peerage_api::cluster::members::{
     AcceptMember, Accepted, MemberState, RemoveMember, Removed, RenameMember, Renamed,
 };
 use peerage_api::cluster::node::{RenameDataCenter, RenamedDataCenter};
-use peerage_api::{ApiError, ApiResult, ErrorCode, Named};
+use peerage_api::{ApiError, ApiResult};
 use peerage_backups::jobs::retarget_edits;
 use peerage_cluster::roster::{
     self, Member, MembershipState, NodeName, Roster, datacenter_name, datacenter_path, member_path,
 };
-use peerage_crdt::Replica;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use crate::api::agent::run_to_completion;
-use crate::api::failure::{require_membership, resolve_error_to_api, transaction_error_to_api};
+use crate::api::cluster::status::named_cluster;
+use crate::api::failure::{
+    bad_request, refused_error, require_membership, resolve_error_to_api, transaction_error_to_api,
+};
 use crate::api::{Agent, Serve, partition_guard};
 
 /// Maximum time to wait for a member's removal to replicate to the online members, including the
@@ -34,23 +36,21 @@ impl Agent {
         request: RenameMember,
     ) -> ApiResult<Renamed> {
         let membership = require_membership(&self.node)?;
-        let name: NodeName = request
-            .name
-            .parse()
-            .map_err(|e: roster::NameError| ApiError::new(ErrorCode::BadRequest, e.to_string()))?;
+        let name: NodeName = request.name.parse().map_err(|e: roster::NameError| bad_request(e))?;
         let actor = caller.actor();
         // Otherwise a rename to a name that a job has, and back, would redirect that job.
         let editing_jobs = Privilege::GuestBackup.on(Resource::Root);
-        let may_edit_jobs = self.visibility_filter(caller).authorize(editing_jobs).is_ok();
+        let may_edit_jobs = self.visibility_filter(caller).is_allowed(editing_jobs);
+
         // Check and write in one transaction, so that this node cannot assign the name twice.
-        let decide = move |replica: &Replica, views: &Views| {
+        let transaction = membership.replica.transact(actor, false, move |replica, views| {
             let roster = &views.roster;
             let member = find_current_member(roster, &request.node)?;
             let name_owner =
                 roster.holder_of(name.as_str()).filter(|name_owner| name_owner.id != member.id);
             if let Some(name_owner) = name_owner {
                 let message = format!("the name {name} is taken by {}", name_owner.id.short());
-                return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another value"));
+                return Err(refused_error(message).hint("choose another value"));
             }
             // Write nothing if the name is unchanged. Name conflicts are won by the earlier write,
             // so a rewrite could make the member lose its name.
@@ -62,9 +62,8 @@ impl Agent {
                 }
             }
             Ok(((member.id, member.name.clone()), edits))
-        };
-        let renamed = membership.replica.transact(actor, false, decide).await;
-        let ((id, was), _) = renamed.map_err(transaction_error_to_api)?;
+        });
+        let ((id, was), _) = transaction.await.map_err(transaction_error_to_api)?;
         Ok(Renamed { name: membership.roster().name_of(&id), id: id.to_string(), was })
     }
 }
@@ -74,26 +73,27 @@ impl Serve<AcceptMember> for Agent {
         let membership = require_membership(&self.node)?;
         let actor = caller.actor();
         let me = membership.me;
-        let decide = move |_: &Replica, views: &Views| {
+        let transaction = membership.replica.transact(actor, false, move |_, views| {
             let roster = &views.roster;
             let member = find_current_member(roster, &request.node)?;
             let was = roster.why_unaccepted(member);
             if was.is_some() && !roster.may_accept(&me) {
                 let message =
                     "this node has not been accepted itself, so it cannot accept other nodes";
-                return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
+                return Err(refused_error(message).hint(format!(
                     "run `peerage node accept {}` on a member that is not itself waiting for \
                      acceptance; if all such members are permanently gone, remove them here with \
                      `peerage node remove` and try again",
                     member.name
                 )));
             }
-            let accepting = || (member_path(&member.id), Roster::accept_edit(member));
-            let edits = was.is_some().then(accepting).into_iter().collect();
+            let mut edits = Vec::new();
+            if was.is_some() {
+                edits.push((member_path(&member.id), Roster::accept_edit(member)));
+            }
             Ok((Accepted { name: member.name.clone(), id: member.id.to_string(), was }, edits))
-        };
-        let accepted = membership.replica.transact(actor, false, decide).await;
-        Ok(accepted.map_err(transaction_error_to_api)?.0)
+        });
+        Ok(transaction.await.map_err(transaction_error_to_api)?.0)
     }
 }
 
@@ -104,19 +104,15 @@ impl Serve<RenameDataCenter> for Agent {
         request: RenameDataCenter,
     ) -> ApiResult<RenamedDataCenter> {
         let membership = require_membership(&self.node)?;
-        let name = datacenter_name(&request.name)
-            .map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?;
-        let decide = move |_: &Replica, views: &Views| {
+        let name = datacenter_name(&request.name).map_err(bad_request)?;
+        let transaction = membership.replica.transact(caller.actor(), false, move |_, views| {
             let was = views.roster.datacenter_name.clone();
             let edits =
                 (was != name).then(|| (datacenter_path(), Roster::rename_cluster_edit(&name)));
             Ok::<_, ApiError>((was, edits.into_iter().collect()))
-        };
-        let renamed = membership.replica.transact(caller.actor(), false, decide).await;
-        let (was, _) = renamed.map_err(transaction_error_to_api)?;
-        let name = membership.roster().datacenter_name.clone();
-        let datacenter = Named { name, id: membership.datacenter.to_string() };
-        Ok(RenamedDataCenter { datacenter, was })
+        });
+        let (was, _) = transaction.await.map_err(transaction_error_to_api)?;
+        Ok(RenamedDataCenter { datacenter: named_cluster(&membership), was })
     }
 }
 
@@ -149,8 +145,9 @@ async fn confirm_removal(
     let name = &target.name;
     if target.removals.is_empty() {
         let message = format!("there is no pending request to remove {name}");
-        return Err(ApiError::new(ErrorCode::Refused, message)
-            .hint(format!("to remove it, run `peerage node remove {name}`")));
+        return Err(
+            refused_error(message).hint(format!("to remove it, run `peerage node remove {name}`"))
+        );
     }
     if target.is_current() && target.has_removal_vote_from(&membership.me) {
         return Err(still_member_error(target));
@@ -191,15 +188,15 @@ async fn write_removal(
     let mut expected = membership.members.alive();
     let is_there = expected.remove(&id);
     let at_ms = node.now().wall_ms;
-    let decide = move |_: &Replica, views: &Views| {
+    let transaction = membership.replica.transact(caller.actor(), true, move |_, views| {
         // Another caller may have removed the member meanwhile.
         let roster = &views.roster;
         let member = find_removable_member(roster, me, &id.to_string(), vote)?;
         let edits = vec![(member_path(&id), roster.removal(me, at_ms))];
         Ok::<_, ApiError>((member.name.clone(), edits))
-    };
-    let removed = membership.replica.transact(caller.actor(), true, decide).await;
-    let (name, acknowledged) = removed.map_err(transaction_error_to_api)?;
+    });
+    let (name, acknowledged) = transaction.await.map_err(transaction_error_to_api)?;
+
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     let notified: BTreeSet<NodeId> = match &acknowledged.receipts {
         Some(receipts) => {
@@ -207,18 +204,19 @@ async fn write_removal(
         }
         None => BTreeSet::new(),
     };
+
     // A member that is still online can refute its removal. Wait for that before reporting the
     // outcome.
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     let mut views = membership.replica.views();
-    let may_object = |views: &Views| views.roster.member(&id).is_some_and(Member::can_refute);
-    if is_there && may_object(&views.borrow()) {
-        let _ = timeout_at(deadline, views.wait_for(|views| !may_object(views))).await;
+    if is_there && can_refute(&views.borrow(), id) {
+        let _ = timeout_at(deadline, views.wait_for(|views| !can_refute(views, id))).await;
     }
     let roster = views.borrow().roster.clone();
     if let Some(member) = roster.member(&id).filter(|member| member.is_current()) {
         return Err(still_member_error(member));
     }
+
     crate::api::revocation::wait_for_second_node(&membership, &acknowledged).await?;
     Ok(Removed {
         name,
@@ -228,19 +226,22 @@ async fn write_removal(
     })
 }
 
+fn can_refute(views: &Views, id: NodeId) -> bool {
+    views.roster.member(&id).is_some_and(Member::can_refute)
+}
+
 /// Explains why a node is still a member although this node has just requested its removal.
 fn still_member_error(member: &Member) -> ApiError {
     let Member { name, .. } = member;
     if member.pending_removal().is_none() {
-        let message = format!("{name} is still a member: the removal was not recorded");
-        return ApiError::new(ErrorCode::Refused, message);
+        return refused_error(format!("{name} is still a member: the removal was not recorded"));
     }
     let message = format!(
         "{name} was not removed: it is online, and this node has already removed {} other members \
          without a second member's confirmation",
         roster::ALONE_MAX
     );
-    ApiError::new(ErrorCode::Refused, message).hint(format!(
+    refused_error(message).hint(format!(
         "run `peerage node confirm {name}` on another member; if there is none, run `peerage \
          leave` on {name}"
     ))
@@ -256,14 +257,14 @@ fn find_removable_member<'a>(
     let member = roster.resolve(text).map_err(|e| resolve_error_to_api(&e))?;
     if member.id == me {
         let message = format!("{} is the node on which you are running this command", member.name);
-        return Err(ApiError::new(ErrorCode::Refused, message)
+        return Err(refused_error(message)
             .hint("run `peerage leave` on this node, or remove it from another node"));
     }
     let is_second =
         vote == RemovalVote::Second && member.removed_alone_by().is_some_and(|by| by != me);
     if let (MembershipState::Removed(ending), false) = (&member.standing, is_second) {
         let message = format!("{} was already removed by {}", member.name, ending.who);
-        return Err(ApiError::new(ErrorCode::Refused, message));
+        return Err(refused_error(message));
     }
     Ok(member)
 }
@@ -274,5 +275,5 @@ fn find_current_member<'a>(roster: &'a Roster, text: &str) -> ApiResult<&'a Memb
         return Ok(member);
     }
     let message = format!("{} is no longer a member of the cluster", member.name);
-    Err(ApiError::new(ErrorCode::Refused, message))
+    Err(refused_error(message))
 }

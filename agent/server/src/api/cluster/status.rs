@@ -9,23 +9,26 @@ use peerage_api::cluster::node::{
     JoinCheck, JoinChecks, JoinStep, Joined, Leave, Meet, Notice, ReconnectOutcome, ResetIdentity,
     SettingsSummary, Status, Traffic, UnreachedSeed, Web,
 };
-use peerage_api::{ApiError, ApiResult, ErrorCode, Named};
+use peerage_api::{ApiResult, Named};
 use peerage_cluster::admission::check::Check;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_crdt::Actor;
 use peerage_host::clock::rfc3339;
 use peerage_node::admission::join::JoinError;
 use peerage_node::admission::steps::Step;
+use peerage_node::membership::Membership;
 use peerage_node::node::{self, Node, NodeError, SeedReconnectResult};
 use peerage_types::address::Address;
-use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::id::DataCenterId;
 use peerage_types::links::LinkAddress;
 use peerage_types::notice::{self, NoticeTopic};
 use peerage_types::skew::{Estimate, Level};
 use tokio::time::timeout;
 
 use crate::api::agent::run_to_completion;
-use crate::api::failure::{node_error, require_membership, write_error_to_api};
+use crate::api::failure::{
+    bad_request, node_error, refused_error, require_membership, write_error_to_api,
+};
 use crate::api::redaction::NoticeFilter;
 use crate::api::writes::quota;
 use crate::api::{Agent, Serve, VisibilityFilter, WebStatus, members};
@@ -77,10 +80,7 @@ pub(crate) async fn collect_node_status(agent: &Agent, filter: NoticeFilter) -> 
     let notices: Vec<Notice> = node.notices().subscribe().borrow().active().map(to_api).collect();
     let totals = node.mesh().totals();
     Ok(Status {
-        datacenter: membership.map(|membership| Named {
-            name: membership.roster().datacenter_name.clone(),
-            id: membership.datacenter.to_string(),
-        }),
+        datacenter: membership.map(|membership| named_cluster(&membership)),
         node: api::Node { name: node.name(), id: node.id().to_string(), state: state.into() },
         members: counts,
         settings,
@@ -167,10 +167,7 @@ async fn create_cluster(
 ) -> ApiResult<Created> {
     let membership = node.create(&request.name, actor).await.map_err(node_error)?;
     Ok(Created {
-        datacenter: Named {
-            name: membership.roster().datacenter_name.clone(),
-            id: membership.datacenter.to_string(),
-        },
+        datacenter: named_cluster(&membership),
         node: Named { name: node.name(), id: node.id().to_string() },
     })
 }
@@ -195,7 +192,7 @@ async fn join_cluster(node: &Node, request: Join) -> ApiResult<Joined> {
                 let message =
                     format!("this node is already a member, named {is}, so --name has no effect");
                 let hint = format!("to rename it, run `peerage node rename {is} {name}`");
-                return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
+                return Err(refused_error(message).hint(hint));
             }
             let met = node.reconnect(&token).await.map_err(node_error)?.met;
             let membership = require_membership(node)?;
@@ -221,11 +218,11 @@ impl Serve<CheckJoin> for Agent {
     async fn serve(&self, _: &Caller, request: CheckJoin) -> ApiResult<JoinChecks> {
         let CheckJoin { token, name, password, replace, addresses } = request;
         let port = self.node.addresses().first().map_or(0, Address::port);
-        let at = |address: &String| {
-            let wrong = |error| ApiError::new(ErrorCode::BadRequest, format!("{error}"));
-            Ok(address.parse::<LinkAddress>().map_err(wrong)?.with_port(port))
-        };
-        let addresses = addresses.iter().map(at).collect::<ApiResult<_>>()?;
+        let addresses = addresses.iter().map(|address| {
+            Ok(address.parse::<LinkAddress>().map_err(bad_request)?.with_port(port))
+        });
+        let addresses = addresses.collect::<ApiResult<_>>()?;
+
         let join_check = node::CheckJoin { token, password, name, replace, addresses };
         let checked = self.node.check_join(&join_check).await;
         let (failing, seed) = match checked {
@@ -241,14 +238,14 @@ impl Serve<CheckJoin> for Agent {
                 (Some((check, node_error(error))), seed)
             }
         };
-        let made = |check: Check| match &failing {
-            None => (Some(true), None),
-            Some((failed, _)) if check < *failed => (Some(true), None),
-            Some((failed, error)) if check == *failed => (Some(false), Some(error.clone())),
-            Some(_) => (None, None),
-        };
+
         let checks = Check::ALL.map(|check| {
-            let (passes, error) = made(check);
+            let (passes, error) = match &failing {
+                None => (Some(true), None),
+                Some((failed, _)) if check < *failed => (Some(true), None),
+                Some((failed, error)) if check == *failed => (Some(false), Some(error.clone())),
+                Some(_) => (None, None),
+            };
             let (message, hint) = error.map(|error| (error.message, error.hint)).unzip();
             JoinCheck { check: check.as_str().to_owned(), passes, message, hint: hint.flatten() }
         });
@@ -274,17 +271,18 @@ async fn reconnect_to_cluster(node: &Node, request: Meet) -> ApiResult<Reconnect
         node.reconnect(&request.token).await.map_err(node_error)?;
     let membership = require_membership(node)?;
     let roster = membership.roster();
-    let named = |id: &NodeId| Named { name: roster.name_of(id), id: id.to_string() };
-    let missed = missed.iter().map(|(id, message)| {
-        let Named { name, id } = named(id);
-        UnreachedSeed { name, id, message: message.clone() }
+    let met = met.iter().map(|id| Named { name: roster.name_of(id), id: id.to_string() });
+    let missed = missed.iter().map(|(id, message)| UnreachedSeed {
+        name: roster.name_of(id),
+        id: id.to_string(),
+        message: message.clone(),
     });
     Ok(ReconnectOutcome {
         datacenter: Named {
             name: roster.datacenter_name.clone(),
             id: membership.datacenter.to_string(),
         },
-        met: met.iter().map(named).collect(),
+        met: met.collect(),
         missed: missed.collect(),
     })
 }
@@ -299,7 +297,7 @@ impl Serve<ResetIdentity> for Agent {
 async fn reset_identity(node: &Node, request: ResetIdentity) -> ApiResult<IdentityReset> {
     if !request.identity {
         let message = "the request must say what to reset, such as the identity";
-        return Err(ApiError::new(ErrorCode::BadRequest, message).hint("{\"identity\": true}"));
+        return Err(bad_request(message).hint("{\"identity\": true}"));
     }
     let renewed = node.reset_identity().await.map_err(node_error)?;
     Ok(IdentityReset {
@@ -344,4 +342,11 @@ async fn leave_cluster(
             ..Notice::default()
         }),
     })
+}
+
+pub(in crate::api) fn named_cluster(membership: &Membership) -> Named {
+    Named {
+        name: membership.roster().datacenter_name.clone(),
+        id: membership.datacenter.to_string(),
+    }
 }

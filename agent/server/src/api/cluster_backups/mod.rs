@@ -13,8 +13,9 @@ use peerage_api::{ApiError, ApiResult, ErrorCode, Named};
 use peerage_node::node::NodeError;
 
 use super::agent::run_to_completion;
-use super::failure::{node_error, require_membership};
+use super::failure::{bad_request, failed_error, node_error, refused_error, require_membership};
 use super::{Agent, FileDownload, Serve};
+use crate::api::cluster::status::named_cluster;
 
 /// Privileges that a backup needs on `/` in addition to the operation's own, because it contains
 /// all settings and secrets.
@@ -83,11 +84,10 @@ impl Agent {
         })?;
         let file = backup.await.map_err(node_error)?;
         let metadata = file.metadata();
-        let metadata =
-            metadata.map_err(|error| ApiError::new(ErrorCode::Failed, error.to_string()))?;
+        let metadata = metadata.map_err(failed_error)?;
         // The file name goes into an HTTP header, so it must be ASCII.
-        let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
-        let name: String = self.node.name().chars().filter(is_plain).collect();
+        let mut name = self.node.name();
+        name.retain(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
         Ok(FileDownload {
             name: format!("{name}.{extension}"),
             bytes: metadata.len(),
@@ -118,10 +118,7 @@ impl Serve<Restore> for Agent {
             let restored = restored.map_err(restore_error)?;
             let membership = restored.membership;
             Ok(Restored {
-                datacenter: Named {
-                    name: membership.roster().datacenter_name.clone(),
-                    id: membership.datacenter.to_string(),
-                },
+                datacenter: named_cluster(&membership),
                 node: Named { name: node.name(), id: node.id().to_string() },
                 backup: restored.backup,
                 left_out: restored.left_out,
@@ -135,26 +132,22 @@ impl Serve<Restore> for Agent {
 /// Converts a failed restore to an API error.
 fn restore_error(error: NodeError) -> ApiError {
     match error {
-        NodeError::AlreadyMember { .. } => ApiError::new(ErrorCode::Refused, error.to_string())
-            .hint(
-                "to restore settings into the existing cluster, run `peerage settings list PREFIX \
+        NodeError::AlreadyMember { .. } => refused_error(error).hint(
+            "to restore settings into the existing cluster, run `peerage settings list PREFIX \
                  --in FILE --json > x`, then `peerage settings apply --file x`",
-            ),
+        ),
         error => node_error(error),
     }
 }
 
 /// Decodes one Base64 part of an uploaded backup.
 fn decode_backup_part(part: &str) -> ApiResult<Vec<u8>> {
-    let bad_request = |message: String| ApiError::new(ErrorCode::BadRequest, message);
     let bytes = BASE64.decode(part.as_bytes());
     let bytes =
         bytes.map_err(|error| bad_request(format!("the part is not in Base64: {error}")))?;
     if bytes.len() > PART_BYTES_MAX {
-        return Err(bad_request(format!(
-            "each uploaded part can be at most {PART_BYTES_MAX} bytes"
-        ))
-        .hint("upload the earlier parts to `restore/parts` first"));
+        let message = format!("each uploaded part can be at most {PART_BYTES_MAX} bytes");
+        return Err(bad_request(message).hint("upload the earlier parts to `restore/parts` first"));
     }
     Ok(bytes)
 }

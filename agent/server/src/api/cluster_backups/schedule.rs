@@ -3,22 +3,21 @@
 use std::sync::Arc;
 
 use peerage_access_proto::{Caller, Privilege};
+use peerage_api::ApiResult;
 use peerage_api::cluster_backups::schedule::{
     GetBackupSchedule, RemoveBackupSchedule, ScheduledBackups, SetBackupSchedule, StoredBackup,
 };
-use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
 use peerage_backups::schedule::{BackupSchedule, BackupStorage, LastBackup};
 use peerage_base::age;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
-use peerage_node::replica::{Edits, Views};
+use peerage_node::replica::Edits;
 use peerage_types::notice::NoticeTopic;
 
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{bad_request, failed_error, read_replica, require_membership};
 use crate::api::redaction::HIDDEN;
-use crate::api::writes::commit::commit_and_wait;
 use crate::api::{Agent, Serve};
 
 const DEFAULT_EVERY_S: u64 = 86_400;
@@ -46,15 +45,13 @@ impl Serve<SetBackupSchedule> for Agent {
     ) -> ApiResult<ScheduledBackups> {
         self.require_everywhere(caller, Privilege::BASE)?;
         let now_ms = self.now_ms();
-        let decide = move |replica: &Replica, views: &Views, _: &_| {
+        self.commit_locally(caller, move |replica, views, _| {
             schedule_edits(request, replica, &views.roster, now_ms)
-        };
-        commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)
-            .await?;
+        })
+        .await?;
         let scheduled = self.scheduled_backups(caller).await?;
-        let scheduled = scheduled.ok_or_else(|| {
-            ApiError::new(ErrorCode::Failed, "the backup schedule has just been removed")
-        })?;
+        let scheduled =
+            scheduled.ok_or_else(|| failed_error("the backup schedule has just been removed"))?;
         // A notice is still about the schedule before.
         Ok(ScheduledBackups { problem: None, ..scheduled })
     }
@@ -69,9 +66,7 @@ impl Serve<RemoveBackupSchedule> for Agent {
         self.require_everywhere(caller, Privilege::BASE)?;
         let before = self.scheduled_backups(caller).await?;
         if before.is_some() {
-            let decide = |_: &Replica, _: &Views, _: &_| Ok(vec![BackupSchedule::removal_edit()]);
-            commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)
-                .await?;
+            self.commit_locally(caller, |_, _, _| Ok(vec![BackupSchedule::removal_edit()])).await?;
         }
         Ok(before)
     }
@@ -82,35 +77,11 @@ impl Agent {
         let membership = require_membership(&self.node)?;
         let now_ms = self.now_ms();
         let roster = membership.roster();
-        let read = move |replica: &Replica| {
-            let schedule = BackupSchedule::of(replica)?;
-            let last = LastBackup::of(replica);
-            // Other members write these times, and a year beyond 9999 cannot be formatted.
-            let time = |ms: u64| rfc3339(ms.min(1 << 44));
-            let keep_within_s = schedule.age_min_s();
-            let missing = last.iter().flat_map(|backup| backup.missing.clone()).collect();
-            Some(ScheduledBackups {
-                keep_within_s,
-                missing,
-                every_s: schedule.every_s,
-                at: format!("{:02}:{:02}", schedule.at_s / 3600, schedule.at_s / 60 % 60),
-                keep: schedule.keep,
-                next: time(schedule.next_ms(now_ms)),
-                due: schedule.is_due(last.as_ref(), now_ms),
-                last: last.map(|backup| StoredBackup {
-                    time: time(backup.made_ms),
-                    node: roster.name_of(&backup.node),
-                    file: backup.file,
-                }),
-                problem: schedule.pinned_storage(replica, &roster).err(),
-                storage: schedule.storage,
-            })
-        };
-        let Some(mut scheduled) =
-            membership.replica.read(read).await.map_err(write_error_to_api)?
-        else {
-            return Ok(None);
-        };
+        let scheduled =
+            read_replica(&membership, move |replica| describe_schedule(replica, &roster, now_ms))
+                .await?;
+        let Some(mut scheduled) = scheduled else { return Ok(None) };
+
         let members = self.members_for(&Arc::new(caller.clone())).unwrap_or_default();
         let reported = members.into_iter().find_map(|details| {
             let notice = details.notice(NoticeTopic::Backups)?;
@@ -118,6 +89,7 @@ impl Agent {
         });
         let schedule = &mut scheduled;
         schedule.problem = schedule.problem.take().or(reported.filter(|_| schedule.due));
+
         if !self.visibility_filter(caller).can_read(&format!("storage/{}", schedule.storage)) {
             let file = schedule.last.iter_mut().map(|backup| &mut backup.file);
             for text in file.chain([&mut schedule.storage]).chain(&mut schedule.problem) {
@@ -133,13 +105,38 @@ impl Agent {
     }
 }
 
+fn describe_schedule(replica: &Replica, roster: &Roster, now_ms: u64) -> Option<ScheduledBackups> {
+    let schedule = BackupSchedule::of(replica)?;
+    let last = LastBackup::of(replica);
+    Some(ScheduledBackups {
+        keep_within_s: schedule.age_min_s(),
+        missing: last.iter().flat_map(|backup| backup.missing.clone()).collect(),
+        every_s: schedule.every_s,
+        at: format!("{:02}:{:02}", schedule.at_s / 3600, schedule.at_s / 60 % 60),
+        keep: schedule.keep,
+        next: replicated_time(schedule.next_ms(now_ms)),
+        due: schedule.is_due(last.as_ref(), now_ms),
+        last: last.map(|backup| StoredBackup {
+            time: replicated_time(backup.made_ms),
+            node: roster.name_of(&backup.node),
+            file: backup.file,
+        }),
+        problem: schedule.pinned_storage(replica, roster).err(),
+        storage: schedule.storage,
+    })
+}
+
+/// Formats a time that another member wrote. A year beyond 9999 cannot be formatted.
+fn replicated_time(ms: u64) -> String {
+    rfc3339(ms.min(1 << 44))
+}
+
 fn schedule_edits(
     request: SetBackupSchedule,
     replica: &Replica,
     roster: &Roster,
     now_ms: u64,
 ) -> ApiResult<Edits> {
-    let invalid = |why: &str| ApiError::new(ErrorCode::BadRequest, why);
     let before = BackupSchedule::of(replica);
     let is_bare = request == SetBackupSchedule::default();
     let mut schedule = before.clone().unwrap_or(BackupSchedule {
@@ -148,43 +145,47 @@ fn schedule_edits(
         keep: DEFAULT_KEEP,
         ..BackupSchedule::default()
     });
+
     if let Some(storage) = request.storage {
         schedule.storage = storage.strip_prefix("storage/").unwrap_or(&storage).to_owned();
     }
     let storage_hint = "specify a storage that holds files and has the content type backup; \
          `peerage storage list` lists the storages";
     if schedule.storage.is_empty() {
-        return Err(invalid("a new schedule needs a storage").hint(storage_hint));
+        return Err(bad_request("a new schedule needs a storage").hint(storage_hint));
     }
     let storage = BackupStorage::find(&schedule.storage, replica, roster);
-    schedule.location = storage.map_err(|why| invalid(&why).hint(storage_hint))?.location;
+    schedule.location = storage.map_err(|why| bad_request(why).hint(storage_hint))?.location;
+
     schedule.every_s = request.every.map_or(schedule.every_s, |every| every.duration().as_secs());
     if !EVERY_S.contains(&schedule.every_s) {
-        return Err(invalid("the interval must be from 1m to 366d"));
+        return Err(bad_request("the interval must be from 1m to 366d"));
     }
     if let Some(at) = request.at {
         schedule.at_s = parse_time_of_day(&at)
-            .ok_or_else(|| invalid("the time must be HH:MM in UTC, such as 02:30"))?;
+            .ok_or_else(|| bad_request("the time must be HH:MM in UTC, such as 02:30"))?;
     }
+
     schedule.keep = request.keep.unwrap_or(schedule.keep);
     if !(1..=KEEP_MAX).contains(&schedule.keep) {
-        return Err(invalid(&format!(
-            "the number of backups to keep must be from 1 to {KEEP_MAX}"
-        )));
+        let message = format!("the number of backups to keep must be from 1 to {KEEP_MAX}");
+        return Err(bad_request(message));
     }
     schedule.keep_within_s =
         request.keep_within.map_or(schedule.keep_within_s, |span| span.duration().as_secs());
     // A number without a unit is in seconds, and would have older files deleted at once.
     if request.keep_within.is_some() && (1..schedule.every_s).contains(&schedule.keep_within_s) {
-        return Err(invalid("the time to keep backups is shorter than their interval")
+        return Err(bad_request("the time to keep backups is shorter than their interval")
             .hint("add a unit, such as 30d"));
     }
+
     let old_passphrase = BackupSchedule::passphrase(replica);
     let passphrase = request.passphrase.or_else(|| old_passphrase.clone());
     let passphrase = passphrase.ok_or_else(|| {
-        invalid("a new schedule needs a passphrase").hint("pass one with --passphrase-stdin")
+        bad_request("a new schedule needs a passphrase").hint("pass one with --passphrase-stdin")
     })?;
-    age::check_passphrase(&passphrase).map_err(|error| invalid(&error.to_string()))?;
+    age::check_passphrase(&passphrase).map_err(bad_request)?;
+
     // A backup that is due is retried at once, as the notice of its failure promises.
     let is_unchanged =
         before.as_ref() == Some(&schedule) && old_passphrase.as_ref() == Some(&passphrase);

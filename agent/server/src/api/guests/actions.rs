@@ -2,15 +2,13 @@
 
 use peerage_access_proto::{Caller, Privilege, Resource, decide, forwarded_label};
 use peerage_api::guests::{TagGuest, TagNode, Tagged};
-use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
-use peerage_crdt::Replica;
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_inventory::pve_origins::VMID_TAG_PREFIX;
 use peerage_inventory::{GuestKey, TagRules};
-use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 
 use crate::api::Agent;
-use crate::api::writes::commit;
+use crate::api::failure::{bad_request, refused_error};
 
 impl Agent {
     pub(in crate::api) async fn tag_node(
@@ -44,9 +42,7 @@ impl Agent {
             remove.iter().find(|tag| listed.is_some_and(|listed| listed.tags.contains(tag)))
         {
             let message = format!("the tag {tag} of this guest is set by {engine}");
-            return Err(
-                ApiError::new(ErrorCode::Refused, message).hint("remove the tag in that engine")
-            );
+            return Err(refused_error(message).hint("remove the tag in that engine"));
         }
         if !add.is_empty() && listed.is_none() {
             let message = format!("no guest {guest} is known on {node}");
@@ -84,22 +80,25 @@ impl Agent {
         add: Vec<String>,
         remove: Vec<String>,
     ) -> ApiResult<()> {
-        let rules_all = Privilege::DataCenterModify.on(Resource::Root);
-        let rules_all = decide(&self.sign_in.rights().policy(), caller, rules_all).allows();
-        let decision = move |replica: &Replica, views: &Views, _: &_| {
-            let hosts = guest.as_ref().map_or(vec![node], |guest| {
-                views.access.pve_hosts().hosts_of(&node, guest.engine, &guest.key)
-            });
+        let modify = Privilege::DataCenterModify.on(Resource::Root);
+        let may_use_reserved = decide(&self.sign_in.rights().policy(), caller, modify).allows();
+
+        self.commit_locally(caller, move |replica, views, _| {
+            let hosts = match &guest {
+                Some(guest) => views.access.pve_hosts().hosts_of(&node, guest.engine, &guest.key),
+                None => vec![node],
+            };
             // A guest that has migrated also has the tags that it got on its earlier hosts.
-            let edits = hosts.iter().map(|host| {
+            let mut edits = Vec::new();
+            for host in &hosts {
                 let add = if *host == node { &add[..] } else { &[] };
-                views.marks.tag_edit(host, guest.as_ref(), (add, &remove))
-            });
-            let edits: Result<Vec<_>, _> = edits.collect();
-            let edits = edits.map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+                let edit = views.marks.tag_edit(host, guest.as_ref(), (add, &remove));
+                edits.extend(edit.map_err(bad_request)?);
+            }
+
             let rules = TagRules::of(replica, &views.marks);
             if let Some(tag) =
-                add.iter().chain(&remove).find(|tag| !rules_all && rules.is_reserved(tag))
+                add.iter().chain(&remove).find(|tag| !may_use_reserved && rules.is_reserved(tag))
             {
                 let message = format!(
                     "adding or removing the tag {tag} requires the privilege dc.modify on /"
@@ -111,16 +110,8 @@ impl Agent {
                 };
                 return Err(ApiError::new(ErrorCode::Forbidden, message).hint(hint));
             }
-            Ok(edits.into_iter().flatten().collect())
-        };
-        commit::commit_and_wait(
-            &self.node,
-            &self.visibility_filter(caller),
-            Wait::Local,
-            None,
-            decision,
-        )
+            Ok(edits)
+        })
         .await
-        .map(drop)
     }
 }

@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::api::calls::OtherNode;
 use crate::api::duplex::{DuplexClient, DuplexReply};
+use crate::api::failure::{failed_error, refused_error};
 use crate::api::{Agent, Serve, Target, authorize};
 
 /// How long a client may take to send its first message.
@@ -253,11 +254,10 @@ impl ConsoleSession {
                 agent.guests.helper().open_console(target, request).await.map_err(console_error)?;
             let upstream = MessageSocket::new(socket, Role::Client).await;
             match self.relay(client, upstream, Some(job.id()), job.cancelled()).await? {
-                RelayEnd::Upstream(_) => Err(ApiError::new(
-                    ErrorCode::Failed,
-                    "the console's process has ended unexpectedly",
-                )
-                .hint("see `journalctl -u peerage-hands` on its host")),
+                RelayEnd::Upstream(_) => {
+                    Err(failed_error("the console's process has ended unexpectedly")
+                        .hint("see `journalctl -u peerage-hands` on its host"))
+                }
                 end => Ok(end),
             }
         };
@@ -299,7 +299,7 @@ impl ConsoleSession {
         let end = tokio::select! {
             end = relay(&client.socket, &upstream, on_client_control, on_upstream_control) => end,
             error = client.interrupted => return Err(error),
-            () = cancelled => return Err(ApiError::new(ErrorCode::Refused, "the console's task was cancelled")),
+            () = cancelled => return Err(refused_error("the console's task was cancelled")),
             error = withdrawn => return error,
         };
         // A client that closes in order can open the same serial port again at once.

@@ -3,20 +3,17 @@
 
 use peerage_access_proto::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_api::guests::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
-use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Wait};
-use peerage_crdt::Replica;
+use peerage_api::{ApiError, ApiResult, ErrorCode, Output};
 use peerage_guests::Drain;
 use peerage_inventory::{Maintenance, Phase};
 use peerage_jobs::JobWaiter;
-use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 
 use super::power::validate_timeout;
 use crate::api::agent::run_to_completion;
 use crate::api::calls::RemoteOperation;
-use crate::api::failure::require_membership;
+use crate::api::failure::{bad_request, require_membership};
 use crate::api::rights::authorize;
-use crate::api::writes::commit;
 use crate::api::{Agent, FeedEvent, Serve};
 
 impl Serve<DrainNode> for Agent {
@@ -157,10 +154,8 @@ impl Agent {
         mark_only: bool,
     ) -> ApiResult<()> {
         if migrate && mark_only {
-            return Err(ApiError::new(
-                ErrorCode::BadRequest,
-                "a request that only sets or clears the mark cannot migrate guests",
-            ));
+            let message = "a request that only sets or clears the mark cannot migrate guests";
+            return Err(bad_request(message));
         }
         if migrate
             && !is_allowed_everywhere(
@@ -182,33 +177,27 @@ impl Agent {
     fn authorize_plan(&self, caller: &Caller, mut plan: DrainReport) -> ApiResult<DrainReport> {
         let policy = self.sign_in.rights().policy();
         let node = plan.node.clone();
-        let may = |privilege: Privilege, step: &DrainStep| {
-            authorize(
-                &policy,
-                caller,
-                privilege.on(Resource::Guest {
-                    node: &node,
-                    engine: step.engine.as_str(),
-                    key: &step.key,
-                }),
-            )
-        };
-        let is_planned = |step: &DrainStep| step.outcome == StepOutcome::Planned;
-        let may_see = |step: &DrainStep| may(Privilege::GuestAudit, step).is_ok();
-        for step in plan.steps.iter().filter(|step| is_planned(step)) {
-            may(Privilege::GuestPower, step).map_err(|error| match may_see(step) {
-                true => error,
-                false => ApiError::new(
-                    ErrorCode::Forbidden,
-                    format!("this requires the privilege guest.power on all guests of {node}"),
-                )
-                .hint(format!(
-                    "ask for the role GuestOperator on /nodes/{node}, or only set or clear the \
-                     maintenance mark"
-                )),
-            })?;
+        for step in plan.steps.iter().filter(|step| step.outcome == StepOutcome::Planned) {
+            let guest = step_resource(&node, step);
+            let Err(error) = authorize(&policy, caller, Privilege::GuestPower.on(guest)) else {
+                continue;
+            };
+            if authorize(&policy, caller, Privilege::GuestAudit.on(guest)).is_ok() {
+                return Err(error);
+            }
+            // The refusal would name a guest that the caller may not see.
+            let message =
+                format!("this requires the privilege guest.power on all guests of {node}");
+            return Err(ApiError::new(ErrorCode::Forbidden, message).hint(format!(
+                "ask for the role GuestOperator on /nodes/{node}, or only set or clear the \
+                 maintenance mark"
+            )));
         }
-        plan.steps.retain(|step| is_planned(step) || may_see(step));
+
+        plan.steps.retain(|step| {
+            let audit = Privilege::GuestAudit.on(step_resource(&node, step));
+            step.outcome == StepOutcome::Planned || authorize(&policy, caller, audit).is_ok()
+        });
         Ok(plan)
     }
 
@@ -249,18 +238,11 @@ impl Agent {
                     .to_owned(),
             });
         let steps = forgotten.collect();
+
         if !dry_run && mark.as_ref() != self.node_and_guest_labels().maintenance(&node) {
             let edit =
                 mark.as_ref().map_or_else(|| Maintenance::end(&node), |mark| mark.edit(&node));
-            let decision = move |_: &Replica, _: &Views, _: &_| Ok(vec![edit]);
-            commit::commit_and_wait(
-                &self.node,
-                &self.visibility_filter(caller),
-                Wait::Local,
-                None,
-                decision,
-            )
-            .await?;
+            self.commit_locally(caller, |_, _, _| Ok(vec![edit])).await?;
             let words = if mark.is_some() {
                 "was marked as in maintenance"
             } else {
@@ -272,10 +254,15 @@ impl Agent {
                 self.now_ms(),
             );
         }
+
         let maintenance = self.node_and_guest_labels().maintenance(&node).cloned();
         self.authorize_plan(
             caller,
             DrainReport { node: name, maintenance, steps, ..DrainReport::default() },
         )
     }
+}
+
+fn step_resource<'a>(node: &'a str, step: &'a DrainStep) -> Resource<'a> {
+    Resource::Guest { node, engine: step.engine.as_str(), key: &step.key }
 }

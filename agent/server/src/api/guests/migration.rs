@@ -14,13 +14,13 @@ use peerage_api::guests::migration::{
     ResolveMigration, ResolvedMigration, explain_no_target,
 };
 use peerage_api::guests::vms::vm_resource;
-use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _};
+use peerage_api::{ApiResult, Operation as _};
 use peerage_inventory::{Engine, GuestKey};
 use peerage_types::id::NodeId;
 use peerage_vms::{MigrationOrder, Search};
 
 use crate::api::agent::run_to_completion;
-use crate::api::failure::require_membership;
+use crate::api::failure::{refused_error, require_membership};
 use crate::api::fan_out::FanOut;
 use crate::api::members::list_members;
 use crate::api::{Agent, Serve, Target, VisibilityFilter};
@@ -106,8 +106,7 @@ impl Serve<MigrateGuest> for Agent {
             Some(self.vms.start_migration(order, &self.caller_label(caller)).saved_id().await)
         } else {
             let message = format!("{name} cannot be migrated: {}", explain_no_target(&candidates));
-            let error = ApiError::new(ErrorCode::Refused, message);
-            return Err(error.hint("--dry-run shows all checks"));
+            return Err(refused_error(message).hint("--dry-run shows all checks"));
         };
         Ok(MigrationTask {
             node: self.node.name(),
@@ -140,7 +139,7 @@ impl Serve<ListMigrations> for Agent {
                     }
                     Err(_) => {
                         let requirement = AUDIT.on(Resource::Node(&member.id));
-                        if visibility.authorize(requirement).is_ok() {
+                        if visibility.is_allowed(requirement) {
                             missing.push(member.name);
                         }
                     }
@@ -150,7 +149,7 @@ impl Serve<ListMigrations> for Agent {
 
         migrations.retain(|migration| {
             let vm = vm_resource(&migration.node_id, &migration.uuid);
-            visibility.authorize(AUDIT.on(vm)).is_ok()
+            visibility.is_allowed(AUDIT.on(vm))
         });
         migrations.sort_by(|a, b| (&a.name, &a.id, &a.node).cmp(&(&b.name, &b.id, &b.node)));
         missing.sort();

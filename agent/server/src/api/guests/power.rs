@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerage_access_proto::Caller;
 use peerage_api::guests::snapshots::AcceptedJob;
 use peerage_api::guests::{PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask};
-use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Span};
+use peerage_api::{ApiResult, ErrorCode, Output, Span};
 use peerage_guests::PowerRequest;
 use peerage_inventory::{DEADLINE_MAX, GuestKey};
 use peerage_types::id::NodeId;
@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::api::calls::{OutgoingCall, RemoteOperation, Target};
+use crate::api::failure::bad_request;
 use crate::api::{Agent, FeedEvent, Serve};
 
 /// Maximum length of an operation ID, in bytes.
@@ -90,7 +91,7 @@ impl Agent {
             let message = format!(
                 "an operation ID must have 1 to {ID_BYTES_MAX} letters, digits and hyphens"
             );
-            return Err(ApiError::new(ErrorCode::BadRequest, message));
+            return Err(bad_request(message));
         }
         let guest = GuestKey { engine: request.engine, key: request.key.clone() };
         Ok(PowerRequest {
@@ -154,10 +155,7 @@ impl Agent {
 pub(super) fn validate_timeout(timeout: Option<Span>) -> ApiResult<Option<Duration>> {
     match timeout.map(Span::duration) {
         Some(timeout) if timeout < Duration::from_secs(1) || timeout > DEADLINE_MAX => {
-            Err(ApiError::new(
-                ErrorCode::BadRequest,
-                "the timeout for a guest must be between 1s and 1h",
-            ))
+            Err(bad_request("the timeout for a guest must be between 1s and 1h"))
         }
         timeout => Ok(timeout),
     }

@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::api::calls::Target as Where;
+use crate::api::failure::bad_request;
 use crate::api::{Agent, ItemStream, Lazy, List, Serve, StreamLimits, StreamStep, members};
 
 /// Estimated size of one guest in a response, in bytes.
@@ -41,15 +42,18 @@ impl Serve<GetTree> for Agent {
     async fn serve(&self, caller: &Caller, request: GetTree) -> ApiResult<List<Branch>> {
         let mut tree = self.fetch_guest_tree(caller, &self.parse_selector(&request.target)?).await;
         if request.bare {
-            tree.iter_mut().for_each(|branch| branch.guests = Vec::new());
+            for branch in &mut tree {
+                branch.guests = Vec::new();
+            }
         }
-        let bytes = |branch: &Branch| (branch.guests.len() + 1) * GUEST_BYTES;
-        let held = tree.iter().map(bytes).sum();
-        Ok(List::new(
-            held,
-            tree.into_iter().map(move |branch| Lazy::new(bytes(&branch), || branch)),
-        ))
+        let held = tree.iter().map(branch_bytes).sum();
+        let branches = tree.into_iter().map(|branch| Lazy::new(branch_bytes(&branch), || branch));
+        Ok(List::new(held, branches))
     }
+}
+
+fn branch_bytes(branch: &Branch) -> usize {
+    (branch.guests.len() + 1) * GUEST_BYTES
 }
 
 impl Serve<GetGuest> for Agent {
@@ -65,6 +69,7 @@ impl Serve<GetGuest> for Agent {
             self.fetch_guest_tree(caller, &target),
             self.guests.detail(id, key.clone())
         );
+
         let missing = || {
             ApiError::new(ErrorCode::NotFound, format!("no guest {key} is known on {node}"))
                 .hint("`peerage guest list` lists the guests")
@@ -76,18 +81,22 @@ impl Serve<GetGuest> for Agent {
             .ok_or_else(missing)?;
         let node_guests = self.guests.cached_guests(&[id]).remove(&id).ok_or_else(missing)?;
         let listed = node_guests.inventory.guest(&key).ok_or_else(missing)?;
-        let effect = |action: Action| match action.requirement(engine, guest.kind, guest.state) {
-            PowerRequirement::Engine => action.effect(listed),
-            PowerRequirement::Nothing => format!("it is already {}", guest.state),
-            PowerRequirement::Impossible(why) => why.to_owned(),
-        };
+
+        let effects = Action::ALL.map(|action| {
+            let effect = match action.requirement(engine, guest.kind, guest.state) {
+                PowerRequirement::Engine => action.effect(listed),
+                PowerRequirement::Nothing => format!("it is already {}", guest.state),
+                PowerRequirement::Impossible(why) => why.to_owned(),
+            };
+            (action.to_string(), effect)
+        });
         let status =
             engines.iter().find(|status| (status.engine, status.user) == (engine, listed.user));
         let samples = detail.samples.iter();
         Ok(GuestDetail {
             path: format!("/nodes/{name}/guests/{engine}/{}", key.key),
             trouble: status.and_then(|status| status.error_message(&name)),
-            effects: Action::ALL.map(|action| (action.to_string(), effect(action))).into(),
+            effects: effects.into(),
             samples: samples
                 .map(|sample| Sample {
                     cpu_percent: sample.cpu_percent(),
@@ -111,18 +120,15 @@ impl Agent {
         if !guest.engine.is_manageable(&guest.key) || hosts.len() == 1 {
             return node;
         }
+
         let all = self.guests.fetch_guests(&hosts).await;
         // The last known list of a node that is down may be from before the migration.
-        let rank = |host: &NodeId| {
-            all.get(host)
-                .filter(|known| known.inventory.guest(guest).is_some())
-                .map(|known| known.age.is_some())
-        };
-        hosts
-            .iter()
-            .filter_map(|host| Some((rank(host)?, *host)))
-            .min_by_key(|ranked| ranked.0)
-            .map_or(node, |ranked| ranked.1)
+        let ranked = hosts.iter().filter_map(|host| {
+            let known = all.get(host)?;
+            known.inventory.guest(guest)?;
+            Some((known.age.is_some(), *host))
+        });
+        ranked.min_by_key(|(is_stale, _)| *is_stale).map_or(node, |(_, host)| host)
     }
 }
 
@@ -160,8 +166,8 @@ impl Serve<WhoHas> for Agent {
         let address = address.or_else(|| mac(what));
         // Replace spaces and commas with a wildcard, because a selector treats them as separators.
         let pattern = what.replace(|c: char| c == ',' || c.is_whitespace(), "?");
-        let name = Target::of_guests(&format!("name:{pattern}"))
-            .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+        let name = Target::of_guests(&format!("name:{pattern}")).map_err(bad_request)?;
+
         let guests =
             self.visible_guests(caller, &Target::default()).await.into_iter().filter(|guest| {
                 match &address {
@@ -171,21 +177,20 @@ impl Serve<WhoHas> for Agent {
                     None => name.matches(guest) || guest.id == what,
                 }
             });
+
         let known = self.guests.known_inventories();
         let nodes = members::list_members(&self.node).into_iter().filter(|member| match &address {
             _ if member.state.is_gone() => false,
             Some(address) => {
-                let is_at = |at: &String| {
-                    at.rsplit_once(':')
-                        .is_some_and(|(host, _)| host.trim_matches(['[', ']']) == address)
-                };
                 let has_mac = known.iter().any(|(node, guest)| {
                     guest.macs.contains(address) && node.to_string() == member.id
                 });
-                has_mac || member.addresses.iter().chain(&member.seen_at).any(is_at)
+                let mut endpoints = member.addresses.iter().chain(&member.seen_at);
+                has_mac || endpoints.any(|endpoint| host_of(endpoint) == Some(address))
             }
             None => name.matches(member) || member.id == what,
         });
+
         let nodes =
             nodes.map(|member| Holder { node: member.name, node_id: member.id, guest: None });
         let guests = guests.map(|guest| Holder {
@@ -195,6 +200,12 @@ impl Serve<WhoHas> for Agent {
         });
         Ok(List::from_vec(nodes.chain(guests).collect()))
     }
+}
+
+/// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
+fn host_of(endpoint: &str) -> Option<&str> {
+    let (host, _) = endpoint.rsplit_once(':')?;
+    Some(host.trim_matches(['[', ']']))
 }
 
 impl Agent {

@@ -15,6 +15,7 @@ use peerage_inventory as rules;
 use peerage_inventory::{GuestKey, Health, Labels, Load, SourceStatus, State, hosts};
 use peerage_types::id::NodeId;
 
+use crate::api::failure::bad_request;
 use crate::api::{Agent, members};
 
 const AUDIT: Privilege = Privilege::GuestAudit;
@@ -89,8 +90,7 @@ impl Agent {
     /// # Errors
     /// The selector is malformed or names an unknown node or pool.
     pub(super) fn parse_selector(&self, text: &str) -> ApiResult<Target> {
-        let target =
-            Target::of_guests(text).map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+        let target = Target::of_guests(text).map_err(bad_request)?;
         for name in target.named_pools() {
             if self.sign_in.rights().policy().access.pools().named(&name).is_none() {
                 return Err(ApiError::new(
@@ -100,16 +100,17 @@ impl Agent {
                 .hint("`peerage pool list` shows them"));
             }
         }
+
         let all = self.matching_nodes(&Target::default());
-        let is_known = |name: &String| {
-            all.iter()
+        let unknown = target.named_nodes().find(|name| {
+            !all.iter()
                 .any(|member| member.name.to_lowercase() == *name || member.id.to_string() == *name)
-        };
-        let unknown = target.named_nodes().find(|name| !is_known(name));
-        unknown.map_or(Ok(target), |name| {
-            Err(ApiError::new(ErrorCode::NotFound, format!("there is no node {name:?}"))
-                .hint("`peerage node list` lists the members"))
-        })
+        });
+        if let Some(name) = unknown {
+            return Err(ApiError::new(ErrorCode::NotFound, format!("there is no node {name:?}"))
+                .hint("`peerage node list` lists the members"));
+        }
+        Ok(target)
     }
 
     pub(in crate::api) fn matching_nodes(&self, target: &Target) -> Vec<TreeNode> {

@@ -9,7 +9,7 @@ use peerage_access_proto::{Caller, Process};
 use peerage_api::host::setup::{
     HostRegistration, RegisterHost, RegisteredPart, RegistrationAction,
 };
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::{ApiError, ApiResult};
 use peerage_apply::HostUnderlay;
 use peerage_crdt::Replica;
 use peerage_datacenter::host_setup::{
@@ -20,7 +20,7 @@ use peerage_node::replica::{Edits, TransactionError, Views};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{refused_error, require_membership, write_error_to_api};
 use crate::api::host_choice::Choice;
 use crate::api::writes::network_records::with_network_records;
 use crate::api::writes::validation;
@@ -159,7 +159,7 @@ impl Agent {
         let node = membership.me;
         let underlay = HostUnderlay(membership.clone());
 
-        let decide = move |replica: &Replica, views: &Views| {
+        self.commit_registration(&membership, move |replica, views| {
             let registrant = Registrant { replica, roster: &views.roster, node, routes: &routes };
             let mut registered = Vec::new();
             let mut edits = Edits::new();
@@ -176,8 +176,8 @@ impl Agent {
             let mut edits = with_network_records(edits, replica, views, &underlay);
             edits.extend(registrant.record_edit(&parts));
             Ok((registered, edits))
-        };
-        self.commit_registration(&membership, decide).await
+        })
+        .await
     }
 
     /// The caller is not the author, because the author identifies a registration.
@@ -240,5 +240,5 @@ fn registration_error(error: RegistrationError) -> ApiError {
             "run `peerage setup --no-network`, and add a network as `peerage guide network` shows"
         }
     };
-    ApiError::new(ErrorCode::Refused, error.to_string()).hint(hint)
+    refused_error(error).hint(hint)
 }

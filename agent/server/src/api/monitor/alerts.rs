@@ -6,6 +6,7 @@ use peerage_access_proto::Caller;
 use peerage_api::monitor::alerts::{AcknowledgeAlert, Alert, AlertKind, ListAlerts};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 
+use crate::api::failure::{bad_request, failed_error};
 use crate::api::{Agent, Serve, Target};
 
 impl Serve<ListAlerts> for Agent {
@@ -43,15 +44,12 @@ impl Serve<AcknowledgeAlert> for Agent {
             }
             several => {
                 let ids = Vec::from_iter(several.iter().map(|alert| alert.id.as_str())).join(", ");
-                return Err(ApiError::new(
-                    ErrorCode::BadRequest,
-                    format!("{node} has several alerts about {alert}"),
-                )
-                .hint(format!("use one of these IDs: {ids}")));
+                return Err(bad_request(format!("{node} has several alerts about {alert}"))
+                    .hint(format!("use one of these IDs: {ids}")));
             }
         };
         self.resources.acknowledge(id, undo).await.map_err(|error| {
-            ApiError::new(ErrorCode::Failed, format!("the change lasts only until the agent restarts, because it cannot be saved: {error}"))
+            failed_error(format!("the change lasts only until the agent restarts, because it cannot be saved: {error}"))
         })?;
         Ok(self.visible_alerts(caller).await)
     }

@@ -13,6 +13,7 @@ use peerage_types::redact::redact;
 use tokio::time::timeout;
 
 use crate::api::calls::OtherNode;
+use crate::api::failure::bad_request;
 use crate::api::{Agent, Serve, Target, authorize};
 
 const DEFAULT_TAIL: usize = 100;
@@ -82,18 +83,12 @@ impl Agent {
             |tail| tail as usize,
         );
         if tail > LINES_MAX {
-            return Err(ApiError::new(
-                ErrorCode::BadRequest,
-                format!("at most {LINES_MAX} lines can be read at once"),
-            ));
+            return Err(bad_request(format!("at most {LINES_MAX} lines can be read at once")));
         }
         if after.as_ref().is_some_and(|cursor| {
             cursor.len() > CURSOR_BYTES_MAX || !cursor.bytes().all(|byte| byte.is_ascii_graphic())
         }) {
-            return Err(ApiError::new(
-                ErrorCode::BadRequest,
-                "`after` must be the cursor of an earlier page",
-            ));
+            return Err(bad_request("`after` must be the cursor of an earlier page"));
         }
         Ok(LogQuery { tail, since_ms: since.map_or(0, |since| since.ms(self.now_ms())), after })
     }

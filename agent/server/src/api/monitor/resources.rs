@@ -18,7 +18,7 @@ use peerage_monitor_proto::resources::{Figure, Figures, FileSystem, Record};
 use tokio::time::timeout;
 
 use crate::api::calls::RemoteOperation;
-use crate::api::failure::require_membership;
+use crate::api::failure::{bad_request, require_membership};
 use crate::api::fan_out::FanOut;
 use crate::api::members::list_members;
 use crate::api::{Agent, List, Serve, Target};
@@ -46,6 +46,7 @@ impl Serve<ListUsage> for Agent {
         } else {
             self.resources.latest()
         };
+
         let mut live = BTreeMap::new();
         // Open pages repeat this, so it has its own permits, and does not wait for one.
         if let Some(_permit) = self.live_permits.try_acquire().ok().filter(|_| is_live) {
@@ -54,19 +55,20 @@ impl Serve<ListUsage> for Agent {
                 live.extend(rows.ok().and_then(|mut rows| rows.pop()).map(|row| (member.id, row)));
             }
         }
+
         let records = self.resources.records();
-        let usage = |member: Member| match (
-            own.as_ref().filter(|_| member.is_self),
-            live.remove(&member.id),
-        ) {
-            (Some(own), _) => self.measured_usage(member, own),
-            (_, Some(answer)) => with_identity(answer, member),
-            _ => {
+        let usage = members.into_iter().map(|member| {
+            let answer = live.remove(&member.id);
+            if let Some(own) = own.as_ref().filter(|_| member.is_self) {
+                self.measured_usage(member, own)
+            } else if let Some(answer) = answer {
+                with_identity(answer, member)
+            } else {
                 let record = member.id.parse().ok().and_then(|id| records.get(&id));
                 self.gossiped_usage(member, record.map(|record| &**record))
             }
-        };
-        Ok(List::from_vec(members.into_iter().map(usage).collect()))
+        });
+        Ok(List::from_vec(usage.collect()))
     }
 }
 
@@ -131,28 +133,33 @@ impl Serve<GetClusterHistory> for Agent {
 
 impl Serve<GetNodeHistory> for Agent {
     async fn serve(&self, caller: &Caller, request: GetNodeHistory) -> ApiResult<UsageHistory> {
-        let remote = |node| GetNodeHistory { node, ..request.clone() };
-        self.history_on(caller, &request.node, Subject::Node, request.range, remote).await
+        self.history_on(caller, &request.node, Subject::Node, request.range, |node| {
+            GetNodeHistory { node, ..request.clone() }
+        })
+        .await
     }
 }
 
 impl Serve<GetStorageHistory> for Agent {
     async fn serve(&self, caller: &Caller, request: GetStorageHistory) -> ApiResult<UsageHistory> {
         let Some(id) = request.path.strip_prefix("storage/") else {
-            let error =
-                ApiError::new(ErrorCode::BadRequest, format!("{} has no history", request.path));
+            let error = bad_request(format!("{} has no history", request.path));
             return Err(error.hint("use the path of a storage, such as storage/nas1"));
         };
-        let remote = |node| GetStorageHistory { node, ..request.clone() };
-        self.history_on(caller, &request.node, Subject::Storage(id), request.range, remote).await
+        self.history_on(caller, &request.node, Subject::Storage(id), request.range, |node| {
+            GetStorageHistory { node, ..request.clone() }
+        })
+        .await
     }
 }
 
 impl Serve<GetGuestHistory> for Agent {
     async fn serve(&self, caller: &Caller, request: GetGuestHistory) -> ApiResult<UsageHistory> {
         let guest = GuestKey { engine: request.engine, key: request.key.clone() };
-        let remote = |node| GetGuestHistory { node, ..request.clone() };
-        self.history_on(caller, &request.node, Subject::Guest(&guest), request.range, remote).await
+        self.history_on(caller, &request.node, Subject::Guest(&guest), request.range, |node| {
+            GetGuestHistory { node, ..request.clone() }
+        })
+        .await
     }
 }
 

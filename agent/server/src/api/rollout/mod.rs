@@ -16,7 +16,7 @@ use peerage_node::replica::Views;
 use peerage_rollout_proto::{Progress, Rollout, RolloutRecords, RolloutState};
 
 use self::start::check_reachable;
-use super::failure::{require_membership, write_error_to_api};
+use super::failure::{read_replica, refused_error, require_membership};
 use super::members::list_members;
 use super::writes::commit::commit_and_wait;
 use super::{Agent, Serve};
@@ -34,11 +34,8 @@ impl Serve<PauseRollout> for Agent {
     async fn serve(&self, caller: &Caller, _: PauseRollout) -> ApiResult<StoppedRollout> {
         self.control_rollout(caller, Wait::All, |mut rollout, progress| {
             if progress.state == RolloutState::Failed {
-                return Err(ApiError::new(
-                    ErrorCode::Refused,
-                    "the rollout has already stopped at a failure",
-                )
-                .hint("continue or cancel it"));
+                return Err(refused_error("the rollout has already stopped at a failure")
+                    .hint("continue or cancel it"));
             }
             rollout.control.paused = true;
             Ok(rollout.control_edit())
@@ -53,8 +50,7 @@ impl Serve<ContinueRollout> for Agent {
         let now_ms = self.now_ms();
         let roster = membership.roster();
         let alive = membership.members.alive();
-        let records =
-            membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
+        let records = read_replica(&membership, RolloutRecords::of).await?;
         let mut unreachable = records.unavailable(roster.others(membership.me), &alive, now_ms);
         let may_drain = self.authorize_drain(caller);
         let may_migrate = self.check_migrate_flag(caller, true, false);
@@ -68,10 +64,8 @@ impl Serve<ContinueRollout> for Agent {
             let control = &mut rollout.control;
             let is_stopped = progress.state != RolloutState::Running;
             if request.skip && progress.state != RolloutState::Failed {
-                return Err(ApiError::new(
-                    ErrorCode::Refused,
-                    "no node has failed in this rollout, so there is none to skip",
-                ));
+                let message = "no node has failed in this rollout, so there is none to skip";
+                return Err(refused_error(message));
             }
             // The node at work may be in its reboot.
             unreachable.retain(|node| {
@@ -79,7 +73,7 @@ impl Serve<ContinueRollout> for Agent {
             });
             let gives_up = request.force && !unreachable.is_empty();
             if !is_stopped && !control.paused && !gives_up {
-                return Err(ApiError::new(ErrorCode::Refused, "the rollout is running")
+                return Err(refused_error("the rollout is running")
                     .hint("`peerage rollout status` shows which node is running its step"));
             }
             if let Some(failed) = progress.current.filter(|_| request.skip) {
@@ -123,8 +117,7 @@ impl Agent {
 
     async fn rollout_status(&self, caller: &Caller) -> ApiResult<Option<RolloutStatus>> {
         let membership = require_membership(&self.node)?;
-        let records =
-            membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
+        let records = read_replica(&membership, RolloutRecords::of).await?;
         let mut online = membership.members.alive();
         online.insert(membership.me);
         let mut status = status::of_latest(&records, &membership.roster(), &online, self.now_ms());
@@ -147,15 +140,13 @@ impl Agent {
     ) -> ApiResult<StoppedRollout> {
         let now_ms = self.now_ms();
         let rights = self.visibility_filter(caller);
-        let none = || {
-            ApiError::new(ErrorCode::NotFound, "there is no unfinished rollout")
-                .hint("start one with `peerage rollout COMMAND`")
-        };
+        let visibility = self.visibility_filter(caller);
+        let timeout = Span::seconds(CONFIRMATION_SECONDS);
         let decide = move |replica: &Replica, views: &Views, _: &_| {
             let records = RolloutRecords::of(replica);
             let progress = records.progress(|node| views.roster.is_current(node), now_ms);
             let progress = progress.filter(|progress| progress.state != RolloutState::Done);
-            let (rollout, progress) = records.latest.zip(progress).ok_or_else(none)?;
+            let (rollout, progress) = records.latest.zip(progress).ok_or_else(no_rollout_error)?;
             let remaining =
                 rollout.plan.nodes.iter().skip_while(|node| Some(**node) != progress.current);
             rights.authorize_on_nodes(
@@ -163,15 +154,14 @@ impl Agent {
                 remaining.filter(|node| !rollout.control.skipped.contains(node)),
             )?;
             if rollout.cancelled_by.is_some() {
-                return Err(ApiError::new(ErrorCode::Refused, "the rollout was cancelled").hint(
+                return Err(refused_error("the rollout was cancelled").hint(
                     "`peerage rollout status` shows whether a node is still running its step",
                 ));
             }
             Ok(vec![edit(rollout, progress)?])
         };
-        let visibility = self.visibility_filter(caller);
-        let timeout = Span::seconds(CONFIRMATION_SECONDS);
         let commit = commit_and_wait(&self.node, &visibility, wait, Some(timeout), decide).await?;
+
         let mut unconfirmed = commit.wait.missing;
         if !commit.has_changes {
             // A repeated pause has nothing to confirm, but the first may still be on its way.
@@ -181,8 +171,13 @@ impl Agent {
             unconfirmed = offline.map(|member| member.name).collect();
         }
         Ok(StoppedRollout {
-            status: self.rollout_status(caller).await?.ok_or_else(none)?,
+            status: self.rollout_status(caller).await?.ok_or_else(no_rollout_error)?,
             unconfirmed,
         })
     }
+}
+
+fn no_rollout_error() -> ApiError {
+    ApiError::new(ErrorCode::NotFound, "there is no unfinished rollout")
+        .hint("start one with `peerage rollout COMMAND`")
 }

@@ -31,21 +31,16 @@ impl Agent {
         caller: &Caller,
         members: &[Member],
     ) {
-        let request = |member: &Member| DrainNode {
-            node: member.id.clone(),
-            migrate: true,
-            dry_run: true,
-            ..DrainNode::default()
-        };
         let own = async {
             let own = members.iter().find(|member| member.is_self)?;
             let plan =
-                timeout(DRY_RUNS.total_timeout, self.serve_authorized(caller, request(own))).await;
+                timeout(DRY_RUNS.total_timeout, self.serve_authorized(caller, drain_dry_run(own)))
+                    .await;
             Some((own.clone(), plan.ok().and_then(Result::ok)))
         };
         let others = Vec::from_iter(members.iter().filter(|member| !member.is_self).cloned());
         let others = self
-            .fan_out(caller, others, DRY_RUNS, request)
+            .fan_out(caller, others, DRY_RUNS, drain_dry_run)
             .map(|(member, plan)| (member, plan.ok()));
         let (own, others) = tokio::join!(own, others.collect::<Vec<_>>());
         for (member, plan) in others.into_iter().chain(own) {
@@ -108,11 +103,19 @@ impl Agent {
                 running.entry(guest.node_id).or_default().push(guest.name);
             }
         }
-        let note = |names| {
-            format!("without a drain, these guests go down with the host: {}", list_names(names))
-        };
-        PlanNotes(running.into_iter().map(|(node, names)| (node, vec![note(names)])).collect())
+        let notes = running.into_iter().map(|(node, names)| {
+            let note = format!(
+                "without a drain, these guests go down with the host: {}",
+                list_names(names)
+            );
+            (node, vec![note])
+        });
+        PlanNotes(notes.collect())
     }
+}
+
+fn drain_dry_run(member: &Member) -> DrainNode {
+    DrainNode { node: member.id.clone(), migrate: true, dry_run: true, ..DrainNode::default() }
 }
 
 impl PlanNotes {

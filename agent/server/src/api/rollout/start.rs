@@ -12,7 +12,6 @@ use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Actor, Replica};
 use peerage_node::membership::Membership;
-use peerage_node::replica::{TransactionError, Views};
 use peerage_rollout_proto::updates::{REBOOT, SHUTDOWN, UPGRADE, UPGRADE_PEERAGE};
 use peerage_rollout_proto::{Control, Plan, Rollout, RolloutRecords, RolloutState};
 use peerage_types::features::{UPGRADE_PATH, is_unsupported_version};
@@ -22,7 +21,9 @@ use tokio::time::Instant;
 
 use super::status;
 use crate::api::agent::run_to_completion;
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{
+    bad_request, read_replica, refused_error, require_membership, transaction_error_to_api,
+};
 use crate::api::members::list_members;
 use crate::api::{Agent, Serve};
 
@@ -35,11 +36,8 @@ impl Serve<StartRollout> for Agent {
         self.check_migrate_flag(caller, request.migrate, false)?;
         let membership = require_membership(&self.node)?;
         if matches!(caller, Caller::Forwarded(_)) {
-            return Err(ApiError::new(
-                ErrorCode::Refused,
-                "a rollout cannot be started with --node: run the command without it",
-            )
-            .hint("select the nodes with --on instead of --node"));
+            let message = "a rollout cannot be started with --node: run the command without it";
+            return Err(refused_error(message).hint("select the nodes with --on instead of --node"));
         }
         if request.drain {
             self.authorize_drain(caller)?;
@@ -58,14 +56,10 @@ impl Serve<StartRollout> for Agent {
         )?;
         versions?;
         if request.command == SHUTDOWN && (members.len() > 1 || request.reboot) {
-            return Err(ApiError::new(
-                ErrorCode::BadRequest,
-                "a shutdown applies to one node, and cannot be combined with a reboot",
-            )
-            .hint("run `peerage node shutdown NODE` for each node"));
+            let message = "a shutdown applies to one node, and cannot be combined with a reboot";
+            return Err(bad_request(message).hint("run `peerage node shutdown NODE` for each node"));
         }
-        let records =
-            membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
+        let records = read_replica(&membership, RolloutRecords::of).await?;
         if records.blocks_start("", |node| roster.is_current(node), self.now_ms()) {
             return Err(another_rollout_error());
         }
@@ -138,24 +132,14 @@ impl Agent {
         mut rollout: Rollout,
         force: bool,
     ) -> ApiResult<()> {
-        let to_api = |error| match error {
-            TransactionError::Decided(error) => error,
-            TransactionError::Failed(failure) => write_error_to_api(failure),
-        };
-        let check = |id: String, now_ms| {
-            move |replica: &Replica, views: &Views| {
-                let records = RolloutRecords::of(replica);
-                let is_blocked =
-                    records.blocks_start(&id, |node| views.roster.is_current(node), now_ms);
-                if is_blocked { Err(another_rollout_error()) } else { Ok(()) }
-            }
-        };
-        let is_free = check(rollout.id.clone(), self.now_ms());
+        let id = rollout.id.clone();
+        let now_ms = self.now_ms();
         let proposal = rollout.proposal_edit();
-        let propose =
-            move |replica: &Replica, views: &Views| Ok((is_free(replica, views)?, vec![proposal]));
-        let ((), write) =
-            membership.replica.transact(actor.clone(), true, propose).await.map_err(to_api)?;
+        let proposed = membership.replica.transact(actor.clone(), true, move |replica, views| {
+            check_no_other_rollout(replica, &views.roster, &id, now_ms)?;
+            Ok(((), vec![proposal]))
+        });
+        let ((), write) = proposed.await.map_err(transaction_error_to_api)?;
 
         let roster = membership.roster();
         let expected =
@@ -168,33 +152,39 @@ impl Agent {
         }
 
         rollout.control.since_ms = self.now_ms();
-        let is_free = check(rollout.id.clone(), self.now_ms());
-        let confirm = move |replica: &Replica, views: &Views| {
-            Ok((is_free(replica, views)?, RolloutRecords::confirm_edits(replica, &rollout)))
-        };
-        membership.replica.transact(actor.clone(), false, confirm).await.map(drop).map_err(to_api)
+        let now_ms = self.now_ms();
+        let confirmed = membership.replica.transact(actor.clone(), false, move |replica, views| {
+            check_no_other_rollout(replica, &views.roster, &rollout.id, now_ms)?;
+            Ok(((), RolloutRecords::confirm_edits(replica, &rollout)))
+        });
+        confirmed.await.map(drop).map_err(transaction_error_to_api)
     }
+}
+
+fn check_no_other_rollout(
+    replica: &Replica,
+    roster: &Roster,
+    id: &str,
+    now_ms: u64,
+) -> ApiResult<()> {
+    if RolloutRecords::of(replica).blocks_start(id, |node| roster.is_current(node), now_ms) {
+        return Err(another_rollout_error());
+    }
+    Ok(())
 }
 
 /// Returns the members that a target or a list of names selects, sorted by name.
 fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> {
     members.retain(|member| !member.state.is_gone());
-    let bad_request = |why: String| {
-        ApiError::new(ErrorCode::BadRequest, why)
-            .hint("use node names, or a filter such as tag:web or name:pve-*")
-    };
     if on.contains(':') {
-        let target = Target::of_nodes(on).map_err(bad_request)?;
+        let target = Target::of_nodes(on).map_err(selection_error)?;
         // A bare word matches part of a name, which is too loose for a reboot.
         if !target.is_explicit() {
-            return Err(bad_request(format!("{on:?} mixes node names and a filter")));
+            return Err(selection_error(format!("{on:?} mixes node names and a filter")));
         }
         members.retain(|member| target.matches(member));
     } else if !on.is_empty() {
         let names = Vec::from_iter(on.split([',', ' ']).filter(|name| !name.is_empty()));
-        let is_named = |member: &Member, name: &str| {
-            member.name.eq_ignore_ascii_case(name) || member.id == name
-        };
         if let Some(name) =
             names.iter().find(|name| !members.iter().any(|member| is_named(member, name)))
         {
@@ -209,6 +199,14 @@ fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> 
     }
     members.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(members)
+}
+
+fn selection_error(why: String) -> ApiError {
+    bad_request(why).hint("use node names, or a filter such as tag:web or name:pve-*")
+}
+
+fn is_named(member: &Member, name: &str) -> bool {
+    member.name.eq_ignore_ascii_case(name) || member.id == name
 }
 
 /// Fails if a member is too old to work beside an upgraded node.
@@ -242,8 +240,10 @@ pub(super) fn check_reachable(
     if force || unreachable.is_empty() {
         return Ok(());
     }
-    let suffix = |node| if online.contains(node) { " (shutting down)" } else { "" };
-    let names = list_names(unreachable.iter().map(|node| roster.name_of(node) + suffix(node)));
+    let names = list_names(unreachable.iter().map(|node| {
+        let suffix = if online.contains(node) { " (shutting down)" } else { "" };
+        roster.name_of(node) + suffix
+    }));
     Err(ApiError::new(ErrorCode::NeedsForce, format!("not all members are reachable: {names}"))
         .hint(
             "bring them back online or remove them; --force skips them, but they might start a \
@@ -253,14 +253,13 @@ pub(super) fn check_reachable(
 
 /// Fails unless each node allows the commands that the rollout needs.
 fn check_commands(nodes: &[NodeUpdates], request: &StartRollout) -> ApiResult<()> {
-    let refused = |why: String| ApiError::new(ErrorCode::Refused, why);
     if nodes.is_empty() {
-        return Err(refused("none of the selected nodes is reachable".to_owned()));
+        return Err(refused_error("none of the selected nodes is reachable"));
     }
     if let Some(NodeUpdates { node, message, .. }) =
         nodes.iter().find(|node| node.commands.is_none())
     {
-        return Err(refused(format!(
+        return Err(refused_error(format!(
             "{node} cannot take part: {}",
             message.as_deref().unwrap_or_default()
         ))
@@ -279,15 +278,14 @@ fn check_commands(nodes: &[NodeUpdates], request: &StartRollout) -> ApiResult<()
             allowed => format!("{} allows {}; to allow more, run `peerage helper allow updates` \
                  there as root, or edit [updates] in helper.toml", first.node, allowed.join(", ")),
         };
-        return Err(
-            refused(format!("the command {command:.80} is not allowed on {names}")).hint(hint)
-        );
+        return Err(refused_error(format!("the command {command:.80} is not allowed on {names}"))
+            .hint(hint));
     }
     Ok(())
 }
 
 fn another_rollout_error() -> ApiError {
-    ApiError::new(ErrorCode::Refused, "another rollout is in progress")
+    refused_error("another rollout is in progress")
         .hint("wait for it to finish, or cancel it; `peerage rollout status` shows it")
 }
 

@@ -12,7 +12,7 @@ use peerage_types::id::NodeId;
 /// Returns the status of a rollout in which no node has begun.
 pub(super) fn of_plan(rollout: &Rollout, roster: &Roster) -> RolloutStatus {
     let Rollout { id, plan, control, .. } = rollout;
-    let step = |node: &NodeId| {
+    let steps = plan.nodes.iter().map(|node| {
         let is_skipped = control.skipped.contains(node) || !roster.is_current(node);
         let phase = if is_skipped { StepPhase::Skipped } else { StepPhase::Waiting };
         RolloutStep {
@@ -21,7 +21,7 @@ pub(super) fn of_plan(rollout: &Rollout, roster: &Roster) -> RolloutStatus {
             phase,
             message: String::new(),
         }
-    };
+    });
     RolloutStatus {
         id: id.clone(),
         command: plan.command.clone(),
@@ -32,7 +32,7 @@ pub(super) fn of_plan(rollout: &Rollout, roster: &Roster) -> RolloutStatus {
         started: rfc3339(plan.started_ms.min(1 << 44)),
         state: RolloutState::Planned,
         stopping: false,
-        steps: plan.nodes.iter().map(step).collect(),
+        steps: steps.collect(),
     }
 }
 

@@ -80,10 +80,11 @@ impl Agent {
             Some((member.clone(), updates.map_err(|_| MemberError::TimedOut)))
         };
         let (own, others) = tokio::join!(own, others.collect::<Vec<_>>());
+
         let mut answers = BTreeMap::from_iter(
             own.into_iter().chain(others).map(|(member, report)| (member.id, report)),
         );
-        let answer = |member: &Member| match answers.remove(&member.id) {
+        let updates = members.iter().map(|member| match answers.remove(&member.id) {
             Some(Ok(mut details)) => {
                 (details.node, details.id) = (member.name.clone(), member.id.clone());
                 details
@@ -93,8 +94,8 @@ impl Agent {
                 unanswered(member, &error.message)
             }
             Some(Err(_)) | None => unanswered(member, NO_ANSWER),
-        };
-        members.iter().map(answer).collect()
+        });
+        updates.collect()
     }
 
     async fn local_updates(&self, request: &GetUpdates) -> NodeUpdates {

@@ -9,11 +9,12 @@ use peerage_api::{ApiError, ApiResult, WaitOutcome};
 use peerage_apply::HostUnderlay;
 use peerage_crdt::{Edit, EditOutcome, Path, Replica, SignedChange};
 use peerage_node::node::Node;
-use peerage_node::replica::{Edits, Views, WriteFailure};
+use peerage_node::replica::{Edits, WriteFailure};
 use peerage_types::sealing::is_sealed;
 
 use super::template_syntax::check_templates;
 use crate::api::failure::{bad_name_error, require_membership, write_error_to_api};
+use crate::api::writes::commit::commit_and_wait;
 use crate::api::writes::network_records::with_network_records;
 use crate::api::writes::write_options::WriteOptions;
 use crate::api::writes::{commit, validation};
@@ -46,10 +47,11 @@ async fn apply_documents(
     };
     if !dry_run {
         let underlay = HostUnderlay(require_membership(node)?);
-        let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
-            Ok(with_network_records(edits(replica, visibility)?, replica, views, &underlay))
-        };
-        let committed = commit::commit_and_wait(node, visibility, wait, timeout, decide).await?;
+        let commit =
+            commit_and_wait(node, visibility, wait, timeout, move |replica, views, visibility| {
+                Ok(with_network_records(edits(replica, visibility)?, replica, views, &underlay))
+            });
+        let committed = commit.await?;
         let outcomes =
             committed.written.into_iter().map(|EditOutcome { path, change, .. }| DocumentOutcome {
                 path,
@@ -58,26 +60,26 @@ async fn apply_documents(
             });
         return Ok(summarize_outcomes(outcomes.collect(), dry_run, committed.wait, visibility));
     }
+
     let membership = require_membership(node)?;
     let now = node.now();
     let viewer = visibility.clone();
     let look = membership.replica.read(move |replica| {
         let mut edits = edits(replica, &viewer)?;
         edits.retain(|(path, _)| !path.is_reserved());
-        let would = |(path, edit): &(Path, Edit)| DocumentOutcome {
+        let outcomes = edits.iter().map(|(path, edit)| DocumentOutcome {
             path: path.clone(),
             changed: false,
             removed: edit.remove,
-        };
-        let mut outcomes: Vec<DocumentOutcome> = edits.iter().map(would).collect();
+        });
+        let mut outcomes: Vec<_> = outcomes.collect();
         let would = replica.would_write(edits, &viewer.caller.actor(), now);
         let would = would.map_err(|rule| viewer.redacted_write_error(WriteFailure::Rule(rule)))?;
-        outcomes
-            .iter_mut()
-            .zip(&would)
-            .for_each(|(outcome, would)| outcome.changed = would.is_some());
-        let planned = |change: &SignedChange| planned_change(replica, change, &viewer);
-        let changes: Vec<_> = would.iter().flatten().map(planned).collect();
+        for (outcome, change) in outcomes.iter_mut().zip(&would) {
+            outcome.changed = change.is_some();
+        }
+        let changes: Vec<_> =
+            would.iter().flatten().map(|change| planned_change(replica, change, &viewer)).collect();
         Ok::<_, ApiError>((outcomes, changes))
     });
     let (outcomes, changes) = look.await.map_err(write_error_to_api)??;
@@ -105,15 +107,15 @@ fn summarize_outcomes(
     wait: WaitOutcome,
     visibility: &VisibilityFilter,
 ) -> Applied {
-    let changes = || outcomes.iter().filter(|outcome| outcome.changed);
-    let removed = changes().filter(|outcome| outcome.removed).count();
+    let changes = Vec::from_iter(outcomes.iter().filter(|outcome| outcome.changed));
+    let removed = changes.iter().filter(|outcome| outcome.removed).count();
+    let paths =
+        changes.iter().map(|outcome| reported_path(&outcome.path, outcome.removed, visibility));
     Applied {
-        changed: changes().count() - removed,
-        unchanged: outcomes.len() - changes().count(),
+        changed: changes.len() - removed,
+        unchanged: outcomes.len() - changes.len(),
         removed,
-        paths: changes()
-            .map(|outcome| reported_path(&outcome.path, outcome.removed, visibility))
-            .collect(),
+        paths: paths.collect(),
         changes: Vec::new(),
         dry_run,
         wait,
@@ -192,8 +194,8 @@ fn with_prune_removals(
     let named: BTreeSet<&Path> = edits.iter().map(|(path, _)| path).collect();
     let there = replica.documents(prune.as_str()).map(|(path, _)| path);
     let gone = there.filter(|path| path.is_at_or_below(&prune) && !named.contains(*path));
-    let removal = |path: &Path| (path.clone(), Edit { remove: true, ..Edit::default() });
-    let removals: Edits = gone.map(removal).collect();
+    let removals: Edits =
+        gone.map(|path| (path.clone(), Edit { remove: true, ..Edit::default() })).collect();
     removals.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
     edits.extend(removals);
     Ok(edits)

@@ -2,16 +2,18 @@
 //! metric targets.
 
 use peerage_access_proto::{Caller, approval};
+use peerage_api::ApiResult;
 use peerage_api::settings::apply_status::{
     ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use,
 };
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::path::PATH_BYTES_MAX;
 use peerage_crdt::{Document, Path, Replica};
 use peerage_settings::{Section, TYPE};
 
 use super::no_document_error;
-use crate::api::failure::{bad_name_error, require_membership, write_error_to_api};
+use crate::api::failure::{
+    bad_name_error, bad_request, failed_error, read_replica, require_membership,
+};
 use crate::api::redaction::HIDDEN;
 use crate::api::writes::validation::{dangling_references, stored_problems};
 use crate::api::{Agent, List, Serve, VisibilityFilter};
@@ -52,8 +54,9 @@ impl Serve<ListApplyStatus> for Agent {
             effects.extend(silent.collect::<Vec<_>>());
         }
         effects.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+
         let visibility = self.visibility_filter(caller);
-        let redact = move |replica: &Replica| {
+        let effects = read_replica(&membership, move |replica| {
             for effect in &mut effects {
                 for usage in &mut effect.uses {
                     redact_hidden_documents(usage, replica, &visibility);
@@ -63,8 +66,8 @@ impl Serve<ListApplyStatus> for Agent {
                 effect.pending = Some(pending.map(|usage| usage.by.clone()).collect());
             }
             effects
-        };
-        Ok(List::from_vec(membership.replica.read(redact).await.map_err(write_error_to_api)?))
+        });
+        Ok(List::from_vec(effects.await?))
     }
 }
 
@@ -123,17 +126,15 @@ impl Serve<TestTarget> for Agent {
     async fn serve(&self, caller: &Caller, TestTarget { path }: TestTarget) -> ApiResult<Tested> {
         let target = Path::setting(&path).map_err(|error| bad_name_error(&error))?;
         let at = target.clone();
-        let look = move |replica: &Replica| {
+        let fits = read_replica(&require_membership(&self.node)?, move |replica| {
             let document = replica.document(&at).filter(|document| document.exists())?;
             Some(TestTarget::is_target(at.as_str(), document.value(TYPE)))
-        };
-        let fits =
-            require_membership(&self.node)?.replica.read(look).await.map_err(write_error_to_api)?;
+        })
+        .await?;
         if !fits.ok_or_else(|| no_document_error(&path))? {
-            return Err(ApiError::new(
-                ErrorCode::BadRequest,
-                format!("{path} is not a notification target or a metric server"),
-            )
+            return Err(bad_request(format!(
+                "{path} is not a notification target or a metric server"
+            ))
             .hint(
                 "specify a metric server (metrics/NAME) or a notification target \
                      (notify/NAME)",
@@ -142,11 +143,8 @@ impl Serve<TestTarget> for Agent {
         let node = self.node.name();
         match self.programs.test_target(&target, &caller.actor().who, self.now_ms()).await {
             Ok(()) => Ok(Tested { path, node }),
-            Err(why) => Err(ApiError::new(
-                ErrorCode::Failed,
-                format!("{node} cannot send to {path}: {why}"),
-            )
-            .hint(format!("check the server, and what `peerage settings get {path}` shows"))),
+            Err(why) => Err(failed_error(format!("{node} cannot send to {path}: {why}"))
+                .hint(format!("check the server, and what `peerage settings get {path}` shows"))),
         }
     }
 }
@@ -162,8 +160,9 @@ fn is_stored_only(path: &Path, document: &Document) -> bool {
 impl Agent {
     pub(super) async fn local_apply_status(&self, path: &Path) -> ApiResult<NodeApplyStatus> {
         let at = path.clone();
-        let roster = require_membership(&self.node)?.roster();
-        let look = move |replica: &Replica| {
+        let membership = require_membership(&self.node)?;
+        let roster = membership.roster();
+        let stored = read_replica(&membership, move |replica| {
             let document = replica.document(&at);
             let problems = document.map(|document| {
                 [
@@ -176,9 +175,9 @@ impl Agent {
             let exists = document.is_some_and(Document::exists);
             let is_stored_only = document.is_some_and(|document| is_stored_only(&at, document));
             (stamp, exists, approval::check(replica, &at), problems, is_stored_only)
-        };
-        let (stamp, exists, approved, problems, is_stored_only) =
-            require_membership(&self.node)?.replica.read(look).await.map_err(write_error_to_api)?;
+        });
+        let (stamp, exists, approved, problems, is_stored_only) = stored.await?;
+
         let mut uses = self.programs.uses(path, stamp, exists);
         // Report here if the destination of the document's secrets is not approved. The programs
         // that use a secret would report that only when they next need it.

@@ -7,14 +7,15 @@ use peerage_api::settings::WriteOutcome;
 use peerage_api::settings::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_certs_proto::{CERTS, Entry, Slot};
+use peerage_cluster::roster::Roster;
 use peerage_crdt::{Path, Replica, WriteError};
-use peerage_node::replica::{Views, WriteFailure};
+use peerage_node::replica::WriteFailure;
 use tokio::sync::oneshot;
 
 use super::{fields_to_api, no_document_error};
-use crate::api::failure::{bad_name_error, write_error_to_api};
+use crate::api::failure::{bad_name_error, read_replica, write_error_to_api};
 use crate::api::writes::commit::commit_and_wait;
-use crate::api::{Agent, List, Serve, VisibilityFilter, authorize};
+use crate::api::{Agent, List, Serve, VisibilityFilter};
 
 impl Serve<ListPendingApprovals> for Agent {
     async fn serve(
@@ -26,26 +27,25 @@ impl Serve<ListPendingApprovals> for Agent {
             return Ok(List::from_vec(Vec::new()));
         };
         let roster = membership.roster();
-        let list = move |replica: &Replica| {
-            let to_api = |pending: Pending| {
-                // Deduplicate the names: a certificate can have one imported key per node, all with
-                // the same name.
-                let mut secrets = Vec::from_iter(pending.secrets.iter().map(ToString::to_string));
-                secrets.sort();
-                secrets.dedup();
-                PendingApproval {
-                    path: pending.path.to_string(),
-                    secrets,
-                    destination: fields_to_api(&pending.path, &pending.destination, &roster),
-                    etag: replica
-                        .document(&pending.path)
-                        .map(|document| document.tag())
-                        .unwrap_or_default(),
-                }
-            };
-            Pending::all(replica, &request.prefix).into_iter().map(to_api).collect()
-        };
-        Ok(List::from_vec(membership.replica.read(list).await.map_err(write_error_to_api)?))
+        let pending = read_replica(&membership, move |replica| {
+            let pending = Pending::all(replica, &request.prefix).into_iter();
+            pending.map(|pending| pending_to_api(pending, replica, &roster)).collect()
+        });
+        Ok(List::from_vec(pending.await?))
+    }
+}
+
+fn pending_to_api(pending: Pending, replica: &Replica, roster: &Roster) -> PendingApproval {
+    // Deduplicate the names: a certificate can have one imported key per node, all with
+    // the same name.
+    let mut secrets = Vec::from_iter(pending.secrets.iter().map(ToString::to_string));
+    secrets.sort();
+    secrets.dedup();
+    PendingApproval {
+        path: pending.path.to_string(),
+        secrets,
+        destination: fields_to_api(&pending.path, &pending.destination, roster),
+        etag: replica.document(&pending.path).map(|document| document.tag()).unwrap_or_default(),
     }
 }
 
@@ -56,7 +56,8 @@ impl Serve<ApproveDestination> for Agent {
         let now_ms = self.now_ms();
         let name = path.to_string();
         let (report, version) = oneshot::channel();
-        let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+        let visibility = self.visibility_filter(caller);
+        let decide = move |replica: &Replica, _: &_, visibility: &VisibilityFilter| {
             let document = replica.document(&path).filter(|document| document.exists());
             let document = document.ok_or_else(|| no_document_error(&named))?;
             let found = document.tag();
@@ -65,16 +66,18 @@ impl Serve<ApproveDestination> for Agent {
                 return Err(write_error_to_api(WriteFailure::Rule(changed)));
             }
             let _ = report.send((document.stamp().map(|stamp| stamp.to_string()), found));
+
             let Some(pending) = Pending::of(replica, &path) else { return Ok(Vec::new()) };
             for secret in &pending.secrets {
                 let requirement =
                     Privilege::SecretsAudit.on(Resource::Setting(secret.source(&path)));
-                authorize(&visibility.policy, &visibility.caller, requirement)?;
+                visibility.authorize(requirement)?;
                 if secret.is_subtree() && !visibility.can_read_secrets_below(secret.source(&path)) {
                     let message = format!("you may not read all of {secret}");
                     return Err(ApiError::new(ErrorCode::Forbidden, message));
                 }
             }
+
             // For a certificate, also request an immediate retry. A deployment that failed for lack
             // of approval would otherwise wait for its backoff.
             let retry = path.as_str().strip_prefix(CERTS).map(|name| {
@@ -82,9 +85,8 @@ impl Serve<ApproveDestination> for Agent {
             });
             Ok(pending.approval_edit(now_ms).into_iter().chain(retry).collect())
         };
-        let committed =
-            commit_and_wait(&self.node, &self.visibility_filter(caller), wait, timeout, decide)
-                .await?;
+        let committed = commit_and_wait(&self.node, &visibility, wait, timeout, decide).await?;
+
         let (stamp, etag) = version.await.unwrap_or_default();
         let changed = committed.has_changes;
         let wait = committed.wait;

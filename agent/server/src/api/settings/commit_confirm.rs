@@ -7,9 +7,8 @@ use peerage_api::settings::commit_confirm::ConfirmTrial;
 use peerage_api::settings::{Fields, WriteOutcome, WrittenChange};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt as replica;
-use peerage_crdt::{Field, Path, Replica, SignedChange};
+use peerage_crdt::{Field, Path, SignedChange};
 use peerage_node::node::Node;
-use peerage_node::replica::Views;
 
 use crate::api::failure::bad_name_error;
 use crate::api::writes::commit::{commit_and_wait, single_write_outcome};
@@ -30,7 +29,7 @@ async fn confirm_trial(
 ) -> ApiResult<WriteOutcome> {
     let ConfirmTrial { path: named, if_match, wait, timeout } = request;
     let path = Path::setting(&named).map_err(|e| bad_name_error(&e))?;
-    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+    let commit = commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
         let fields =
             replica.document(&path).map(replica::Document::confirmation_values).unwrap_or_default();
         if fields.is_empty() {
@@ -50,8 +49,8 @@ async fn confirm_trial(
             }
         }
         secrets::encrypt_secrets(replica, vec![(path, edit)], WriteOptions::new(visibility))
-    };
-    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
+    });
+    single_write_outcome(commit.await?)
 }
 
 /// Returns the current values of the fields that a trial change touched. They can differ from the

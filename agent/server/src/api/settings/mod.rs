@@ -30,14 +30,16 @@ use peerage_crdt::change::INLINE_BYTES_MAX;
 use peerage_crdt::{Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, TrialMode};
 use peerage_host::clock::rfc3339;
 use peerage_node::node::Node;
-use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
 use self::template_syntax::check_templates;
-use super::failure::{bad_name_error, require_membership, write_error_to_api};
-use super::writes::commit::{commit_and_wait, commit_boxed, single_write_outcome};
+use super::failure::{
+    bad_name_error, bad_request, read_replica, refused_error, require_membership,
+    write_error_to_api,
+};
+use super::writes::commit::{commit_and_wait, single_write_outcome};
 use super::writes::network_records::with_network_records;
 use super::writes::write_options::{RevertScope, WriteOptions};
 use super::writes::{secrets, validation};
@@ -63,9 +65,7 @@ async fn list_documents(node: &Node, request: ListDocuments) -> ApiResult<List<D
         let at_ms = at.ms(now_ms);
         let read_documents =
             move |replica: &Replica| documents_at(replica, &roster, &request.prefix, at_ms, now_ms);
-        return Ok(List::from_vec(
-            membership.replica.read(read_documents).await.map_err(write_error_to_api)?,
-        ));
+        return Ok(List::from_vec(read_replica(&membership, read_documents).await?));
     }
     let snapshot =
         membership.replica.read(move |replica| snapshot_documents(replica, &request.prefix));
@@ -81,17 +81,17 @@ pub(super) fn documents_at(
     at_ms: u64,
     now_ms: u64,
 ) -> Vec<Document> {
-    let document = |(path, document): (&Path, &replica::Document)| {
+    let mut documents = Vec::new();
+    for (path, document) in replica.stored_documents(prefix) {
         let (fields, lost) = document.at_time(at_ms, now_ms, TrialMode::AsThen);
         let lost: Vec<String> = lost.into_iter().map(Field::to_string).collect();
         let fields = fields_to_api(path, &fields, roster);
-        let was_there = !fields.is_empty() || !lost.is_empty();
-        let path = path.to_string();
-        let meta = None;
-        let faults = Vec::new();
-        was_there.then_some(Document { path, fields, meta, faults, lost })
-    };
-    replica.stored_documents(prefix).filter_map(document).collect()
+        if !fields.is_empty() || !lost.is_empty() {
+            let path = path.to_string();
+            documents.push(Document { path, fields, meta: None, faults: Vec::new(), lost });
+        }
+    }
+    documents
 }
 
 /// Takes a snapshot of the documents below `prefix`.
@@ -251,13 +251,13 @@ async fn set_fields(
     let secret = request.secret;
     let edit = parse_edit(node, request).await?;
     let underlay = HostUnderlay(require_membership(node)?);
-    let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
-        let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
-        let edits = validation::prepare_edits(replica, vec![edit], options)?;
-        Ok(with_network_records(edits, replica, views, &underlay))
-    };
-    let outcome = commit_boxed(node, visibility, wait, timeout, Box::new(decide)).await?;
-    single_write_outcome(outcome)
+    let commit =
+        commit_and_wait(node, visibility, wait, timeout, move |replica, views, visibility| {
+            let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
+            let edits = validation::prepare_edits(replica, vec![edit], options)?;
+            Ok(with_network_records(edits, replica, views, &underlay))
+        });
+    single_write_outcome(commit.await?)
 }
 
 impl Agent {
@@ -270,25 +270,22 @@ impl Agent {
         let visibility = self.visibility_filter(caller);
         let secret = request.secret;
         let edit = parse_edit(&self.node, request).await?;
-        let validate = move |replica: &Replica| {
+        read_replica(&require_membership(&self.node)?, move |replica| {
             let options = WriteOptions {
                 all_secret: secret,
                 dry_run: true,
                 ..WriteOptions::new(&visibility)
             };
             validation::prepare_edits(replica, vec![edit], options).map(drop)
-        };
-        require_membership(&self.node)?.replica.read(validate).await.map_err(write_error_to_api)?
+        })
+        .await?
     }
 }
 
 async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica::Edit)> {
     let SetFields { path, set, unset, if_match, try_for, .. } = request;
     if set.is_empty() && unset.is_empty() {
-        return Err(ApiError::new(
-            ErrorCode::BadRequest,
-            "specify at least one field to set or unset",
-        ));
+        return Err(bad_request("specify at least one field to set or unset"));
     }
     let until_ms = try_for
         .map(parse_trial_duration)
@@ -299,8 +296,7 @@ async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica
     for name in unset {
         let field = Field::named(&name).map_err(|e| bad_name_error(&e))?;
         if edit.set.contains_key(&field) {
-            let message = format!("{field} cannot be both set and unset");
-            return Err(ApiError::new(ErrorCode::BadRequest, message));
+            return Err(bad_request(format!("{field} cannot be both set and unset")));
         }
         edit.unset.insert(field);
     }
@@ -314,27 +310,26 @@ pub(super) fn parse_trial_duration(span: Span) -> ApiResult<Duration> {
     let lasts = span.duration();
     if lasts.is_zero() || lasts > TRIAL_MAX {
         let message = format!("a trial must last from one second to one day, not {span}");
-        return Err(ApiError::new(ErrorCode::BadRequest, message));
+        return Err(bad_request(message));
     }
     Ok(lasts)
 }
 
 /// Returns a document's unconfirmed (trial) changes.
 fn unconfirmed_changes(document: &replica::Document, roster: &Roster) -> Vec<UnconfirmedChange> {
-    let tried = |tried: replica::ActiveTrial| {
-        let change = tried.change;
-        let fields = tried.fields;
-        let trial = change.trial.as_ref()?;
+    let mut changes = Vec::new();
+    for replica::ActiveTrial { change, fields, .. } in document.trials() {
+        let Some(trial) = &change.trial else { continue };
         let before = trial.before.iter().filter(|(field, _)| fields.contains(field));
-        Some(UnconfirmedChange {
+        changes.push(UnconfirmedChange {
             until: rfc3339(trial.until_ms),
             before: fields_to_api(&change.path, before, roster),
             fields: fields.into_iter().map(Field::to_string).collect(),
             writer: roster.name_of(&change.dot.writer.node),
             actor: change.actor.who.clone(),
-        })
-    };
-    document.trials().into_iter().filter_map(tried).collect()
+        });
+    }
+    changes
 }
 
 /// Parses the field names and converts them to their canonical form.
@@ -346,7 +341,7 @@ pub(super) fn parse_fields(fields: Fields) -> ApiResult<BTreeMap<Field, Value>> 
             // Two different strings can normalize to one name, such as a combining accent and the
             // precomposed letter.
             let message = format!("the field {name:?} is set twice, with different spellings");
-            return Err(ApiError::new(ErrorCode::BadRequest, message));
+            return Err(bad_request(message));
         }
     }
     Ok(named)
@@ -366,7 +361,7 @@ async fn remove_document(
     let RemoveDocument { path, force, if_match, wait, timeout } = request;
     let path = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
     let named = path.clone();
-    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+    let commit = commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
         let removal = replica::Edit { remove: true, ..replica::Edit::default() };
         let referring =
             if force { validation::transitive_referrers(replica, &path) } else { BTreeSet::new() };
@@ -378,8 +373,8 @@ async fn remove_document(
             [vec![first], also].concat(),
             WriteOptions::new(visibility),
         )
-    };
-    let mut committed = commit_and_wait(node, visibility, wait, timeout, decide).await?;
+    });
+    let mut committed = commit.await?;
     committed.written.retain(|written| written.path == named);
     single_write_outcome(committed)
 }
@@ -397,12 +392,12 @@ async fn revert_document(
 ) -> ApiResult<WriteOutcome> {
     let Revert { path, stamp, if_match, wait, timeout } = request;
     let at = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
-    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+    let commit = commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
         let edit = revert_edit(replica.document(&at), &path, &stamp)?;
         let edits = vec![(at, replica::Edit { if_tag: if_match, ..edit })];
         validation::prepare_edits(replica, edits, WriteOptions::for_revert(visibility))
-    };
-    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
+    });
+    single_write_outcome(commit.await?)
 }
 
 impl Serve<SettleConflict> for Agent {
@@ -425,7 +420,8 @@ async fn resolve_conflict(
         ..replica::Edit::default()
     };
     check_templates(node, [(&at, &given)]).await?;
-    let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
+
+    let commit = commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
         let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
         let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);
         let conflict = conflict.ok_or_else(|| {
@@ -437,9 +433,10 @@ async fn resolve_conflict(
             (None, Some(value)) => Some(value),
             _ => {
                 let message = "specify either `take` or `value` to choose the field's value";
-                return Err(ApiError::new(ErrorCode::BadRequest, message));
+                return Err(bad_request(message));
             }
         };
+
         let mut edit = replica::Edit::default();
         match value {
             Some(value) => drop(edit.set.insert(field, value)),
@@ -448,8 +445,8 @@ async fn resolve_conflict(
         let options =
             WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(visibility) };
         validation::prepare_edits(replica, vec![(at, edit)], options)
-    };
-    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
+    });
+    single_write_outcome(commit.await?)
 }
 
 /// Returns the value of the conflicting edit that `take` selects (`mine`, `theirs` or a change's
@@ -459,13 +456,12 @@ fn chosen_conflict_value(
     take: &str,
     me: NodeId,
 ) -> ApiResult<Option<Value>> {
-    let sides = || std::iter::once(&conflict.winner).chain(&conflict.losers);
-    let is_meant = |side: &&replica::ConflictSide| match take {
+    let sides = std::iter::once(&conflict.winner).chain(&conflict.losers);
+    let mut meant = sides.clone().filter(|side| match take {
         "mine" => side.change.dot.writer.node == me,
         "theirs" => side.change.dot.writer.node != me,
         stamp => side.change.stamp().to_string() == stamp,
-    };
-    let mut meant = sides().filter(is_meant);
+    });
     match (meant.next(), meant.next()) {
         (Some(side), None) => Ok(side.value.clone()),
         (first, _) => {
@@ -477,8 +473,8 @@ fn chosen_conflict_value(
                 (_, None) => format!("none of the conflicting changes has the stamp {take:?}"),
                 (_, Some(_)) => "this matches more than one of the conflicting values".to_owned(),
             };
-            let stamps: Vec<_> = sides().map(|side| side.change.stamp().to_string()).collect();
-            Err(ApiError::new(ErrorCode::Refused, message)
+            let stamps: Vec<_> = sides.map(|side| side.change.stamp().to_string()).collect();
+            Err(refused_error(message)
                 .hint(format!("specify the value, or one of these stamps: {}", stamps.join(", "))))
         }
     }
@@ -514,7 +510,7 @@ fn fields_as_of(
             "the value of {field} in {path} at that time is no longer kept, so it cannot be \
              restored: history is discarded when space runs low, and by `peerage settings compact`"
         );
-        return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
+        return Err(refused_error(message).hint(format!(
             "`peerage settings history {path}` shows the stored changes; set the fields by hand"
         )));
     }
@@ -545,12 +541,14 @@ pub(super) fn document_history(
     requested_path: &str,
 ) -> ApiResult<List<HistoryEntry>> {
     let document = replica.document(path).ok_or_else(|| no_document_error(requested_path))?;
-    let shows = |change: &SignedChange, current| current && !document.is_expired_trial(change);
-    let history = document.history();
-    let mut snapshot: Vec<_> =
-        history.map(|(change, current)| (change.clone(), shows(change, current))).collect();
+    let mut snapshot =
+        Vec::from_iter(document.history().map(|(change, current)| {
+            (change.clone(), current && !document.is_expired_trial(change))
+        }));
     snapshot.reverse();
-    let entry = move |(change, current): (SignedChange, bool)| {
+
+    let held_bytes = size_of_val(&*snapshot);
+    let entries = snapshot.into_iter().map(move |(change, current)| {
         let roster = roster.clone();
         Lazy::new(change.size_bytes(), move || {
             let WrittenChange { set, unset, removed } = written_change_to_api(&change, &roster);
@@ -568,8 +566,8 @@ pub(super) fn document_history(
                 new: change.based_on.is_empty(),
             }
         })
-    };
-    Ok(List::new(size_of_val(&*snapshot), snapshot.into_iter().map(entry)))
+    });
+    Ok(List::new(held_bytes, entries))
 }
 
 /// A snapshot of a conflict: the field and the competing changes, winner first.
@@ -585,17 +583,18 @@ async fn list_conflicts(node: &Node) -> ApiResult<List<Conflict>> {
     let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
     let roster = membership.roster();
     let snapshot = membership.replica.read(move |replica| {
-        let contested = |conflict: replica::Conflict| {
-            let sides = std::iter::once(conflict.winner).chain(conflict.losers);
-            (conflict.field, sides.map(|side| side.change).collect())
-        };
         let mut snapshot: Vec<ConflictSnapshot> = Vec::new();
-        replica.conflicts().for_each(|(_, list)| snapshot.extend(list.into_iter().map(contested)));
+        for conflict in replica.conflicts().flat_map(|(_, list)| list) {
+            let sides = std::iter::once(conflict.winner).chain(conflict.losers);
+            snapshot.push((conflict.field, sides.map(|side| side.change).collect()));
+        }
         snapshot
     });
     let snapshot = snapshot.await.map_err(write_error_to_api)?;
+
     let sides: usize = snapshot.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
-    let conflict = move |(field, sides): ConflictSnapshot| {
+    let held_bytes = size_of_val(&*snapshot) + sides;
+    let conflicts = snapshot.into_iter().map(move |(field, sides)| {
         let roster = roster.clone();
         let bytes = sides.iter().map(|change| 2 * change.size_bytes()).sum();
         Lazy::new(bytes, move || Conflict {
@@ -610,8 +609,8 @@ async fn list_conflicts(node: &Node) -> ApiResult<List<Conflict>> {
                 .collect(),
             field: field.to_string(),
         })
-    };
-    Ok(List::new(size_of_val(&*snapshot) + sides, snapshot.into_iter().map(conflict)))
+    });
+    Ok(List::new(held_bytes, conflicts))
 }
 
 /// Describes how a change sets a field. The value is `None` if the change unsets it.
@@ -651,14 +650,13 @@ pub(super) struct DocumentFragment {
 impl DocumentFragment {
     /// Returns the document's fields that come from this change, with their values.
     fn fields(&self) -> impl Iterator<Item = (&Field, &Value)> {
-        let is_included = |field: &Field| {
-            self.field_subset.as_ref().is_none_or(|only| only.binary_search(field).is_ok())
-        };
         let all = match self.change.trial.as_ref().filter(|_| self.is_expired_trial) {
             Some(trial) => &trial.before,
             None => &self.change.set,
         };
-        all.iter().filter(move |(field, _)| is_included(field))
+        all.iter().filter(move |(field, _)| {
+            self.field_subset.as_ref().is_none_or(|only| only.binary_search(field).is_ok())
+        })
     }
 
     /// Returns the memory used by the field names, in bytes.
@@ -676,7 +674,7 @@ pub(super) fn snapshot_document(document: &replica::Document) -> Vec<DocumentFra
         let fragment = by_change.entry(change.dot).or_insert_with(|| (change.clone(), Vec::new()));
         fragment.1.push(field.clone());
     }
-    let fragment = |(change, fields): (SignedChange, Vec<Field>)| {
+    let fragments = by_change.into_values().map(|(change, fields)| {
         let is_over = document.is_expired_trial(&change);
         let says_all = !is_over && fields.len() == change.set.len();
         DocumentFragment {
@@ -684,19 +682,20 @@ pub(super) fn snapshot_document(document: &replica::Document) -> Vec<DocumentFra
             is_expired_trial: is_over,
             change,
         }
-    };
-    by_change.into_values().map(fragment).collect()
+    });
+    fragments.collect()
 }
 
 /// Estimates the JSON size of these fields, in bytes.
 pub(super) fn json_size_estimate(snapshot: &[DocumentFragment]) -> usize {
-    let bytes = |(fragment, field): (&DocumentFragment, &Field)| {
-        field.as_str().len() + fragment.change.omittable_bytes(field).max(INLINE_BYTES_MAX)
-    };
-    let all = snapshot
-        .iter()
-        .flat_map(|fragment| fragment.fields().map(move |(field, _)| (fragment, field)));
-    all.map(bytes).sum()
+    let mut bytes = 0;
+    for fragment in snapshot {
+        for (field, _) in fragment.fields() {
+            bytes +=
+                field.as_str().len() + fragment.change.omittable_bytes(field).max(INLINE_BYTES_MAX);
+        }
+    }
+    bytes
 }
 
 /// Estimates the size of the per-field metadata, in bytes.
@@ -727,15 +726,19 @@ pub(super) fn fields_to_api<'f>(
 }
 
 fn field_metadata(snapshot: &[DocumentFragment], roster: &Roster) -> BTreeMap<String, FieldMeta> {
-    let meta = |change: &SignedChange| FieldMeta {
-        stamp: change.stamp().to_string(),
-        writer: roster.name_of(&change.dot.writer.node),
-        actor: change.actor.who.clone(),
-    };
-    let all = snapshot
-        .iter()
-        .flat_map(|fragment| fragment.fields().map(|(field, _)| (field, &fragment.change)));
-    all.map(|(field, change)| (field.to_string(), meta(change))).collect()
+    let mut metadata = BTreeMap::new();
+    for fragment in snapshot {
+        let change = &fragment.change;
+        for (field, _) in fragment.fields() {
+            let meta = FieldMeta {
+                stamp: change.stamp().to_string(),
+                writer: roster.name_of(&change.dot.writer.node),
+                actor: change.actor.who.clone(),
+            };
+            metadata.insert(field.to_string(), meta);
+        }
+    }
+    metadata
 }
 
 pub(super) fn no_document_error(path: &str) -> ApiError {

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::api::failure::{backup_error, bad_name_error};
+use crate::api::failure::{backup_error, bad_name_error, bad_request, refused_error};
 
 /// Returns a summary of a backup's contents.
 ///
@@ -61,7 +61,7 @@ pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult
         if get.reveal && !backup.has_secrets() {
             let message =
                 "the secrets in this backup are encrypted, and it contains no key to decrypt them";
-            return Err(ApiError::new(ErrorCode::Refused, message));
+            return Err(refused_error(message));
         }
         let path = replica::Path::setting(&get.path).map_err(|e| bad_name_error(&e))?;
         let reveal = get.reveal;
@@ -72,7 +72,7 @@ pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult
         }
         return to_json(&document);
     }
-    Err(ApiError::new(ErrorCode::BadRequest, "this request is not supported for a backup")
+    Err(bad_request("this request is not supported for a backup")
         .hint("use `settings list`, `get` or `history` to read a backup"))
 }
 
@@ -94,7 +94,7 @@ fn read_backup(path: &Path) -> ApiResult<Backup> {
 }
 
 fn parse_request<O: DeserializeOwned>(fields: Value) -> ApiResult<O> {
-    serde_json::from_value(fields).map_err(|e| ApiError::new(ErrorCode::BadRequest, e.to_string()))
+    serde_json::from_value(fields).map_err(bad_request)
 }
 
 fn to_json(output: &impl Serialize) -> ApiResult<Value> {

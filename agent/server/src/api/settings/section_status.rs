@@ -9,12 +9,12 @@ use peerage_api::settings::section_status::{
     DocumentOnNode, DocumentState, DocumentStatus, ListSectionStatus,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_crdt::{Path, Replica};
+use peerage_crdt::Path;
 use peerage_settings::{Section, TYPE, effective_fields};
 use serde_json::Value;
 
 use super::apply_status::{STORED_ONLY, redact_hidden_documents};
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, require_membership};
 use crate::api::{Agent, List, Serve};
 
 impl Serve<ListSectionStatus> for Agent {
@@ -32,12 +32,13 @@ impl Serve<ListSectionStatus> for Agent {
             )
             .hint("`peerage settings schema` lists the sections")
         })?;
+
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
         let me = membership.me;
         let members = roster.clone();
         let visibility = self.visibility_filter(caller);
-        let read = move |replica: &Replica| {
+        let documents = read_replica(&membership, move |replica| {
             let documents = replica.documents(section.name).filter(|(path, _)| {
                 Section::of(path.as_str()).is_some() && visibility.can_read(path.as_str())
             });
@@ -51,13 +52,14 @@ impl Serve<ListSectionStatus> for Agent {
             if section.name == "network" {
                 let all = peerage_network::read_documents(replica, &members);
                 let nodes = peerage_network::nodes_by_document(&all);
-                documents
-                    .iter_mut()
-                    .for_each(|(path, _, fields)| inherit_scope(path, fields, &nodes, section));
+                for (path, _, fields) in &mut documents {
+                    inherit_scope(path, fields, &nodes, section);
+                }
             }
             documents
-        };
-        let documents = membership.replica.read(read).await.map_err(write_error_to_api)?;
+        })
+        .await?;
+
         let is_forwarded = matches!(caller, Caller::Forwarded(_));
         let asked = roster.current().filter(|member| {
             if is_forwarded {
@@ -78,6 +80,7 @@ impl Serve<ListSectionStatus> for Agent {
             .flat_map(|(_, _, nodes)| nodes)
             .filter(|status| status.state != DocumentState::Disabled);
         let named = BTreeSet::from_iter(named.map(|status| status.node.clone()));
+
         let mut reports = BTreeMap::new();
         let mut answered = BTreeSet::new();
         if !named.is_empty() {
@@ -93,6 +96,7 @@ impl Serve<ListSectionStatus> for Agent {
                 reports.extend(own.map(|own| ((status.path, name), (status.stamp, own))));
             }
         }
+
         let own_name = roster.name_of(&me);
         let mut all = Vec::new();
         for (path, stamp, mut nodes) in documents {
@@ -128,11 +132,13 @@ impl Agent {
                     .iter()
                     .any(|prefix| usage.by.starts_with(prefix))
         });
-        let redact = move |replica: &Replica| {
-            uses.iter_mut().for_each(|usage| redact_hidden_documents(usage, replica, &visibility));
+        read_replica(&require_membership(&self.node)?, move |replica| {
+            for usage in &mut uses {
+                redact_hidden_documents(usage, replica, &visibility);
+            }
             uses
-        };
-        require_membership(&self.node)?.replica.read(redact).await.map_err(write_error_to_api)
+        })
+        .await
     }
 }
 

@@ -12,6 +12,7 @@ use peerage_types::id::NodeId;
 use serde::Deserialize as _;
 
 use super::{no_task_error, to_task};
+use crate::api::failure::refused_error;
 use crate::api::{Agent, Serve, Target, authorize};
 
 impl Serve<FollowTask> for Agent {
@@ -92,7 +93,7 @@ fn refusal_without_job(task: &TaskEntry) -> ApiError {
 }
 
 fn cancel_error_to_api(error: CancelError) -> ApiError {
-    ApiError::new(ErrorCode::Refused, error.to_string()).hint(match error {
+    refused_error(error).hint(match error {
         CancelError::Ended => "`peerage task show` shows its result",
         CancelError::Unsupported { remedy } => remedy,
     })

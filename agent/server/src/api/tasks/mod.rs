@@ -8,7 +8,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use peerage_access_proto::{Caller, Privilege, Resource, decide};
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::cluster::members::{Member, MemberState};
 use peerage_api::monitor::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Output, Since};
@@ -21,6 +21,7 @@ use super::calls::RemoteOperation;
 use super::fan_out::{FanOut, MemberError};
 use super::members::list_members;
 use super::{Agent, Serve, Target, VisibilityFilter};
+use crate::api::failure::bad_request;
 
 const DEFAULT_LIMIT: u32 = 50;
 
@@ -178,7 +179,7 @@ impl Agent {
                 || cursor.len() > 40
                 || !cursor.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
         }) {
-            return Err(ApiError::new(ErrorCode::BadRequest, "`before` must be the ID of a task"));
+            return Err(bad_request("`before` must be the ID of a task"));
         }
         let until = until
             .filter(|until| *until != Since::Ever)
@@ -264,11 +265,9 @@ pub(super) fn no_task_error(id: &str) -> ApiError {
 }
 
 fn may_see_node(visibility: &VisibilityFilter, member: &Member) -> bool {
-    let may = |privilege: Privilege| {
-        decide(&visibility.policy, &visibility.caller, privilege.on(Resource::Node(&member.id)))
-            .allows()
-    };
-    may(Privilege::MemberAudit) || may(Privilege::EventsAudit)
+    let node = Resource::Node(&member.id);
+    visibility.is_allowed(Privilege::MemberAudit.on(node))
+        || visibility.is_allowed(Privilege::EventsAudit.on(node))
 }
 
 fn missing_node(member: &Member, has_copy: bool) -> MissingNode {
@@ -283,8 +282,5 @@ fn missing_node(member: &Member, has_copy: bool) -> MissingNode {
 }
 
 fn forwarded_error() -> ApiError {
-    ApiError::new(
-        ErrorCode::BadRequest,
-        "a request that is forwarded to a node returns only that node's tasks",
-    )
+    bad_request("a request that is forwarded to a node returns only that node's tasks")
 }

@@ -12,6 +12,7 @@ use peerage_access_proto::{Caller, Privilege, PrivilegeArea, Requirement, Resour
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, TaskSpec};
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_node::tasks::RunningTask;
+use peerage_types::id::NodeId;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -124,16 +125,7 @@ impl Agent {
         requirement: Requirement<'_>,
         fields: &Value,
     ) -> TaskRecord {
-        // A node is recorded by its name at that time, and its ID decides who sees the task.
-        let node = |name: &str| {
-            let roster = self.node.membership().map(|membership| membership.roster());
-            let member = roster.and_then(|roster| {
-                roster.resolve(name).ok().map(|member| (member.name.clone(), member.id))
-            });
-            member.unwrap_or_else(|| (name.to_owned(), self.node.id()))
-        };
         let own = (self.node.name(), self.node.id());
-        let of_node = |(name, id)| (name, format!("node/{id}"));
         let (target, subject) = match (requirement.privilege.area(), requirement.on) {
             (PrivilegeArea::Access, on) => {
                 let named = Vec::from_iter(
@@ -158,10 +150,10 @@ impl Agent {
                 (fields["name"].as_str().unwrap_or_default().to_owned(), "certs".to_owned())
             }
             (PrivilegeArea::Settings, _) => (String::new(), "settings".to_owned()),
-            (_, Resource::Node(name)) => of_node(node(name)),
-            (_, Resource::ThisNode) => of_node(own),
+            (_, Resource::Node(name)) => node_task(self.name_and_id(name)),
+            (_, Resource::ThisNode) => node_task(own),
             (_, Resource::Guest { node: name, engine, key }) => {
-                let (name, id) = node(name);
+                let (name, id) = self.name_and_id(name);
                 (
                     format!("{name}/{key}"),
                     if id == own.1 {
@@ -176,6 +168,20 @@ impl Agent {
         let subject = spec.subject.map_or(subject, str::to_owned);
         TaskRecord::new(spec.action, spec.target.unwrap_or(&target), subject)
     }
+
+    /// A node is recorded by its name at that time, and its ID decides who sees the task.
+    fn name_and_id(&self, name: &str) -> (String, NodeId) {
+        let roster = self.node.membership().map(|membership| membership.roster());
+        let member = roster.and_then(|roster| {
+            roster.resolve(name).ok().map(|member| (member.name.clone(), member.id))
+        });
+        member.unwrap_or_else(|| (name.to_owned(), self.node.id()))
+    }
+}
+
+/// Returns the target and the subject of a task on a node.
+fn node_task((name, id): (String, NodeId)) -> (String, String) {
+    (name, format!("node/{id}"))
 }
 
 /// Runs a handler, and ends the request's task with the result. The `unrecorded` errors discard it.

@@ -1,8 +1,6 @@
 //! Decides what a caller sees of a task. Some tasks concern more than their subject.
 
-use peerage_access_proto::{
-    Caller, Privilege, Requirement, Resource, decide, is_allowed_everywhere,
-};
+use peerage_access_proto::{Caller, Privilege, Requirement, Resource, decide};
 use peerage_monitor_proto::tasks::{TaskEntry, TaskRecord, TaskStatus};
 
 use crate::api::VisibilityFilter;
@@ -21,9 +19,7 @@ impl VisibilityFilter {
                 ("backup-schedule.set", _) if !task.target.is_empty() => self
                     .can_read(&format!("storage/{}", task.target.trim_start_matches("storage/"))),
                 // Version 0.2 does not record which guest of another node it was.
-                ("guest.tag", "cluster") => {
-                    is_allowed_everywhere(&self.policy, &self.caller, Privilege::GuestAudit)
-                }
+                ("guest.tag", "cluster") => self.is_allowed_everywhere(Privilege::GuestAudit),
                 _ => true,
             }
     }
@@ -68,9 +64,7 @@ impl VisibilityFilter {
         }
         let can_read_all = match task.subject.as_str() {
             _ if task.output.is_empty() && task.job.is_none() => true,
-            "settings" => {
-                is_allowed_everywhere(&self.policy, &self.caller, Privilege::SettingsAudit)
-            }
+            "settings" => self.is_allowed_everywhere(Privilege::SettingsAudit),
             "settings/network" => self.can_read_below("network"),
             // An error can name the document that another conflicts with.
             subject

@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerage_access_proto::Policy;
+use peerage_access_proto::{Caller, Policy};
 use peerage_api::settings::WriteOutcome;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Span, Wait, WaitOutcome};
-use peerage_cluster::roster::{Member, Roster};
+use peerage_cluster::roster::Roster;
 use peerage_crdt::{EditOutcome, Replica};
 use peerage_node::membership::{Members, describe_black_hole};
 use peerage_node::node::Node;
 use peerage_node::replica::{AcknowledgedWrite, Edits, TransactionError, Views};
 use tokio::time::Instant;
 
-use crate::api::VisibilityFilter;
-use crate::api::failure::require_membership;
+use crate::api::failure::{bad_request, require_membership};
 use crate::api::members::replication_lag;
+use crate::api::{Agent, VisibilityFilter};
 
 /// Default timeout of `--wait`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(10);
@@ -47,10 +47,22 @@ pub(crate) async fn commit_and_wait(
     commit_boxed(node, visibility, wait, timeout, Box::new(decide)).await
 }
 
+impl Agent {
+    /// Writes the edits that `decide` returns as one commit, without waiting for other nodes.
+    pub(crate) async fn commit_locally(
+        &self,
+        caller: &Caller,
+        decide: impl FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
+    ) -> ApiResult<()> {
+        let visibility = self.visibility_filter(caller);
+        commit_boxed(&self.node, &visibility, Wait::Local, None, Box::new(decide)).await.map(drop)
+    }
+}
+
 type Decision = Box<dyn FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send>;
 
 /// Like [`commit_and_wait`], but not generic, so it is compiled only once.
-pub(crate) async fn commit_boxed(
+async fn commit_boxed(
     node: &Node,
     visibility: &VisibilityFilter,
     wait: Wait,
@@ -62,24 +74,26 @@ pub(crate) async fn commit_boxed(
     if wait.needed(member_count) > member_count.max(1) {
         let message =
             format!("the cluster has {member_count} nodes, so a write cannot wait for {wait}");
-        return Err(ApiError::new(ErrorCode::BadRequest, message));
+        return Err(bad_request(message));
     }
+
     let actor = visibility.caller.actor();
     let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
     let deadline = Instant::now() + deadline;
     let needs_receipts = wait != Wait::Local;
     let VisibilityFilter { policy, caller } = visibility.clone();
-    let decide = move |replica: &Replica, views: &Views| {
+
+    let transaction = membership.replica.transact(actor, needs_receipts, move |replica, views| {
         let policy =
             Policy { roster: views.roster.clone(), access: views.access.clone(), ..policy };
         Ok(((), decide(replica, views, &VisibilityFilter::new(policy, caller))?))
-    };
-    let transacted = membership.replica.transact(actor, needs_receipts, decide).await;
+    });
     let ((), AcknowledgedWrite { mut written, receipts }) =
-        transacted.map_err(|error| match error {
+        transaction.await.map_err(|error| match error {
             TransactionError::Decided(error) => error,
             TransactionError::Failed(failure) => visibility.redacted_write_error(failure),
         })?;
+
     let has_changes = written.iter().any(|written| written.change.is_some());
     written.retain(|written| !written.path.is_reserved());
     let reached = match &receipts {
@@ -95,25 +109,25 @@ pub(crate) async fn commit_boxed(
     Ok(CommitOutcome { written, has_changes, wait: reached })
 }
 
-/// Commits repeatedly until the closure from `next` changes nothing. Returns the number of commits
-/// and the replication status of the last one. With nothing to write, there is nothing to wait for.
-pub(crate) async fn commit_until_unchanged<D>(
+/// Commits repeatedly until `decide` changes nothing. Returns the number of commits and the
+/// replication status of the last one. With nothing to write, there is nothing to wait for.
+pub(crate) async fn commit_until_unchanged(
     node: &Node,
     visibility: &VisibilityFilter,
     wait: Wait,
     timeout: Option<Span>,
-    next: impl Fn() -> D,
-) -> ApiResult<(usize, WaitOutcome)>
-where
-    D: FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
-{
-    let first = commit_and_wait(node, visibility, wait, timeout, next()).await?;
+    decide: impl FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits>
+    + Clone
+    + Send
+    + 'static,
+) -> ApiResult<(usize, WaitOutcome)> {
+    let first = commit_and_wait(node, visibility, wait, timeout, decide.clone()).await?;
     if !first.has_changes {
         return Ok((0, first.wait));
     }
     let mut done = (1, first.wait);
     for commits in 2..=COMMITS_MAX {
-        let committed = commit_and_wait(node, visibility, wait, timeout, next()).await?;
+        let committed = commit_and_wait(node, visibility, wait, timeout, decide.clone()).await?;
         if !committed.has_changes {
             break;
         }
@@ -138,15 +152,8 @@ pub(crate) fn single_write_outcome(
 }
 
 fn all_nodes_wait_outcome(roster: &Roster, wait: Wait) -> WaitOutcome {
-    let member_count = u32::try_from(roster.count()).unwrap_or(u32::MAX);
-    WaitOutcome {
-        wanted: wait,
-        reached: member_count,
-        of: member_count,
-        met: true,
-        missing: Vec::new(),
-        reasons: Vec::new(),
-    }
+    let local = local_only_wait_outcome(roster, wait);
+    WaitOutcome { reached: local.of, met: true, ..local }
 }
 
 /// Returns the replication status of a write that did not wait for acknowledgements from other
@@ -183,6 +190,7 @@ async fn wait_for_replication(
     let needed = wait.needed(member_count);
     let nodes = receipts.wait_for_confirmations(deadline, |nodes| count(nodes) >= needed).await;
     let reached = count(&nodes);
+
     let absent = roster.current().filter(|m| m.id != me && !nodes.contains(&m.id));
     let absent: Vec<_> = absent.collect();
     let lag = if reached < needed {
@@ -190,19 +198,20 @@ async fn wait_for_replication(
     } else {
         Vec::new()
     };
-    let reason = |member: &&Member| {
+
+    let reasons = absent.iter().filter_map(|member| {
         if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(describe_black_hole) {
             return Some(format!("{} is {why}", member.name));
         }
         let why = lag.iter().find(|one| one.name == member.name)?.message.as_ref()?;
         Some(format!("{} reports: {why}", member.name))
-    };
+    });
     WaitOutcome {
         wanted: wait,
         reached,
         of: member_count,
         met: reached >= needed,
-        reasons: absent.iter().filter_map(reason).collect(),
+        reasons: reasons.collect(),
         missing: absent.iter().map(|member| member.name.clone()).collect(),
     }
 }

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::{ApiError, ApiResult};
 use peerage_crdt::{Path, Replica};
 use peerage_network::{Documents, SECTION, find_conflicts};
 use serde_json::Value;
 
 use crate::api::VisibilityFilter;
+use crate::api::failure::bad_request;
 
 /// Checks the fields that documents have `after` a write; empty fields mean a removal. Existing
 /// conflicts are tolerated, so that stored documents can still be changed.
@@ -16,18 +17,18 @@ pub(super) fn check_network(
     after: &BTreeMap<Path, BTreeMap<String, Value>>,
     visibility: &VisibilityFilter,
 ) -> ApiResult<()> {
-    let id = |path: &Path| path.as_str().strip_prefix(SECTION).map(str::to_owned);
     let written = Documents::from_iter(
-        after.iter().filter_map(|(path, fields)| Some((id(path)?, fields.clone()))),
+        after.iter().filter_map(|(path, fields)| Some((network_id(path)?, fields.clone()))),
     );
     if written.is_empty() {
         return Ok(());
     }
+
     let mut documents =
         Documents::from_iter(replica.documents(SECTION).filter_map(|(path, document)| {
             let fields =
                 document.fields().map(|(field, value, _)| (field.to_string(), value.clone()));
-            Some((id(path)?, fields.collect()))
+            Some((network_id(path)?, fields.collect()))
         }));
     let known = BTreeSet::from_iter(find_conflicts(&documents));
     documents.extend(written.clone());
@@ -37,6 +38,7 @@ pub(super) fn check_network(
     else {
         return Ok(());
     };
+
     let paths = [Some(&conflict.document), conflict.other.as_ref()];
     let paths = Vec::from_iter(paths.into_iter().flatten().map(|id| format!("{SECTION}{id}")));
     let is_visible = paths.iter().all(|path| visibility.can_read(path));
@@ -45,10 +47,13 @@ pub(super) fn check_network(
     } else {
         "this conflicts with a network setting that you may not read".to_owned()
     };
-    let error =
-        ApiError::new(ErrorCode::BadRequest, message).hint("`peerage guide network` has the rules");
+    let error = bad_request(message).hint("`peerage guide network` has the rules");
     if is_visible && written.contains_key(&conflict.document) {
         return Err(ApiError { field: conflict.field, ..error });
     }
     Err(error)
+}
+
+fn network_id(path: &Path) -> Option<String> {
+    path.as_str().strip_prefix(SECTION).map(str::to_owned)
 }

@@ -1,13 +1,13 @@
 //! Quota usage of the settings on this node, and compaction.
 
 use peerage_access_proto::Caller;
+use peerage_api::ApiResult;
 use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_node::node::Node;
 use peerage_node::replica::ReplicaHandle;
 
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{failed_error, require_membership, write_error_to_api};
 use crate::api::{Agent, Serve};
 
 /// Returns a replica's quota usage, including the size of its journal.
@@ -36,7 +36,7 @@ impl Serve<CompactSettings> for Agent {
             let message = format!(
                 "the history was discarded, but the journal could not be compacted: {error}"
             );
-            ApiError::new(ErrorCode::Failed, message)
+            failed_error(message)
                 .hint("compaction temporarily needs disk space for a second copy of the journal")
         })?;
         Ok(Compacted {

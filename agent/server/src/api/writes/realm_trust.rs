@@ -18,11 +18,10 @@ pub(super) fn approval_edits(replica: &Replica, edits: &Edits, options: WriteOpt
         .iter()
         .filter(|(path, edit)| path.as_str().starts_with("trust/") && edit.until_ms.is_none())
         .collect();
-    let is_denied = |resource| author.authorize(Privilege::AccessModify.on(resource)).is_err();
     if documents.is_empty()
         || realms.all().next().is_none()
-        || is_denied(Resource::Root)
-        || is_denied(Resource::Access)
+        || !author.is_allowed(Privilege::AccessModify.on(Resource::Root))
+        || !author.is_allowed(Privilege::AccessModify.on(Resource::Access))
     {
         return Vec::new();
     }

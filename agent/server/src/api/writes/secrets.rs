@@ -19,7 +19,7 @@ use peerage_types::sealing::is_sealed;
 use serde_json::{Value, json};
 
 use super::write_options::{RevertScope, WriteOptions};
-use crate::api::failure::write_error_to_api;
+use crate::api::failure::{bad_request, read_replica, refused_error};
 use crate::api::{Agent, List, Serve, VisibilityFilter, authorize};
 
 /// Maximum number of key holders listed in a message.
@@ -32,19 +32,19 @@ impl Serve<ListExposed> for Agent {
         };
         let roster = membership.roster();
         let access = self.sign_in.rights().policy().access;
-        let look = move |replica: &Replica| {
-            let named = |path: &Path| match Subject::at(path) {
-                Some(Subject::User(id)) => format!("{USER_PATH_PREFIX}{}", access.name_of(&id)),
-                _ => path.to_string(),
-            };
-            let to_api = |SecretExposure { path, field, to }: SecretExposure| ExposedSecret {
-                path: named(&path),
-                field: field.to_string(),
-                known_to: to.iter().map(|node| roster.name_of(node)).collect(),
-            };
-            secrets::exposed_secrets(replica, &roster).into_iter().map(to_api).collect()
-        };
-        Ok(List::from_vec(membership.replica.read(look).await.map_err(write_error_to_api)?))
+        let exposed = read_replica(&membership, move |replica| {
+            let mut exposed = Vec::new();
+            for SecretExposure { path, field, to } in secrets::exposed_secrets(replica, &roster) {
+                let path = match Subject::at(&path) {
+                    Some(Subject::User(id)) => format!("{USER_PATH_PREFIX}{}", access.name_of(&id)),
+                    _ => path.to_string(),
+                };
+                let known_to = to.iter().map(|node| roster.name_of(node)).collect();
+                exposed.push(ExposedSecret { path, field: field.to_string(), known_to });
+            }
+            exposed
+        });
+        Ok(List::from_vec(exposed.await?))
     }
 }
 
@@ -144,21 +144,22 @@ pub(crate) fn encrypt_secrets(
                 let message = format!("{path}: {field} is not a secret field of its section");
                 let hint =
                     "omit `--secret`: the secret fields of built-in sections are always encrypted";
-                return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint));
+                return Err(bad_request(message).hint(hint));
             }
             if !(are_secret || is_secret) {
                 continue;
             }
+
             let stored = document.and_then(|document| document.value(field.as_str()));
             supplied.insert((path.clone(), field.clone()));
             // Reuse the stored ciphertext for an unchanged value only if the caller is allowed to
             // read secrets. Otherwise the caller could confirm a guess by seeing that nothing
             // changed.
-            let is_same = |stored: &&Value| {
+            let unchanged = stored.filter(|stored| {
                 visibility.can_read_secrets(path.as_str())
                     && replica.open(path, field, stored).as_ref() == Ok(value)
-            };
-            *value = match stored.filter(is_same) {
+            });
+            *value = match unchanged {
                 Some(stored) => stored.clone(),
                 None if dry_run && !visibility.can_read_secrets(path.as_str()) => {
                     sealer.seal_with_current_key(path, field, value, &mut rand::rng())
@@ -167,6 +168,7 @@ pub(crate) fn encrypt_secrets(
             };
         }
     }
+
     let author = Author {
         name: &visibility.caller.actor().who,
         can_read_secrets: &|path| visibility.can_read_secrets(path),
@@ -192,11 +194,8 @@ fn move_proxy_password(edit: &mut Edit, options: Option<&Document>) -> ApiResult
         edit.set.get(&proxy).and_then(Value::as_str).and_then(split_proxy_password)
     {
         if password.contains(char::REPLACEMENT_CHARACTER) {
-            return Err(ApiError::new(
-                ErrorCode::BadRequest,
-                "the proxy's password has a percent escape that is not UTF-8",
-            )
-            .hint("write % as %25"));
+            return Err(bad_request("the proxy's password has a percent escape that is not UTF-8")
+                .hint("write % as %25"));
         }
         edit.set.insert(proxy, url.into());
         has_no_password = password.is_empty();
@@ -221,8 +220,9 @@ pub(crate) fn check_revert_of_secrets(
     mut edits: Edits,
     options: WriteOptions,
 ) -> ApiResult<()> {
-    let is_guarded = |path: &Path| Section::of(path.as_str()).and_then(Section::destination_fields);
-    edits.retain(|(path, _)| is_guarded(path).is_some());
+    edits.retain(|(path, _)| {
+        Section::of(path.as_str()).and_then(Section::destination_fields).is_some()
+    });
     encrypt_secrets(replica, edits, options).map(drop)
 }
 
@@ -250,7 +250,7 @@ fn denied_error(error: &DeniedError, visibility: &VisibilityFilter) -> ApiError 
 fn decrypt_error(why: &DecryptError, field: &str, roster: &Roster) -> ApiError {
     let message =
         format!("the secret {field} cannot be written: {}", decrypt_error_message(why, roster));
-    ApiError::new(ErrorCode::Refused, message).hint("specify the value itself")
+    refused_error(message).hint("specify the value itself")
 }
 
 fn decrypt_error_message(why: &DecryptError, roster: &Roster) -> String {

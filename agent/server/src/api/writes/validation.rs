@@ -18,6 +18,7 @@ use super::network_validation::check_network;
 use super::secrets;
 use super::write_options::{RevertScope, WriteOptions};
 use crate::api::VisibilityFilter;
+use crate::api::failure::bad_request;
 use crate::api::redaction::hidden_document_error;
 
 /// Maximum number of violations or referring documents listed in one error message.
@@ -49,12 +50,14 @@ pub(crate) fn prepare_edits(
             (path, edit)
         })
         .collect();
-    let of_sections = || edits.iter().filter(|(path, _)| Section::of(path.as_str()).is_some());
-    let after: FieldsAfterWrite = of_sections()
+
+    let of_sections = edits.iter().filter(|(path, _)| Section::of(path.as_str()).is_some());
+    let after: FieldsAfterWrite = of_sections
+        .clone()
         .map(|(path, edit)| (path.clone(), fields_after_edit(replica.document(path), edit)))
         .collect();
     let referrers = LazyCell::new(|| referrers_by_path(replica, &after));
-    for (path, _) in of_sections() {
+    for (path, _) in of_sections {
         let before = replica.document(path).map(document_fields).unwrap_or_default();
         let now = borrow_fields(&after[path]);
         let mut violations = peerage_settings::new_violations(path.as_str(), &before, &now);
@@ -96,6 +99,7 @@ pub(crate) fn prepare_edits(
             return Err(still_referenced_error(path, left, visibility));
         }
     }
+
     if options.revert != RevertScope::Whole {
         check_network(replica, &after, visibility)?;
         check_custom_schemas(replica, &edits, options.all_secret)?;
@@ -144,7 +148,9 @@ fn referrers_by_path(
             }
         }
     }
-    after.iter().for_each(|(path, fields)| note(path, &borrow_fields(fields)));
+    for (path, fields) in after {
+        note(path, &borrow_fields(fields));
+    }
     referrers
 }
 
@@ -160,22 +166,9 @@ fn missing_references(
         .into_iter()
         .map(|one| one.path)
         .collect();
-    let is_there = |one: &peerage_settings::Reference| {
-        let is_type = |fields: &peerage_settings::Fields| {
-            let of_type = fields.get(peerage_settings::TYPE).and_then(|name| name.as_str());
-            !fields.is_empty()
-                && (one.types.is_empty() || of_type.is_some_and(|name| one.types.contains(&name)))
-        };
-        let Ok(path) = one.path.parse::<Path>() else { return false };
-        match after.get(&path) {
-            Some(fields) => is_type(&borrow_fields(fields)),
-            None => {
-                replica.document(&path).is_some_and(|document| is_type(&document_fields(document)))
-            }
-        }
-    };
     let named = peerage_settings::references(path.as_str(), now).into_iter();
-    let missing = named.filter(|one| !known.contains(&one.path) && !is_there(one));
+    let missing =
+        named.filter(|one| !known.contains(&one.path) && !has_target(one, replica, after));
     missing
         .map(|one| {
             let what = match one.types {
@@ -185,6 +178,23 @@ fn missing_references(
             Violation { place: one.place, wrong: ViolationKind::Nowhere { what } }
         })
         .collect()
+}
+
+/// Returns whether the document that `reference` names exists after the write, with a fitting type.
+fn has_target(
+    reference: &peerage_settings::Reference,
+    replica: &Replica,
+    after: &FieldsAfterWrite,
+) -> bool {
+    let Ok(path) = reference.path.parse::<Path>() else { return false };
+    let fields = match after.get(&path) {
+        Some(fields) => borrow_fields(fields),
+        None => replica.document(&path).map(document_fields).unwrap_or_default(),
+    };
+    let of_type = fields.get(peerage_settings::TYPE).and_then(|name| name.as_str());
+    !fields.is_empty()
+        && (reference.types.is_empty()
+            || of_type.is_some_and(|name| reference.types.contains(&name)))
 }
 
 /// Describes the dangling references of a stored document. They arise when the target was removed
@@ -207,36 +217,41 @@ pub(crate) fn dangling_references(
 /// Validates edits against user-defined schemas, including schemas that the same write sets.
 /// Violations that a document already had are tolerated.
 fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> ApiResult<()> {
-    let is_own =
-        |path: &Path| !path.is_reserved() && peerage_settings::may_hold_schema(path.as_str());
-    let own = || edits.iter().filter(|(path, _)| is_own(path));
+    let own = edits.iter().filter(|(path, _)| {
+        !path.is_reserved() && peerage_settings::may_hold_schema(path.as_str())
+    });
     let Ok(field) = Field::named(peerage_settings::SCHEMA) else { return Ok(()) };
-    let touches =
-        |edit: &Edit| edit.remove || edit.set.contains_key(&field) || edit.unset.contains(&field);
-    let holders: BTreeMap<&str, &Edit> =
-        own().filter(|(_, edit)| touches(edit)).map(|(path, edit)| (path.as_str(), edit)).collect();
-    for (path, edit) in own() {
+    let mut holders: BTreeMap<&str, &Edit> = BTreeMap::new();
+    for (path, edit) in own.clone() {
+        if edit.remove || edit.set.contains_key(&field) || edit.unset.contains(&field) {
+            holders.insert(path.as_str(), edit);
+        }
+    }
+
+    for (path, edit) in own {
         if let Some(schema) = edit.set.get(&field) {
             if is_secret {
                 let message = format!(
                     "{path}: a schema cannot be secret, because the nodes \
                      validate documents with it"
                 );
-                return Err(ApiError::new(ErrorCode::BadRequest, message).hint("omit `--secret`"));
+                return Err(bad_request(message).hint("omit `--secret`"));
             }
             let violations = peerage_settings::schema_violations(schema);
             if !violations.is_empty() {
                 return Err(validation_error(path, &violations));
             }
         }
-        let stored = |above: &str| replica.document(&above.parse().ok()?);
-        let schema = peerage_settings::schemas_above(path.as_str()).find_map(|above| match holders
-            .get(above)
-        {
-            Some(edit) => fields_after_edit(stored(above), edit).remove(peerage_settings::SCHEMA),
-            None => stored(above)?.value(peerage_settings::SCHEMA).cloned(),
+
+        let schema = peerage_settings::schemas_above(path.as_str()).find_map(|above| {
+            let stored = above.parse().ok().and_then(|above| replica.document(&above));
+            match holders.get(above) {
+                Some(edit) => fields_after_edit(stored, edit).remove(peerage_settings::SCHEMA),
+                None => stored?.value(peerage_settings::SCHEMA).cloned(),
+            }
         });
-        let (Some(schema), document) = (schema, replica.document(path)) else { continue };
+        let Some(schema) = schema else { continue };
+        let document = replica.document(path);
         let now = fields_after_edit(document, edit);
         if now.is_empty() {
             continue;
@@ -305,8 +320,11 @@ fn check_usable(
 /// cannot use, or names a node that is no longer a member.
 pub(crate) fn stored_problems(path: &Path, document: &Document, roster: &Roster) -> Vec<String> {
     let fields = document_fields(document);
-    let former_member = |(place, id): (String, String)| {
-        let id = id.parse::<NodeId>().ok().filter(|id| !roster.is_current(id))?;
+    let mut problems = Vec::from_iter(usability_problems(path.as_str(), &fields));
+    for (place, id) in peerage_settings::nodes(path.as_str(), &fields) {
+        let Some(id) = id.parse::<NodeId>().ok().filter(|id| !roster.is_current(id)) else {
+            continue;
+        };
         let name = roster.name_of(&id);
         let short = id.short();
         let remedy = match roster.holder_of(&name) {
@@ -314,11 +332,11 @@ pub(crate) fn stored_problems(path: &Path, document: &Document, roster: &Roster)
             None => "replace it with a current member, or remove it from the field",
         };
         let place = peerage_settings::describe_place(&place);
-        Some(format!("{place} names {name} ({short}), which is no longer a member; {remedy}"))
-    };
-    let former_members =
-        peerage_settings::nodes(path.as_str(), &fields).into_iter().filter_map(former_member);
-    usability_problems(path.as_str(), &fields).into_iter().chain(former_members).collect()
+        let problem =
+            format!("{place} names {name} ({short}), which is no longer a member; {remedy}");
+        problems.push(problem);
+    }
+    problems
 }
 
 /// Normalizes a user's edit: converts values to their stored form, and node names to IDs.
@@ -414,9 +432,7 @@ pub(crate) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
             format!("see the settings guide for schemas in the field {}", peerage_settings::SCHEMA)
         }
     };
-    let error = ApiError::new(ErrorCode::BadRequest, format!("{listed}{more}"))
-        .in_document(path.as_str())
-        .hint(hint);
+    let error = bad_request(format!("{listed}{more}")).in_document(path.as_str()).hint(hint);
     ApiError { field: first.and_then(|problem| problem.field), ..error }
 }
 

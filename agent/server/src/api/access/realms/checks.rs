@@ -11,7 +11,8 @@ use peerage_api::access::realms::{RealmDetails, SyncRealm, TestRealm};
 use peerage_api::monitor::doctor::{Finding, Level};
 use tokio::time::timeout;
 
-use super::details::{bad_request, find_realm, provider_error};
+use super::details::{find_realm, provider_error};
+use crate::api::failure::bad_request;
 use crate::api::members::list_members;
 use crate::api::{Agent, Serve};
 

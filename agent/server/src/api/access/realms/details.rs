@@ -8,10 +8,11 @@ use peerage_access::realms::{RealmError, redirect_url, web_origin};
 use peerage_access_proto::{Access, Caller, Realm, RealmStatus};
 use peerage_api::access::realms::{GroupRule, ListRealms, RealmDetails};
 use peerage_api::monitor::doctor::{Finding, Level};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::{ApiError, ApiResult};
 use peerage_host::clock::rfc3339;
 
 use crate::api::access::write::not_found_error;
+use crate::api::failure::refused_error;
 use crate::api::members::list_members;
 use crate::api::{Agent, Serve};
 
@@ -196,11 +197,7 @@ pub(super) fn find_realm(access: &Access, name: &str) -> ApiResult<Arc<Realm>> {
     access.realms().named(name.trim()).cloned().ok_or_else(|| not_found_error("realm", name))
 }
 
-pub(super) fn bad_request(message: impl ToString) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, message.to_string())
-}
-
 /// Converts the failure of a request to a provider.
 pub(super) fn provider_error(error: RealmError) -> ApiError {
-    ApiError::new(ErrorCode::Refused, error.message).hint(error.remedy)
+    refused_error(error.message).hint(error.remedy)
 }

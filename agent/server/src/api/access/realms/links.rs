@@ -8,10 +8,11 @@ use peerage_api::access::{ListUsers, UserDetails, UserRealm};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_host::clock::rfc3339;
 
-use super::details::{bad_request, find_realm, provider_error};
+use super::details::{find_realm, provider_error};
 use super::write::with_users;
 use crate::api::access::users::user_to_api;
-use crate::api::access::write::{AccessTxContext, commit_access_edits, find_user};
+use crate::api::access::write::{commit_access_edits, find_user};
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::{Agent, List, Serve, authorize};
 
 /// Maximum length of a subject, or of a name in a directory.
@@ -50,18 +51,15 @@ impl Serve<LinkUser> for Agent {
         };
 
         let requester = caller.clone();
-        let decide = move |tx: &AccessTxContext<'_>, request: LinkUser| {
+        let (id, policy) = commit_access_edits(self, caller, request, move |tx, request| {
             authorize(tx.policy, &requester, Privilege::AccessModify.on(Resource::Account(&name)))?;
             if find_realm(tx.access, &request.realm)? != realm {
-                return Err(ApiError::new(
-                    ErrorCode::Refused,
-                    "the realm was changed in the meantime: try again",
-                ));
+                return Err(refused_error("the realm was changed in the meantime: try again"));
             }
             with_users(tx, &realm, |users| users.link(&name, &identity, request.replace))
-                .map_err(|error| ApiError::new(ErrorCode::Refused, error.to_string()))
-        };
-        let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
+                .map_err(refused_error)
+        })
+        .await?;
         Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
     }
 }
@@ -69,7 +67,7 @@ impl Serve<LinkUser> for Agent {
 impl Serve<UnlinkUser> for Agent {
     async fn serve(&self, caller: &Caller, request: UnlinkUser) -> ApiResult<UserDetails> {
         let requester = caller.clone();
-        let decide = move |tx: &AccessTxContext<'_>, request: UnlinkUser| {
+        let (id, policy) = commit_access_edits(self, caller, request, move |tx, request| {
             authorize(
                 tx.policy,
                 &requester,
@@ -88,8 +86,8 @@ impl Serve<UnlinkUser> for Agent {
             // The realm may have been removed.
             let realm = find_realm(tx.access, &request.realm).unwrap_or_default();
             Ok((account.id, with_users(tx, &realm, |users| users.unlink(account))))
-        };
-        let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
+        })
+        .await?;
         Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
     }
 }
@@ -122,9 +120,9 @@ fn provider_key(
     };
 
     if !(1..=SUBJECT_BYTES_MAX).contains(&key.trim().len()) || key.contains(char::is_control) {
-        return Err(bad_request(format!(
-            "a login or subject must be one line of 1 to {SUBJECT_BYTES_MAX} bytes"
-        )));
+        let message =
+            format!("a login or subject must be one line of 1 to {SUBJECT_BYTES_MAX} bytes");
+        return Err(bad_request(message));
     }
     Ok(key.trim().to_owned())
 }

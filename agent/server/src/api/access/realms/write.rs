@@ -11,11 +11,12 @@ use peerage_cluster::secrets::Sealer;
 use peerage_node::replica::Edits;
 use serde_json::json;
 
-use super::details::{bad_request, find_realm};
+use super::details::find_realm;
 use crate::api::access::users::new_session_generation;
 use crate::api::access::write::{
     AccessTxContext, commit_access_edits, not_found_error, validate_new_name,
 };
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::{Agent, Serve};
 
 const SECRET_BYTES_MAX: usize = 4096;
@@ -23,72 +24,71 @@ const PROVIDER_GROUP_BYTES_MAX: usize = 512;
 
 impl Serve<AddRealm> for Agent {
     async fn serve(&self, caller: &Caller, request: AddRealm) -> ApiResult<RealmDetails> {
-        let decide = |tx: &AccessTxContext<'_>, AddRealm { realm, kind, options, secret, map }| {
-            let existing = || tx.access.realms().all().map(|realm| realm.name.as_str());
-            let name = realm_name(&realm)?;
-            let name = validate_new_name(&name, "realm", existing()).at_field("realm")?;
-            if existing().count() >= REALMS_MAX {
-                return Err(ApiError::new(
-                    ErrorCode::Refused,
-                    format!("a cluster can have at most {REALMS_MAX} realms"),
-                ));
-            }
-
-            // The first realm approves the CAs that are under `trust/` now. From then on, the
-            // write of a CA decides whether that CA is approved.
-            let changes = SetRealm {
-                options,
-                secret,
-                map,
-                approve_trust: existing().count() == 0,
-                ..SetRealm::default()
-            };
-            let (realm, mut edits) =
-                apply_changes(tx, Realm { name, kind, ..Realm::default() }, changes)?;
-            let (path, edit) = realm.edit(None);
-            edits.push((path, tx.audit_stamp.stamp_creation(edit)));
-            Ok((realm, edits))
-        };
-        let (realm, _) = commit_access_edits(self, caller, request, decide).await?;
+        let (realm, _) = commit_access_edits(self, caller, request, add_realm).await?;
         Ok(self.realm_to_api(caller, &realm))
     }
+}
+
+fn add_realm(tx: &AccessTxContext<'_>, request: AddRealm) -> ApiResult<(Realm, Edits)> {
+    let AddRealm { realm, kind, options, secret, map } = request;
+    let existing = Vec::from_iter(tx.access.realms().all().map(|realm| realm.name.as_str()));
+    let name = realm_name(&realm)?;
+    let name = validate_new_name(&name, "realm", existing.iter().copied()).at_field("realm")?;
+    if existing.len() >= REALMS_MAX {
+        return Err(refused_error(format!("a cluster can have at most {REALMS_MAX} realms")));
+    }
+
+    // The first realm approves the CAs that are under `trust/` now. From then on, the
+    // write of a CA decides whether that CA is approved.
+    let changes = SetRealm {
+        options,
+        secret,
+        map,
+        approve_trust: existing.is_empty(),
+        ..SetRealm::default()
+    };
+    let (realm, mut edits) = apply_changes(tx, Realm { name, kind, ..Realm::default() }, changes)?;
+    let (path, edit) = realm.edit(None);
+    edits.push((path, tx.audit_stamp.stamp_creation(edit)));
+    Ok((realm, edits))
 }
 
 impl Serve<SetRealm> for Agent {
     async fn serve(&self, caller: &Caller, request: SetRealm) -> ApiResult<RealmDetails> {
-        let decide = |tx: &AccessTxContext<'_>, request: SetRealm| {
-            let before = find_realm(tx.access, &request.realm)?;
-            let (realm, mut edits) =
-                apply_changes(tx, Realm { is_contested: false, ..Realm::clone(&before) }, request)?;
-            if realm != *before {
-                edits.push(realm.edit(Some(&before)));
-            }
-
-            let realms = tx.access.realms();
-            if realms.users(&realm.name).next().is_some() {
-                edits.extend(realms.status(&realm).client_change_edit(&before, &realm));
-            }
-
-            // Neither enabling a realm nor a longer lifetime may revive old sessions.
-            if realm.is_in_use() != before.is_in_use()
-                || realm.session_lifetime() > before.session_lifetime()
-            {
-                edits.extend(with_users(tx, &realm, |users| users.sign_out_all()));
-            }
-            Ok((realm, edits))
-        };
-        let (realm, _) = commit_access_edits(self, caller, request, decide).await?;
+        let (realm, _) = commit_access_edits(self, caller, request, update_realm).await?;
         Ok(self.realm_to_api(caller, &realm))
     }
 }
 
+fn update_realm(tx: &AccessTxContext<'_>, request: SetRealm) -> ApiResult<(Realm, Edits)> {
+    let before = find_realm(tx.access, &request.realm)?;
+    let (realm, mut edits) =
+        apply_changes(tx, Realm { is_contested: false, ..Realm::clone(&before) }, request)?;
+    if realm != *before {
+        edits.push(realm.edit(Some(&before)));
+    }
+
+    let realms = tx.access.realms();
+    if realms.users(&realm.name).next().is_some() {
+        edits.extend(realms.status(&realm).client_change_edit(&before, &realm));
+    }
+
+    // Neither enabling a realm nor a longer lifetime may revive old sessions.
+    if realm.is_in_use() != before.is_in_use()
+        || realm.session_lifetime() > before.session_lifetime()
+    {
+        edits.extend(with_users(tx, &realm, |users| users.sign_out_all()));
+    }
+    Ok((realm, edits))
+}
+
 impl Serve<RemoveRealm> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveRealm) -> ApiResult<RealmDetails> {
-        let decide = |tx: &AccessTxContext<'_>, request: RemoveRealm| {
+        let (realm, _) = commit_access_edits(self, caller, request, |tx, request| {
             let realm = find_realm(tx.access, &request.realm)?;
             Ok((realm.clone(), with_users(tx, &realm, |users| users.remove_realm())))
-        };
-        let (realm, _) = commit_access_edits(self, caller, request, decide).await?;
+        })
+        .await?;
         Ok(self.realm_to_api(caller, &realm))
     }
 }
@@ -142,8 +142,7 @@ fn apply_changes(
         )),
         None if is_anonymous => None,
         None if realm.secret.is_some() && has_new_destination => {
-            return Err(ApiError::new(
-                ErrorCode::Refused,
+            return Err(refused_error(
                 "the stored secret is not sent to a new address: enter it again with this change",
             )
             .hint("add `--secret-stdin`")

@@ -1,6 +1,6 @@
 //! Handlers for the archives of VMs on storages.
 
-use peerage_access_proto::{Caller, Privilege, is_allowed_everywhere};
+use peerage_access_proto::{Caller, Privilege};
 use peerage_api::ApiResult;
 use peerage_api::duplex::Control;
 use peerage_api::guests::archives::{
@@ -132,8 +132,6 @@ impl VisibilityFilter {
 
     pub(in crate::api) fn may_read_all_backups(&self) -> bool {
         let privileges = [Privilege::GuestAudit, Privilege::GuestBackup];
-        privileges
-            .into_iter()
-            .all(|privilege| is_allowed_everywhere(&self.policy, &self.caller, privilege))
+        privileges.into_iter().all(|privilege| self.is_allowed_everywhere(privilege))
     }
 }

@@ -20,7 +20,7 @@ use peerage_types::id::NodeId;
 use peerage_vms::images::ImageSource;
 use tokio::time::{Instant, timeout};
 
-use crate::api::failure::require_membership;
+use crate::api::failure::{bad_request, failed_error, refused_error, require_membership};
 use crate::api::members::list_members;
 use crate::api::{Agent, Serve, Target};
 
@@ -68,18 +68,21 @@ impl Serve<CopyImage> for Agent {
 
         self.visibility_filter(caller).authorize_use(request.storage.path())?;
         let image = format!("{}/{}", request.storage.as_str(), request.name).parse::<ImageRef>();
-        let image = image.map_err(|why| ApiError::new(ErrorCode::BadRequest, why.to_string()))?;
+        let image = image.map_err(bad_request)?;
         if self.images.find(&image).await?.is_some() {
             let message = format!("{} already has the image {image}", self.node.name());
-            return Err(ApiError::new(ErrorCode::Refused, message)
-                .hint("--node chooses the node that gets the copy"));
+            return Err(refused_error(message).hint("--node chooses the node that gets the copy"));
         }
         let source = self.find_remote_image(&image).await?;
 
         let agent = self.clone();
         let copied = image.clone();
-        let copy = |job: JobContext| async move { agent.copy_image(&copied, &source, &job).await };
-        self.images.start_copy(&image, &self.caller_label(caller), copy).await
+        let user = self.caller_label(caller);
+        self.images
+            .start_copy(&image, &user, |job| async move {
+                agent.copy_image(&copied, &source, &job).await
+            })
+            .await
     }
 }
 
@@ -165,7 +168,7 @@ impl Agent {
         let (checksum, data) = tokio::select! {
             opened = self.open_remote_image(image, source) => opened?,
             () = job.cancelled() => {
-                return Err(ApiError::new(ErrorCode::Refused, "the transfer was cancelled"));
+                return Err(refused_error("the transfer was cancelled"));
             }
         };
         self.images.receive_copy(image, source.details.size.0, checksum, data, job).await
@@ -194,7 +197,7 @@ impl Agent {
         data.first_chunk = Some(start.split_off(SHA256_HEX_DIGITS).into());
         let Ok(checksum) = String::from_utf8_lossy(&start).parse::<Checksum>() else {
             let message = format!("{} sent an invalid checksum for {image}", source.node);
-            return Err(ApiError::new(ErrorCode::Failed, message));
+            return Err(failed_error(message));
         };
         Ok((checksum, data))
     }

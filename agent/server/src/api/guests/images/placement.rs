@@ -13,7 +13,7 @@ use peerage_settings::{applies_to_node, effective_fields};
 use peerage_vms::vm_error;
 use serde_json::Value;
 
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, require_membership};
 use crate::api::{Agent, List, Serve, Target, VisibilityFilter};
 
 /// The privileges on a storage, any of which shows its images.
@@ -43,9 +43,8 @@ struct StorageNode {
 
 impl ConfiguredStorage {
     fn check_holds(&self, files: FileKind) -> Result<(), VmError> {
-        let holds = |purpose| self.storage.check_use(purpose).is_ok();
-        if holds(StorageUse::DiskImages)
-            || (matches!(files, FileKind::Images) && holds(StorageUse::ContainerImages))
+        if self.holds(StorageUse::DiskImages)
+            || (matches!(files, FileKind::Images) && self.holds(StorageUse::ContainerImages))
         {
             return Ok(());
         }
@@ -53,6 +52,10 @@ impl ConfiguredStorage {
             FileKind::Images => StorageUse::Isos,
             FileKind::Archives => StorageUse::Backups,
         })
+    }
+
+    fn holds(&self, purpose: StorageUse) -> bool {
+        self.storage.check_use(purpose).is_ok()
     }
 
     fn has_node(&self, id: &str) -> bool {
@@ -139,8 +142,8 @@ impl Agent {
     async fn configured_storages(&self, caller: &Caller) -> ApiResult<Vec<ConfiguredStorage>> {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
-        let read = move |replica: &Replica| read_storages(replica, &roster);
-        let mut storages = membership.replica.read(read).await.map_err(write_error_to_api)?;
+        let mut storages =
+            read_replica(&membership, move |replica| read_storages(replica, &roster)).await?;
         let visibility = self.visibility_filter(caller);
         storages.retain(|storage| may_see_images(&visibility, caller, &storage.id));
         Ok(storages)

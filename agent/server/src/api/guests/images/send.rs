@@ -10,6 +10,7 @@ use peerage_vms::images::ImageSource as _;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 
+use crate::api::failure::failed_error;
 use crate::api::{Agent, DuplexClient, DuplexReply, Serve};
 
 impl Serve<SendImage> for Agent {
@@ -22,23 +23,24 @@ impl Serve<SendImage> for Agent {
         self.visibility_filter(caller).authorize_use(request.storage.path())?;
 
         let agent = self.clone();
-        let run = |client: DuplexClient| async move {
-            let DuplexClient { socket, interrupted, .. } = client;
-            let end = tokio::select! {
-                end = agent.send_image(&request, &socket) => end,
-                error = interrupted => Err(error),
-            };
-            Some(match end {
-                Ok(()) => Control::Exit { code: Some(0) },
-                Err(error) => Control::Error(error),
-            })
-        };
         Ok(DuplexReply {
             forwarded_to: None,
             traffic: Traffic::Bulk,
-            run: Box::new(|client| Box::pin(run(client))),
+            run: Box::new(|client| Box::pin(run_sender(agent, request, client))),
         })
     }
+}
+
+async fn run_sender(agent: Agent, request: SendImage, client: DuplexClient) -> Option<Control> {
+    let DuplexClient { socket, interrupted, .. } = client;
+    let end = tokio::select! {
+        end = agent.send_image(&request, &socket) => end,
+        error = interrupted => Err(error),
+    };
+    Some(match end {
+        Ok(()) => Control::Exit { code: Some(0) },
+        Err(error) => Control::Error(error),
+    })
 }
 
 impl Agent {
@@ -46,18 +48,15 @@ impl Agent {
     async fn send_image(&self, request: &SendImage, socket: &MessageSocket) -> ApiResult<()> {
         // One permit stands for one byte. Sending uses permits up, and acknowledgements return them.
         let credit = Semaphore::new(UPLOAD_WINDOW_BYTES);
-        let take_credit = async |bytes: usize| {
-            credit.acquire_many(bytes as u32).await.expect("it is never closed").forget();
-        };
         let sending = async {
             let mut image = self.images.open(&request.storage, &request.name).await?;
             while let Some(chunk) = image.next_chunk().await? {
-                take_credit(chunk.len()).await;
+                take_credit(&credit, chunk.len()).await;
                 socket.send(Message::Data(Channel::Main, chunk)).await;
                 // A fast transfer must not delay the failure detector, which shares this thread.
                 yield_now().await;
             }
-            take_credit(UPLOAD_WINDOW_BYTES).await;
+            take_credit(&credit, UPLOAD_WINDOW_BYTES).await;
             Ok(())
         };
         let receiving = async {
@@ -68,7 +67,7 @@ impl Agent {
                         credit.add_permits(room.min(bytes as usize));
                     }
                     Ok(_) => {}
-                    Err(error) => return ApiError::new(ErrorCode::Failed, error.to_string()),
+                    Err(error) => return failed_error(error),
                 }
             }
         };
@@ -77,4 +76,8 @@ impl Agent {
             error = receiving => Err(error),
         }
     }
+}
+
+async fn take_credit(credit: &Semaphore, bytes: usize) {
+    credit.acquire_many(bytes as u32).await.expect("it is never closed").forget();
 }

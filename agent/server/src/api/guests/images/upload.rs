@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::api::agent::FORWARDED_UPLOADS_MAX;
-use crate::api::failure::require_membership;
+use crate::api::failure::{bad_request, failed_error, require_membership};
 use crate::api::{Agent, DuplexClient, DuplexReply, OtherNode, Serve, Target, authorize};
 
 /// Capacity of the queue to the job. It holds a whole flow-control window and the end-of-file mark,
@@ -222,12 +222,8 @@ impl ImageSource for UploadSource {
 
 fn client_error(error: SocketError) -> ApiError {
     match error {
-        SocketError::Protocol(error) => ApiError::new(ErrorCode::BadRequest, error.to_string())
-            .hint("see `peerage guide images`"),
-        _ => ApiError::new(
-            ErrorCode::Failed,
-            "the upload was interrupted before the end of the file",
-        )
-        .hint("check the connection, and add the image again"),
+        SocketError::Protocol(error) => bad_request(error).hint("see `peerage guide images`"),
+        _ => failed_error("the upload was interrupted before the end of the file")
+            .hint("check the connection, and add the image again"),
     }
 }

@@ -25,22 +25,22 @@ impl Serve<GetVmHealth> for Agent {
             None if matches!(caller, Caller::Forwarded(_)) => Some(self.id()),
             None => None,
         };
-        let is_asked = |id: &str| only.as_deref().is_none_or(|only| only == id);
         let visibility = self.visibility_filter(caller);
-        let is_visible = |id: &str| visibility.authorize(AUDIT.on(Resource::Node(id))).is_ok();
 
         let mut health = VmHealth::default();
-        if is_asked(&self.id())
+        if only.as_ref().is_none_or(|only| *only == self.id())
             && let Some(status) = self.vms.health()
         {
             health.problems = self.with_this_node(status.problems);
-            if status.error.is_some() && is_visible(&self.id()) {
+            if status.error.is_some() && visibility.is_allowed(AUDIT.on(Resource::Node(&self.id())))
+            {
                 health.unknown.push(self.node.name());
             }
         }
 
         let mut members = list_members(&self.node);
-        members.retain(|member| !member.is_self && !member.state.is_gone() && is_asked(&member.id));
+        members.retain(|member| !member.is_self && !member.state.is_gone());
+        members.retain(|member| only.as_ref().is_none_or(|only| *only == member.id));
         if !members.is_empty() {
             let _permit = self.fan_out_permits.acquire().await;
             let mut answers =
@@ -50,14 +50,14 @@ impl Serve<GetVmHealth> for Agent {
                 // A member may report only its own VMs.
                 let problems = answer.unwrap_or_default().problems.into_iter();
                 health.problems.extend(problems.filter(|entry| entry.node_id == member.id));
-                if !is_known && is_visible(&member.id) {
+                if !is_known && visibility.is_allowed(AUDIT.on(Resource::Node(&member.id))) {
                     health.unknown.push(member.name);
                 }
             }
         }
 
         health.problems.retain(|entry| {
-            visibility.authorize(AUDIT.on(vm_resource(&entry.node_id, &entry.problem.uuid))).is_ok()
+            visibility.is_allowed(AUDIT.on(vm_resource(&entry.node_id, &entry.problem.uuid)))
         });
         health.problems.sort_by_key(|entry| (entry.problem.kind, entry.node.clone()));
         health.unknown.sort();

@@ -59,7 +59,7 @@ impl Agent {
                 engine: key.engine.as_str(),
                 key: &key.key,
             };
-            let is_visible = self.visibility_filter(caller).authorize(AUDIT.on(resource)).is_ok();
+            let is_visible = self.visibility_filter(caller).is_allowed(AUDIT.on(resource));
             // The warning names the other guest only if the caller may see it.
             let warning = match nodes.iter().find(|node| node.id == node_id) {
                 Some(node) if is_visible => format!(

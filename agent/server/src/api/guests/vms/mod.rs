@@ -71,11 +71,11 @@ impl Agent {
         let inventory = self.guests.inventory();
         for vm in inventory.guests.iter().filter(|guest| guest.is_manageable()) {
             let resource = Resource::Guest { node, engine: vm.engine.as_str(), key: vm.key() };
-            if visibility.authorize(Privilege::GuestModify.on(resource)).is_ok() {
+            if visibility.is_allowed(Privilege::GuestModify.on(resource)) {
                 return Ok(());
             }
         }
-        if visibility.authorize(Privilege::GuestCreate.on(Resource::ThisNode)).is_ok()
+        if visibility.is_allowed(Privilege::GuestCreate.on(Resource::ThisNode))
             || visibility.may_create_in_pool(node)
         {
             return Ok(());

@@ -4,14 +4,15 @@
 //! which this node fetches and caches.
 
 use peerage_access_proto::{Caller, Resource};
+use peerage_api::ApiResult;
 use peerage_api::cluster::members::MemberState;
 use peerage_api::target::Target as Selector;
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_inventory::{Engine, is_container_uuid};
 use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use crate::api::Agent;
+use crate::api::failure::refused_error;
 
 impl Agent {
     /// Refuses the name of a VM or a container on any node that answers. This is no lock: two nodes can
@@ -30,7 +31,7 @@ impl Agent {
             engine: Engine::of_uuid(&key).as_str(),
             key: &key,
         };
-        let is_visible = self.visibility_filter(caller).authorize(AUDIT.on(vm)).is_ok();
+        let is_visible = self.visibility_filter(caller).is_allowed(AUDIT.on(vm));
         let message = match nodes.iter().find(|node| node.id == holder) {
             Some(node) if is_visible && is_container_uuid(&key) => {
                 format!("{} already has a container named {name}", node.name)
@@ -38,7 +39,7 @@ impl Agent {
             Some(node) if is_visible => format!("{} already has a VM named {name}", node.name),
             _ => format!("the name {name} belongs to another VM"),
         };
-        Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name").at("name"))
+        Err(refused_error(message).hint("choose another name").at("name"))
     }
 
     /// Returns the node and the ID of a guest with this name. Ignores stale inventories.

@@ -39,13 +39,14 @@ pub(super) struct HostDevices {
 impl HostDevices {
     /// Asks the kernel. If that fails, nothing is known about any device.
     pub(super) async fn read() -> Self {
-        let read = || {
-            let sockets = fs::read_to_string("/proc/net/udp").unwrap_or_default();
-            let mut local_ends = sockets.lines().filter_map(|line| line.split_whitespace().nth(1));
-            let has_dhcp_server = local_ends.any(|end| end.ends_with(DHCP_PORT_SUFFIX));
-            Self { devices: list_devices().unwrap_or_default(), has_dhcp_server }
-        };
-        spawn_blocking(read).await.unwrap_or_default()
+        spawn_blocking(Self::read_blocking).await.unwrap_or_default()
+    }
+
+    fn read_blocking() -> Self {
+        let sockets = fs::read_to_string("/proc/net/udp").unwrap_or_default();
+        let mut local_ends = sockets.lines().filter_map(|line| line.split_whitespace().nth(1));
+        let has_dhcp_server = local_ends.any(|end| end.ends_with(DHCP_PORT_SUFFIX));
+        Self { devices: list_devices().unwrap_or_default(), has_dhcp_server }
     }
 
     /// Returns whether `address` is in a subnet in which the host has an address.

@@ -3,11 +3,12 @@
 //! `guest.create` on a pool allows creating its VMs on any node on which no rule denies that.
 
 use peerage_access_proto::{Caller, Pool, Privilege, Resource};
-use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
+use peerage_api::{ApiResult, AtField as _};
 use peerage_inventory::{Engine, Kind};
 use peerage_types::id::PoolId;
 
 use super::AUDIT;
+use crate::api::failure::bad_request;
 use crate::api::{Agent, VisibilityFilter};
 
 const CREATE: Privilege = Privilege::GuestCreate;
@@ -88,7 +89,7 @@ impl VisibilityFilter {
         names.truncate(POOLS_LISTED_MAX);
         let names = names.join(", ");
         let message = format!("the VM needs a pool: choose one of {names} with --pool");
-        Err(ApiError::new(ErrorCode::BadRequest, message).at("pool"))
+        Err(bad_request(message).at("pool"))
     }
 
     fn authorize_new_vm_in(&self, pool: &Pool, new_vm: NewVm<'_>) -> ApiResult<()> {

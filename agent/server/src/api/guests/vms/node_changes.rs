@@ -120,7 +120,7 @@ impl Agent {
 
         let visibility = self.visibility_filter(caller);
         let policy = &visibility.policy;
-        let sees_all_jobs = visibility.authorize(Privilege::GuestAudit.on(Resource::Root)).is_ok();
+        let sees_all_jobs = visibility.is_allowed(Privilege::GuestAudit.on(Resource::Root));
         let places: Vec<Placement> =
             policy.roster.others(node).map(|other| self.placement_on(other)).collect();
         for (job, filter) in self.enabled_job_filters().await {
@@ -281,13 +281,12 @@ impl VisibilityFilter {
     /// Returns who has a visible grant, deny rule or token scope on a path that `is_affected`.
     fn grantees_on(&self, is_affected: impl Fn(&ResourcePath) -> bool) -> BTreeSet<String> {
         let policy = &self.policy;
-        let can_see = |rule: Resource<'_>| self.authorize(Privilege::AccessAudit.on(rule)).is_ok();
         let mut grantees = Vec::new();
         for grant in policy.access.grants() {
             if let Some(id) = grant.id
                 && !grant.is_over_at(policy.now_ms)
                 && is_affected(&grant.place)
-                && can_see(Resource::Grant(&id.to_string()))
+                && self.is_allowed(Privilege::AccessAudit.on(Resource::Grant(&id.to_string())))
             {
                 grantees.push(grant.to);
             }
@@ -296,13 +295,16 @@ impl VisibilityFilter {
             let mut scopes = token.scopes.iter();
             if token.is_valid_at(policy.now_ms)
                 && scopes.any(|scope| matches!(scope, Scope::Role(_, path) if is_affected(path)))
-                && can_see(Resource::Token(&token.id.to_string()))
+                && self
+                    .is_allowed(Privilege::AccessAudit.on(Resource::Token(&token.id.to_string())))
             {
                 grantees.push(Grantee::Token(token.id));
             }
         }
 
-        let name = |to| policy.access.name_of_grantee(to, |node| policy.roster.name_of(node));
-        grantees.iter().map(name).collect()
+        let names = grantees
+            .iter()
+            .map(|to| policy.access.name_of_grantee(to, |node| policy.roster.name_of(node)));
+        names.collect()
     }
 }

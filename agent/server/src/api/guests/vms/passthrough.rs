@@ -38,9 +38,7 @@ impl Serve<ListHostDevices> for Agent {
             devices.usb.clear();
         }
         for device in &mut devices.named {
-            device
-                .vms
-                .retain(|vm| visibility.authorize(AUDIT.on(vm_resource(&node, &vm.id))).is_ok());
+            device.vms.retain(|vm| visibility.is_allowed(AUDIT.on(vm_resource(&node, &vm.id))));
         }
         Ok(devices)
     }

@@ -11,7 +11,7 @@ use peerage_api::target::Target;
 use peerage_backups::jobs::BackupJob;
 
 use crate::api::Agent;
-use crate::api::failure::write_error_to_api;
+use crate::api::failure::read_replica;
 
 impl Agent {
     /// Checks that the new name is unused, and returns a warning if the VM leaves a backup job.
@@ -25,7 +25,7 @@ impl Agent {
             self.check_vm_name(caller, name.as_str()).await?;
         }
         let Some(membership) = self.node.membership() else { return Ok(None) };
-        let jobs = membership.replica.read(BackupJob::all).await.map_err(write_error_to_api)?;
+        let jobs = read_replica(&membership, BackupJob::all).await?;
         if jobs.is_empty() {
             return Ok(None);
         }

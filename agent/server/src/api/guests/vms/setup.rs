@@ -5,13 +5,14 @@ use std::time::Duration;
 use peerage_access_proto::Caller;
 use peerage_api::guests::setup::{GetVmSetup, VmSetup};
 use peerage_api::guests::vms::VmHost;
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::{ApiResult, ErrorCode};
 use peerage_host::links::Device;
 use peerage_vms::VmSettings;
 use tokio::time::timeout;
 
 use super::networks::{AddressSource, HostDevices};
 use super::planner::{Planner, network_path};
+use crate::api::failure::failed_error;
 use crate::api::host_description::HostInputs;
 use crate::api::network::read_devices;
 use crate::api::{Agent, Serve, Target};
@@ -38,8 +39,8 @@ impl Serve<GetVmSetup> for Agent {
         }
         self.authorize_vm_host(caller)?;
 
-        let mut setup = VmSetup::default();
-        setup.capabilities = self.allowed_capabilities().await?;
+        let capabilities = self.allowed_capabilities().await?;
+        let mut setup = VmSetup { capabilities, ..VmSetup::default() };
         if !request.full || !setup.capabilities.iter().any(|name| name == "vms") {
             return Ok(setup);
         }
@@ -79,8 +80,8 @@ impl Agent {
     async fn allowed_capabilities(&self) -> ApiResult<Vec<String>> {
         let answer = timeout(HELPER_TIMEOUT, self.guests.helper().list_capabilities()).await;
         let mut capabilities = answer
-            .map_err(|_| ApiError::new(ErrorCode::Failed, "the helper does not answer"))?
-            .map_err(|why| ApiError::new(ErrorCode::Failed, why))?
+            .map_err(|_| failed_error("the helper does not answer"))?
+            .map_err(failed_error)?
             .unwrap_or_default();
         capabilities
             .retain(|name, is_allowed| *is_allowed && CAPABILITIES.contains(&name.as_str()));

@@ -53,7 +53,10 @@ impl Serve<GetVmSsh> for Agent {
         let devices = HostDevices::read().await;
         // A guest can claim one of the host's own addresses, at which the host would answer.
         addresses.retain(|address| !devices.has_address(*address));
-        let describe = |address| describe_address(address, &guest.macs, &devices, &request);
+        let addresses = addresses
+            .into_iter()
+            .map(|address| describe_address(address, &guest.macs, &devices, &request));
+
         // peerage itself gives the keys to the root of a container.
         let is_container = request.uuid.is_container();
         Ok(VmSsh {
@@ -61,7 +64,7 @@ impl Serve<GetVmSsh> for Agent {
             has_network: !guest.macs.is_empty(),
             has_cloud_init: observed.has_cloud_init || is_container,
             user: if is_container { Some("root".to_owned()) } else { observed.user },
-            addresses: join_all(addresses.into_iter().map(describe)).await,
+            addresses: join_all(addresses).await,
             jump_host: self.jump_host(caller),
             forwarded: matches!(caller, Caller::Forwarded(_)),
             problem: self.guests.observed_addresses.problem().filter(|_| !is_container),

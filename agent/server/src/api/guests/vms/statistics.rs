@@ -2,7 +2,6 @@
 
 use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
-use peerage_api::cluster::members::Member;
 use peerage_api::guests::statistics::{ListVmStatistics, VmStatistics};
 
 use crate::api::{Agent, List, Serve};
@@ -17,18 +16,16 @@ impl Serve<ListVmStatistics> for Agent {
             Some(node) => Some(self.resolve_node_id(node)?.to_string()),
             None => None,
         };
-        let is_asked = |id: &str| only.as_deref().is_none_or(|only| only == id);
-        // The counts of guests are gossiped with a delay, so a node that is named is always asked.
-        let may_have_vms = |member: &Member| {
-            only.is_some() || member.guests.is_some_and(|summary| summary.vms > 0)
-        };
+        let includes_self = only.as_ref().is_none_or(|only| *only == self.id());
 
         let own = async {
-            if is_asked(&self.id()) { self.guests.fetch_vm_statistics().await } else { Vec::new() }
+            if includes_self { self.guests.fetch_vm_statistics().await } else { Vec::new() }
         };
         let forwarded = ListVmStatistics::default();
-        let others = self.list_from_members(caller, &forwarded, |member| {
-            is_asked(&member.id) && may_have_vms(member)
+        let others = self.list_from_members(caller, &forwarded, |member| match &only {
+            // The counts of guests are gossiped with a delay, so a named node is always asked.
+            Some(only) => *only == member.id,
+            None => member.guests.is_some_and(|summary| summary.vms > 0),
         });
         let (mut vms, others) = tokio::join!(own, others);
 

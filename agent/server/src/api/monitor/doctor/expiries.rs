@@ -7,6 +7,7 @@ use peerage_access_proto::{Access, Caller, Privilege, Resource};
 use peerage_api::monitor::doctor::Finding;
 use peerage_crdt::{Replica, TRIAL_MAX};
 use peerage_host::clock::rfc3339;
+use peerage_types::id::GrantId;
 use peerage_types::time::is_in_future;
 
 use crate::api::cluster::invites::is_invite_open;
@@ -16,14 +17,14 @@ impl Agent {
     pub(super) async fn check_expiries(&self, caller: &Caller) -> Vec<Finding> {
         let Some(membership) = self.node.membership() else { return Vec::new() };
         let visibility = self.visibility_filter(caller);
-        let check = move |replica: &Replica| {
+        let findings = membership.replica.read(move |replica| {
             let mut findings = check_tokens(&visibility);
             findings.extend(check_invitations(&visibility));
             findings.extend(check_grants(replica, &visibility));
             findings.extend(check_trials(replica, &visibility));
             findings
-        };
-        membership.replica.read(check).await.unwrap_or_else(|error| {
+        });
+        findings.await.unwrap_or_else(|error| {
             let message = format!("expiry dates could not be checked: {error}");
             vec![Finding::warning("skipped", message, "run this again")]
         })
@@ -50,7 +51,7 @@ fn check_tokens(visibility: &VisibilityFilter) -> Vec<Finding> {
         let id = token.id.to_string();
         if let Some(expires_ms) = token.expires_ms
             && is_in_future(token.made_ms, policy.now_ms)
-            && visibility.authorize(Privilege::AccessAudit.on(Resource::Token(&id))).is_ok()
+            && visibility.is_allowed(Privilege::AccessAudit.on(Resource::Token(&id)))
         {
             let subject = format!("the API token {}", token.name.shown);
             let remedy = format!("run `peerage token remove {id}`, and create a new token");
@@ -84,14 +85,10 @@ fn check_grants(replica: &Replica, visibility: &VisibilityFilter) -> Vec<Finding
     let mut findings = Vec::new();
     for grant in policy.access.grants().filter(|grant| !grant.is_over_at(policy.now_ms)) {
         let Some(id) = grant.id else { continue };
-        let is_visible = || {
-            let id = id.to_string();
-            visibility.authorize(Privilege::AccessAudit.on(Resource::Grant(&id))).is_ok()
-        };
         if let Some(until_ms) = grant.until_ms
             && let Some(created_ms) = Access::grant_created_ms(replica, id)
             && is_in_future(created_ms, policy.now_ms)
-            && is_visible()
+            && can_see_grant(visibility, id)
         {
             let subject = format!("the permission {}", id.short());
             let remedy =
@@ -100,7 +97,7 @@ fn check_grants(replica: &Replica, visibility: &VisibilityFilter) -> Vec<Finding
         }
         if let Some(until_ms) = grant.rests_until_ms
             && is_trial_misdated(until_ms, policy.now_ms)
-            && is_visible()
+            && can_see_grant(visibility, id)
         {
             let subject = format!("the suspension of the permission {}", id.short());
             let remedy = format!("end it with `peerage grant remove {id} --for 1s`");
@@ -108,6 +105,11 @@ fn check_grants(replica: &Replica, visibility: &VisibilityFilter) -> Vec<Finding
         }
     }
     findings
+}
+
+fn can_see_grant(visibility: &VisibilityFilter, id: GrantId) -> bool {
+    let id = id.to_string();
+    visibility.is_allowed(Privilege::AccessAudit.on(Resource::Grant(&id)))
 }
 
 /// Reports the trials that their writers have not reverted yet. A writer may be gone.

@@ -59,11 +59,8 @@ impl Agent {
             _ => None,
         };
         let mesh = self.node.mesh().local_address().ok().map(|address| ("listen", address));
-        let is_gone = |mut address: SocketAddr| {
-            address.set_port(0);
-            UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
-        };
-        let finding = |(key, address): (&str, SocketAddr)| {
+        let gone = mesh.into_iter().chain(web).filter(|(_, address)| is_address_gone(*address));
+        gone.map(|(key, address)| {
             Finding::failed(
                 "port",
                 format!("the agent listens on {address}, but this host no longer has that address"),
@@ -71,8 +68,7 @@ impl Agent {
                     "add the address again, or correct `{key}` in peerage.toml and restart the agent"
                 ),
             )
-        };
-        mesh.into_iter().chain(web).filter(|listener| is_gone(listener.1)).map(finding).collect()
+        }).collect()
     }
 
     pub(super) async fn check_config(&self) -> Option<Finding> {
@@ -96,4 +92,9 @@ impl Agent {
             )
         })
     }
+}
+
+fn is_address_gone(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }

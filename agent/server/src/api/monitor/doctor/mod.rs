@@ -146,17 +146,16 @@ impl Agent {
         let helper = self.guests.helper();
         let problem = match timeout(HELPER_TIMEOUT, helper.list_capabilities()).await {
             Ok(Ok(Some(capabilities))) => {
-                let names = |wanted: bool| {
-                    let matching = capabilities.iter().filter(|capability| *capability.1 == wanted);
-                    Vec::from_iter(matching.map(|capability| capability.0.as_str()))
-                };
-                let [allowed, denied] = [true, false].map(names).map(|names| {
-                    if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
-                });
-                let summary = format!("the helper allows {allowed}; it denies {denied}");
+                let mut allowed = Vec::new();
+                let mut denied = Vec::new();
+                for (name, is_allowed) in &capabilities {
+                    let names = if *is_allowed { &mut allowed } else { &mut denied };
+                    names.push(name.as_str());
+                }
 
-                let mut findings = vec![Finding::ok("helper", summary)];
-                findings.extend(host_support::check(Path::new("/"), &names(true)).await);
+                let mut findings =
+                    vec![Finding::ok("helper", describe_allowlist(&allowed, &denied))];
+                findings.extend(host_support::check(Path::new("/"), &allowed).await);
                 return findings;
             }
             Ok(Ok(None)) => Finding::warning(
@@ -218,4 +217,10 @@ impl Agent {
         }
         findings
     }
+}
+
+fn describe_allowlist(allowed: &[&str], denied: &[&str]) -> String {
+    let [allowed, denied] = [allowed, denied]
+        .map(|names| if names.is_empty() { "nothing".to_owned() } else { names.join(", ") });
+    format!("the helper allows {allowed}; it denies {denied}")
 }

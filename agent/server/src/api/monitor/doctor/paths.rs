@@ -53,21 +53,9 @@ impl Agent {
         });
         members.sort_by_key(|member| member.state == MemberState::Alive);
         members.truncate(MEMBERS_MAX);
-        let check = async |member: &Member| match tokio::join!(
-            self.drops_large_packets(caller, member),
-            check_member(&own, member)
-        ) {
-            (true, _) => vec![Finding::failed(
-                "mtu",
-                format!(
-                    "small packets from {own} reach {}, but those of {FULL_BYTES} bytes do not",
-                    member.name
-                ),
-                "raise the MTU of that path to at least 1,280 bytes",
-            )],
-            (false, findings) => findings,
-        };
-        let mut findings = join_all(members.iter().map(check)).await.concat();
+
+        let checks = members.iter().map(|member| self.check_path(caller, &own, member));
+        let mut findings = join_all(checks).await.concat();
         if findings.is_empty() && !members.is_empty() {
             let names = if let [member] = &members[..] {
                 member.name.clone()
@@ -80,6 +68,19 @@ impl Agent {
             ));
         }
         findings
+    }
+
+    async fn check_path(&self, caller: &Caller, own: &str, member: &Member) -> Vec<Finding> {
+        let (drops_large_packets, findings) =
+            tokio::join!(self.drops_large_packets(caller, member), check_member(own, member));
+        if !drops_large_packets {
+            return findings;
+        }
+        let message = format!(
+            "small packets from {own} reach {}, but those of {FULL_BYTES} bytes do not",
+            member.name
+        );
+        vec![Finding::failed("mtu", message, "raise the MTU of that path to at least 1,280 bytes")]
     }
 
     /// Sends a large request over the existing connection. Any response, also an error, shows that it
@@ -112,10 +113,10 @@ async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
     let results =
         join_all(member.addresses.iter().map(|address| check_address(own, &member.name, address)))
             .await;
-    let works = |finding: &Option<Finding>| {
-        finding.as_ref().is_none_or(|finding| finding.level == Level::Warning)
-    };
-    let level = if results.iter().any(works) || member.state != MemberState::Alive {
+    let any_works = results
+        .iter()
+        .any(|finding| finding.as_ref().is_none_or(|finding| finding.level == Level::Warning));
+    let level = if any_works || member.state != MemberState::Alive {
         Level::Warning
     } else {
         Level::Failed

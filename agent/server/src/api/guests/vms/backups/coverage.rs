@@ -14,11 +14,10 @@ use peerage_api::guests::backups::{
 };
 use peerage_api::target::Target;
 use peerage_backups::jobs::{BackupJob, BackupRecord};
-use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
 use peerage_types::time::is_in_future;
 
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, require_membership};
 use crate::api::{Agent, Serve, VisibilityFilter};
 
 /// A backup job with its parsed filter, so that the filter is parsed once for all VMs.
@@ -39,15 +38,15 @@ impl Serve<GetBackupCoverage> for Agent {
         let guests: Vec<Guest> =
             hosts.into_iter().flat_map(|host| host.guests).filter(Guest::is_manageable).collect();
 
-        let read = move |replica: &Replica| {
+        let (jobs, records) = read_replica(&membership, move |replica| {
             let jobs = BackupJob::all(replica);
             let records: Vec<(BackupRecord, Guest)> = guests
                 .into_iter()
                 .map(|guest| (BackupRecord::of(replica, &guest.key), guest))
                 .collect();
             (jobs, records)
-        };
-        let (jobs, records) = membership.replica.read(read).await.map_err(write_error_to_api)?;
+        })
+        .await?;
 
         let parsed_jobs = parse_filters(&jobs);
         let mut vms = Vec::new();

@@ -14,6 +14,7 @@ use peerage_guest::vm::{StorageUse, VmStorage};
 
 use super::job_pools::with_pool_ids;
 use crate::api::VisibilityFilter;
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::guests::vms::planner::storage_path;
 
 const DEFAULT_SCHEDULE: &str = "02:00";
@@ -76,7 +77,7 @@ pub(crate) fn check_and_apply_change(
         }
         JobChange::Run => {
             if let Some(why) = job.storage_problem(id, replica, roster) {
-                return Err(ApiError::new(ErrorCode::Refused, why));
+                return Err(refused_error(why));
             }
             // Each request gets a later time than the last, whatever the clock says.
             job.requested_ms = now_ms.max(job.requested_ms.saturating_add(1));
@@ -113,11 +114,11 @@ fn check_can_add(jobs: &BTreeMap<String, BackupJob>, id: &str) -> ApiResult<()> 
     if jobs.contains_key(id) {
         let message =
             format!("the backup job {id} already exists: change it, or choose another ID");
-        return Err(ApiError::new(ErrorCode::Refused, message).at("job"));
+        return Err(refused_error(message).at("job"));
     }
     if jobs.len() >= JOBS_MAX {
         let message = format!("the cluster has reached its limit of {JOBS_MAX} backup jobs");
-        return Err(ApiError::new(ErrorCode::Refused, message));
+        return Err(refused_error(message));
     }
     Ok(())
 }
@@ -217,5 +218,5 @@ fn storage_location(id: &str, replica: &Replica, roster: &Roster) -> ApiResult<S
 }
 
 fn invalid(why: impl Display) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, why.to_string())
+    bad_request(why)
 }

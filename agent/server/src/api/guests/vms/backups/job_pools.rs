@@ -4,11 +4,13 @@
 use std::convert::Infallible;
 
 use peerage_access_proto::Pools;
+use peerage_api::ApiResult;
 use peerage_api::guests::backups::JobFilter;
 use peerage_api::target::replace_pools;
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_backups::jobs::BackupJob;
 use peerage_types::id::PoolId;
+
+use crate::api::failure::bad_request;
 
 /// Returns a filter as a job stores it. A pattern keeps matching names.
 pub(super) fn with_pool_ids(filter: &str, pools: &Pools) -> ApiResult<String> {
@@ -18,7 +20,7 @@ pub(super) fn with_pool_ids(filter: &str, pools: &Pools) -> ApiResult<String> {
         }
         let Some(pool) = pools.named(name) else {
             let name = format!("{name:.80}");
-            return Err(ApiError::new(ErrorCode::BadRequest, format!("there is no pool {name:?}"))
+            return Err(bad_request(format!("there is no pool {name:?}"))
                 .hint("`peerage pool list` shows them"));
         };
         Ok(pool.id.to_string())

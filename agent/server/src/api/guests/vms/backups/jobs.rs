@@ -4,36 +4,34 @@
 //! writes the current time into the job. Each node then notices that time, and backs up its own
 //! VMs. A [`VisibilityFilter`] holds the caller's permissions.
 
-use peerage_access_proto::{Caller, Privilege, is_allowed_everywhere};
+use peerage_access_proto::{Caller, Privilege};
 use peerage_api::guests::backups::{
     AddBackupJob, BackupJobDetails, ListBackupJobs, RemoveBackupJob, RunBackupJob, SetBackupJob,
 };
-use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
+use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_backups::jobs::BackupJob;
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
-use peerage_node::replica::{Edits, Views};
 
 use super::job_changes::{JobChange, check_and_apply_change};
 use super::job_pools::{pool_problem, with_pool_names};
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, require_membership};
 use crate::api::guests::vms::AUDIT;
 use crate::api::guests::vms::planner::storage_path;
 use crate::api::redaction::HIDDEN;
-use crate::api::writes::commit::commit_boxed;
 use crate::api::{Agent, Serve, VisibilityFilter};
 
 impl Serve<ListBackupJobs> for Agent {
     async fn serve(&self, caller: &Caller, _: ListBackupJobs) -> ApiResult<Vec<BackupJobDetails>> {
         let visibility = self.visibility_filter(caller);
         let now_ms = self.now_ms();
-        let read = move |replica: &Replica| {
+        read_replica(&require_membership(&self.node)?, move |replica| {
             BackupJob::all(replica)
                 .into_iter()
                 .map(|(id, job)| visibility.job_details(id, job, replica, now_ms))
                 .collect()
-        };
-        require_membership(&self.node)?.replica.read(read).await.map_err(write_error_to_api)
+        })
+        .await
     }
 }
 
@@ -76,10 +74,7 @@ impl Agent {
         let now_ms = self.now_ms();
         // The transaction returns only edits, so the job's details leave it through a channel.
         let (sender, mut receiver) = tokio::sync::oneshot::channel();
-        let decide = move |replica: &Replica,
-                           views: &Views,
-                           visibility: &VisibilityFilter|
-              -> ApiResult<Edits> {
+        self.commit_locally(caller, move |replica, views, visibility| {
             visibility.authorize_backup_jobs()?;
             let is_removal = matches!(change, JobChange::Remove);
             let job =
@@ -89,11 +84,8 @@ impl Agent {
             // This fails only if the request was cancelled, and then nobody needs the details.
             let _ = sender.send(details);
             Ok(vec![edit])
-        };
-
-        let visibility = self.visibility_filter(caller);
-        let wait_timeout = None;
-        commit_boxed(&self.node, &visibility, Wait::Local, wait_timeout, Box::new(decide)).await?;
+        })
+        .await?;
         receiver.try_recv().map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
     }
 }
@@ -101,8 +93,7 @@ impl Agent {
 impl VisibilityFilter {
     /// Checks that the caller may see and back up every VM.
     pub(super) fn authorize_backup_jobs(&self) -> ApiResult<()> {
-        let is_allowed = |privilege| is_allowed_everywhere(&self.policy, &self.caller, privilege);
-        if is_allowed(Privilege::GuestBackup) && is_allowed(AUDIT) {
+        if self.is_allowed_everywhere(Privilege::GuestBackup) && self.is_allowed_everywhere(AUDIT) {
             return Ok(());
         }
         let message = "a backup job can select any VM, so it needs guest.backup and guest.audit \

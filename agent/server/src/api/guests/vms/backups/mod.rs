@@ -13,7 +13,7 @@ mod search;
 use std::cmp::Reverse;
 
 use futures_util::future::join_all;
-use peerage_access_proto::{Caller, Privilege, Resource, is_allowed_everywhere};
+use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::guests::backups::{
     BackUpVm, BackupRef, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup, VmBackupList,
 };
@@ -25,6 +25,7 @@ use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use super::planner::storage_path;
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
 const WITHHELD_STORAGE: &str = "a storage for backups was not read, because you lack settings.use \
@@ -52,7 +53,7 @@ impl Serve<BackUpVm> for Agent {
                 "a backup needs settings.use on its storage, which you have on no storage for \
                  backups of {node}; the role ResourceUser includes it"
             );
-            return Err(ApiError::new(ErrorCode::Refused, message));
+            return Err(refused_error(message));
         }
         let storage = only_storage(&node, &storages)?;
 
@@ -249,10 +250,9 @@ impl VisibilityFilter {
         let is_member = node.parse().is_ok_and(|id| self.policy.roster.is_current(&id));
         if is_member {
             let vm = vm_resource(node, &backup.id.uuid);
-            self.authorize(AUDIT.on(vm)).is_ok() && self.authorize(privilege.on(vm)).is_ok()
+            self.is_allowed(AUDIT.on(vm)) && self.is_allowed(privilege.on(vm))
         } else {
-            is_allowed_everywhere(&self.policy, &self.caller, AUDIT)
-                && is_allowed_everywhere(&self.policy, &self.caller, privilege)
+            self.is_allowed_everywhere(AUDIT) && self.is_allowed_everywhere(privilege)
         }
     }
 }
@@ -291,13 +291,13 @@ fn merge_reports(
 fn only_storage(node: &str, storages: &[String]) -> ApiResult<String> {
     match storages {
         [only] => Ok(only.clone()),
-        [] => Err(ApiError::new(ErrorCode::Refused, no_storage(node))),
+        [] => Err(refused_error(no_storage(node))),
         several => {
             let message = format!(
                 "{node} has several storages for backups: choose one of {} with --storage",
                 several.join(", ")
             );
-            Err(ApiError::new(ErrorCode::BadRequest, message))
+            Err(bad_request(message))
         }
     }
 }

@@ -11,12 +11,11 @@ use peerage_api::settings::GetDocument;
 use peerage_api::target::Target as Selector;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_backups::jobs::BackupRecord;
-use peerage_crdt::Replica;
 use peerage_guest::vm::StorageUse;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, require_membership};
 use crate::api::guests::vms::planner::storage_path;
 use crate::api::{Agent, Target};
 
@@ -75,7 +74,7 @@ impl BackupCheck<'_> {
     async fn recorded_by_node(&self) -> ApiResult<BTreeMap<String, BackupNames>> {
         let hosts = self.agent.fetch_guest_tree(self.caller, &Selector::default()).await;
         let storage = self.storage.to_owned();
-        let read = move |replica: &Replica| {
+        read_replica(&require_membership(&self.agent.node)?, move |replica| {
             let mut recorded = BTreeMap::<String, BackupNames>::new();
             for guest in hosts.into_iter().flat_map(|host| host.guests) {
                 if !guest.is_manageable() {
@@ -88,8 +87,8 @@ impl BackupCheck<'_> {
                 }
             }
             recorded
-        };
-        require_membership(&self.agent.node)?.replica.read(read).await.map_err(write_error_to_api)
+        })
+        .await
     }
 
     async fn expected_on(

@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use peerage_access_proto::{Caller, Privilege};
+use peerage_api::ApiResult;
 use peerage_api::guests::backups::{BackupRef, RestoreVm};
-use peerage_api::guests::vms::{DiskDetails, VmDetails, VmTask, vm_resource};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::guests::vms::{VmDetails, VmTask, vm_resource};
 use peerage_guest::vm::{BackupRequest, VmRequest};
 use peerage_types::id::{NodeId, PoolId};
 
+use crate::api::failure::bad_request;
 use crate::api::guests::vms::AUDIT;
 use crate::api::guests::vms::new_vm_pool::NewVm;
 use crate::api::guests::vms::planner::{ALL_NETWORKS, ALL_STORAGES, Planner};
@@ -57,9 +58,10 @@ impl Serve<RestoreVm> for Agent {
         // The new disk takes space, also on a storage that the VM already uses.
         if let Some(id) = &disk_target {
             let vm = self.read_local_vm(caller, id).await?;
-            let is_new = |disk: &&DiskDetails| vm.disks.iter().all(|old| old.name != disk.name);
-            for disk in plan.disks.iter().filter(is_new) {
-                planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
+            for disk in &plan.disks {
+                if vm.disks.iter().all(|old| old.name != disk.name) {
+                    planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
+                }
             }
             return Ok(planner.submit(request, plan, dry_run).await);
         }
@@ -83,19 +85,9 @@ impl Agent {
     /// Returns the node that must send the backup, unless the restoring node has the backup itself.
     fn resolve_sender(&self, request: &RestoreVm) -> ApiResult<Option<NodeId>> {
         let Some(stored_on) = &request.stored_on else { return Ok(None) };
-        let resolve = |node: &str| -> ApiResult<NodeId> {
-            match self.resolve_target(node)? {
-                Target::Here => Ok(self.node.id()),
-                Target::There(other) => Ok(other.id),
-            }
-        };
-        let sender = resolve(stored_on)?;
-        let receiver = resolve(&request.node)?;
-        if sender == receiver {
-            return Ok(None);
-        }
-
-        Ok(Some(sender))
+        let sender = self.resolve_node_id(stored_on)?;
+        let receiver = self.resolve_node_id(&request.node)?;
+        Ok((sender != receiver).then_some(sender))
     }
 }
 
@@ -120,7 +112,7 @@ fn authorize_restore(
     }
     if request.pool.is_some() {
         let message = "a guest that is restored in place stays in its pool: leave out --pool";
-        return Err(ApiError::new(ErrorCode::BadRequest, message).at("pool"));
+        return Err(bad_request(message).at("pool"));
     }
     let vm = vm_resource(&request.node, &request.uuid);
     visibility.authorize(AUDIT.on(vm))?;

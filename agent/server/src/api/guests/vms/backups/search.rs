@@ -116,16 +116,14 @@ impl Agent {
 
 /// Adds the backups on one storage that `list` lacks, and a problem for each node without a list.
 fn merge(list: &mut VmBackupList, storage: &VmStorage, node_lists: Vec<NodeList>) {
-    // A damaged copy of a backup does not hide an intact one.
-    let key = |backup: &VmBackup| (backup.id.to_string(), backup.problem.is_some());
-    let mut known: BTreeSet<_> = list.backups.iter().map(key).collect();
+    let mut known: BTreeSet<_> = list.backups.iter().map(copy_key).collect();
     let is_complete = storage.is_shared && node_lists.iter().any(|(_, response)| response.is_ok());
 
     for (node, response) in node_lists {
         let why = match response {
             Ok(found) => {
                 for backup in found.backups {
-                    if known.insert(key(&backup)) {
+                    if known.insert(copy_key(&backup)) {
                         list.backups.push(VmBackup { stored_on: Some(node.clone()), ..backup });
                     }
                 }
@@ -141,6 +139,11 @@ fn merge(list: &mut VmBackupList, storage: &VmStorage, node_lists: Vec<NodeList>
         list.problems.push(unknown_backups(&storage.id, &node, &why));
     }
     list.problems.dedup();
+}
+
+/// Identifies the copies of a backup. A damaged copy does not hide an intact one.
+fn copy_key(backup: &VmBackup) -> (String, bool) {
+    (backup.id.to_string(), backup.problem.is_some())
 }
 
 fn unknown_backups(storage: &str, node: &str, why: &str) -> String {

@@ -2,29 +2,23 @@
 
 use futures_util::FutureExt as _;
 use peerage_access_proto::Caller;
+use peerage_api::ApiResult;
 use peerage_api::guests::vms::{CloneOptions, CloneVm, GetVm, GetVmHost, VmDetails, VmResult};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_inventory::Kind;
 use peerage_jobs::JobContext;
 use peerage_types::id::NodeId;
 use peerage_vms::{Delivery, FollowUp};
 
-use crate::api::failure::require_membership;
+use crate::api::failure::{refused_error, require_membership};
 use crate::api::guests::vms::planner::{Planner, storage_path};
-use crate::api::{Agent, Serve, Target};
+use crate::api::{Agent, Serve};
 
 impl Agent {
     /// Returns the node that gets the clone, unless that is the source's.
     pub(super) fn resolve_clone_target(&self, request: &CloneVm) -> ApiResult<Option<NodeId>> {
         let Some(name) = &request.options.target else { return Ok(None) };
-        let id_of = |node: &str| -> ApiResult<NodeId> {
-            match self.resolve_target(node)? {
-                Target::Here => Ok(self.node.id()),
-                Target::There(other) => Ok(other.id),
-            }
-        };
-        let target = id_of(name)?;
-        Ok((target != id_of(&request.node)?).then_some(target))
+        let target = self.resolve_node_id(name)?;
+        Ok((target != self.resolve_node_id(&request.node)?).then_some(target))
     }
 
     /// Returns the job's last step. `options` then describe only the part that
@@ -99,7 +93,7 @@ impl Agent {
             let message =
                 format!("{name} has no network {network} that you may use", network = nic.network);
             let hint = "clone the VM on its own node, change the clone's network, and migrate it";
-            return Err(ApiError::new(ErrorCode::Refused, message).hint(hint).at("target"));
+            return Err(refused_error(message).hint(hint).at("target"));
         }
         for disk in source.disks.iter().filter(|disk| !disk.detached) {
             if let Some(id) = options.storage.as_ref().or(disk.storage.as_ref())
@@ -108,7 +102,7 @@ impl Agent {
                 let message = format!("{name} has no active storage {id:.80} that you may use");
                 let hint =
                     format!("choose one with --storage: {ids}", ids = offer.storages.join(", "));
-                return Err(ApiError::new(ErrorCode::Refused, message).hint(hint).at("storage"));
+                return Err(refused_error(message).hint(hint).at("storage"));
             }
         }
         Ok(())

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use super::named_storages;
 use super::rejections::Rejections;
+use crate::api::failure::{failed_error, refused_error};
 use crate::api::guests::vms::new_vm_pool::NewVm;
 use crate::api::guests::vms::planner::storage_path;
 use crate::api::members::list_members;
@@ -72,7 +73,7 @@ impl Agent {
             Err(rejections.into_error())
         };
         timeout(SEARCH_TIMEOUT, search).await.unwrap_or_else(|_| {
-            Err(ApiError::new(ErrorCode::Failed, "no node for this VM was found in time")
+            Err(failed_error("no node for this VM was found in time")
                 .hint("name its node, as in NODE/NAME"))
         })
     }
@@ -119,8 +120,7 @@ impl Agent {
                 candidates.push(member);
                 continue;
             };
-            let error =
-                ApiError::new(ErrorCode::Refused, reason).caused_by(ErrorCause::UnavailableOnNode);
+            let error = refused_error(reason).caused_by(ErrorCause::UnavailableOnNode);
             rejections.not_asked.push((member.name, error));
         }
         candidates.sort_by_key(|member| Reverse(free_memory_bytes(member)));

@@ -2,6 +2,8 @@
 
 use peerage_api::{ApiError, ErrorCause, ErrorCode};
 
+use crate::api::failure::refused_error;
+
 /// Maximum number of nodes whose reasons an error lists.
 const REASONS_MAX: usize = 3;
 
@@ -40,7 +42,7 @@ impl Rejections {
         }
         let reasons = reasons.join("; ");
         let message = format!("no node can run this VM: {reasons}");
-        let mut summary = ApiError::new(ErrorCode::Refused, message);
+        let mut summary = refused_error(message);
         if let Some(first) = first_error {
             summary.code = first.code;
             summary.hint.clone_from(&first.hint);

@@ -9,25 +9,23 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use peerage_access_proto::{Caller, Resource};
+use peerage_api::ApiResult;
 use peerage_api::guests::failover::{
     ArmFailover, DisarmFailover, Disarmament, FailoverNode, FailoverStatus, FailoverVm,
     GetFailover, LeaseState, NODE_TIMEOUT, TakeoverObstacle, WatchdogState,
 };
 use peerage_api::guests::vms::{VmDetails, vm_resource};
-use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
-use peerage_crdt::Replica;
 use peerage_guest::vm::failover::{FailoverRequest, LeaseReport, Obstacles};
 use peerage_guest::vm::{VmContext, VmOutcome, VmRequest};
 use peerage_inventory::failover::disarmament_edit;
-use peerage_node::replica::{Edits, Views};
 use peerage_types::id::NodeId;
 use peerage_vms::unexpected_outcome;
 
 use super::AUDIT;
+use crate::api::failure::{bad_request, failed_error, refused_error};
 use crate::api::fan_out::{FanOut, MemberError};
 use crate::api::members::list_members;
-use crate::api::writes::commit::commit_boxed;
-use crate::api::{Agent, Serve, Target, VisibilityFilter};
+use crate::api::{Agent, Serve, Target};
 
 const LIMITS: FanOut = FanOut::new(32, NODE_TIMEOUT);
 
@@ -83,9 +81,8 @@ impl Serve<GetFailover> for Agent {
         }
 
         let visibility = self.visibility_filter(caller);
-        let is_visible = |resource: Resource<'_>| visibility.authorize(AUDIT.on(resource)).is_ok();
-        status.vms.retain(|vm| is_visible(vm_resource(&vm.node_id, &vm.uuid)));
-        status.nodes.retain(|node| is_visible(Resource::Node(&node.id)));
+        status.vms.retain(|vm| visibility.is_allowed(AUDIT.on(vm_resource(&vm.node_id, &vm.uuid))));
+        status.nodes.retain(|node| visibility.is_allowed(AUDIT.on(Resource::Node(&node.id))));
         for vm in &mut status.vms {
             vm.obstacles
                 .retain(|obstacle| status.nodes.iter().any(|node| node.name == obstacle.node));
@@ -128,7 +125,7 @@ impl Agent {
                 report.problem.map(|why| format!("the storage {storage} cannot be read: {why}"));
             let has_others = report.vms.iter().any(|vm| !vm.is_own);
             let obstacles = match failure.clone().or_else(|| host_problem.clone()) {
-                Some(why) => Err(why),
+                Some(why) => Err(failed_error(why)),
                 None if request.skip_checks || !has_others => Ok(Obstacles::new()),
                 None => self.check_takeovers(&storage, &context).await,
             };
@@ -161,23 +158,18 @@ impl Agent {
         Ok(status)
     }
 
-    async fn check_takeovers(
-        &self,
-        storage: &str,
-        context: &VmContext,
-    ) -> Result<Obstacles, String> {
+    async fn check_takeovers(&self, storage: &str, context: &VmContext) -> ApiResult<Obstacles> {
         let is_in_maintenance = self
             .node
             .membership()
             .is_some_and(|membership| membership.marks().maintenance(&membership.me).is_some());
         if is_in_maintenance {
-            return Err("it is in maintenance".to_owned());
+            return Err(refused_error("it is in maintenance"));
         }
         let request = VmRequest::Failover(FailoverRequest::CheckTakeovers(storage.to_owned()));
-        match self.vms.query_within(request, context.clone(), CHECKS_TIMEOUT).await {
-            Ok(VmOutcome::Obstacles(obstacles)) => Ok(obstacles),
-            Ok(_) => Err(unexpected_outcome().message),
-            Err(error) => Err(error.message),
+        match self.vms.query_within(request, context.clone(), CHECKS_TIMEOUT).await? {
+            VmOutcome::Obstacles(obstacles) => Ok(obstacles),
+            _ => Err(unexpected_outcome()),
         }
     }
 
@@ -242,11 +234,7 @@ impl Agent {
         order: Option<Disarmament>,
     ) -> ApiResult<FailoverStatus> {
         let edit = disarmament_edit(order.as_ref());
-        let decide = move |_: &Replica, _: &Views, _: &VisibilityFilter| -> ApiResult<Edits> {
-            Ok(vec![edit])
-        };
-        let visibility = self.visibility_filter(caller);
-        commit_boxed(&self.node, &visibility, Wait::Local, None, Box::new(decide)).await?;
+        self.commit_locally(caller, |_, _, _| Ok(vec![edit])).await?;
         Ok(FailoverStatus { disarmed: order, ..FailoverStatus::default() })
     }
 }
@@ -273,11 +261,12 @@ fn explain_absent_nodes(
 }
 
 /// Adds a node to a VM's candidates or to its obstacles. A VM that was not checked gets neither.
-fn add_verdict(vm: &mut FailoverVm, node: &str, obstacles: &Result<Obstacles, String>) {
+fn add_verdict(vm: &mut FailoverVm, node: &str, obstacles: &ApiResult<Obstacles>) {
     let reason = match obstacles.as_ref().map(|checked| checked.get(&vm.uuid)) {
         Ok(None) => return,
         Ok(Some(None)) => return vm.candidates.push(node.to_owned()),
-        Ok(Some(Some(reason))) | Err(reason) => reason.clone(),
+        Ok(Some(Some(reason))) => reason.clone(),
+        Err(error) => error.message.clone(),
     };
     vm.obstacles.push(TakeoverObstacle { node: node.to_owned(), reason });
 }
@@ -290,7 +279,7 @@ impl Serve<DisarmFailover> for Agent {
         {
             let message =
                 format!("the reason must be one line of at most {REASON_CHARS_MAX} characters");
-            return Err(ApiError::new(ErrorCode::BadRequest, message).at("reason"));
+            return Err(bad_request(message).at("reason"));
         }
         let order = Disarmament { by: self.caller_label(caller), at_ms: self.now_ms(), reason };
         self.set_disarmament(caller, Some(order)).await

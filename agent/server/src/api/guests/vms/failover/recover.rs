@@ -13,6 +13,7 @@ use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::{OwnershipRequest, Takeover, VmRequest};
 
 use super::orphans::Candidate;
+use crate::api::failure::{failed_error, refused_error};
 use crate::api::guests::vms::planner::{ALL_NETWORKS, Planner};
 use crate::api::{Agent, Serve, Target, VisibilityFilter};
 
@@ -104,7 +105,7 @@ impl Agent {
             let message = format!(
                 "{node} cannot read every storage, so it is unknown whether it can recover the VM"
             );
-            return ApiError::new(ErrorCode::Failed, message).hint(problem.clone());
+            return failed_error(message).hint(problem.clone());
         }
         let message = format!("no storage that you may use on {node} has a record of the VM");
         ApiError::new(ErrorCode::NotFound, message)
@@ -116,24 +117,24 @@ impl Agent {
     fn check_owner_is_gone(&self, candidate: &Candidate, request: &RecoverVm) -> ApiResult<()> {
         let name = &candidate.listed.name;
         let owner = &candidate.listed.owner;
-        let refuse = |message: String| Err(ApiError::new(ErrorCode::Refused, message));
         if let Some(holder) = &candidate.holder {
-            return refuse(format!(
+            return Err(refused_error(format!(
                 "{holder} is online and has {name}: move it with `peerage guest migrate \
                  {holder}/{name}`, or see `peerage guest migration list`"
-            ));
+            )));
         }
         if !owner.eq_ignore_ascii_case(&request.owner) {
-            return refuse(format!("the owner of {name} is {owner}: see `peerage guest recover`"));
+            let message = format!("the owner of {name} is {owner}: see `peerage guest recover`");
+            return Err(refused_error(message));
         }
         if candidate.owner == Some(self.node.id()) {
             return Ok(());
         }
 
         match candidate.listed.owner_state {
-            OwnerState::Online => refuse(format!(
+            OwnerState::Online => Err(refused_error(format!(
                 "{owner} owns {name} and is online: recover it on that node, and then migrate it"
-            )),
+            ))),
             OwnerState::Suspect => {
                 let message = format!("{owner} has not been declared down yet: try again shortly");
                 Err(ApiError::new(ErrorCode::Busy, message))
@@ -143,7 +144,7 @@ impl Agent {
                 let message = format!(
                     "{name} may still run on {owner}, and a second copy would destroy its disks"
                 );
-                let error = ApiError::new(ErrorCode::Refused, message).hint(
+                let error = refused_error(message).hint(
                     "make sure that the host is powered off, and confirm that with --owner-is-off",
                 );
                 Err(error.at("owner_is_off"))
@@ -172,7 +173,7 @@ impl Agent {
         let owner = &candidate.listed.owner;
         let may_see_all = members.iter().all(|member| {
             let id = member.id.to_string();
-            visibility.authorize(Privilege::MemberAudit.on(Resource::Node(&id))).is_ok()
+            visibility.is_allowed(Privilege::MemberAudit.on(Resource::Node(&id)))
         });
         let message = if may_see_all {
             let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();

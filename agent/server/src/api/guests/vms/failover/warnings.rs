@@ -60,14 +60,15 @@ impl Agent {
         storage: &str,
     ) -> ApiResult<Vec<String>> {
         let reports = self.vms.failover_reports();
-        let is_protected = |guest: &Guest| {
-            let mut protected = reports.values().flat_map(|report| &report.vms).map(|vm| &vm.id);
-            guest.engine == Engine::Libvirt
-                && (guest.id == plan.id.as_str() || protected.any(|id| guest.id == id.as_str()))
-        };
+        let mut protected = vec![&plan.id];
+        protected.extend(reports.values().flat_map(|report| &report.vms).map(|vm| &vm.id));
         let inventory = self.guests.inventory();
         let mut others: Vec<&Guest> = inventory.guests.iter().collect();
-        others.retain(|guest| !guest.state.is_off() && !is_protected(guest));
+        others.retain(|guest| {
+            let is_protected = guest.engine == Engine::Libvirt
+                && protected.iter().any(|id| guest.id == id.as_str());
+            !guest.state.is_off() && !is_protected
+        });
 
         let node = self.node.name();
         let mut warnings = Vec::new();
@@ -104,7 +105,7 @@ impl Agent {
         for guest in guests {
             let resource =
                 Resource::Guest { node, engine: guest.engine.as_str(), key: guest.key() };
-            if names.len() < NAMES_MAX && visibility.authorize(AUDIT.on(resource)).is_ok() {
+            if names.len() < NAMES_MAX && visibility.is_allowed(AUDIT.on(resource)) {
                 names.push(guest.name.clone());
             }
         }

@@ -6,9 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_access_proto::{Caller, ExpectedVm, Privilege, Resource, inherited_grants};
+use peerage_api::ApiResult;
 use peerage_api::target::Target as Selector;
-use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_crdt::Replica;
 use peerage_guest::vm::import::{
     ImportOptions, ImportSource, NO_NETWORK, SourceVm, VMID_TAG_PREFIX,
 };
@@ -23,7 +22,7 @@ use peerage_types::id::NodeId;
 use peerage_vms::Inheritance;
 
 use super::leftovers::Leftovers;
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, refused_error, require_membership};
 use crate::api::guests::vms::AUDIT;
 use crate::api::{Agent, VisibilityFilter};
 
@@ -74,14 +73,14 @@ impl Agent {
         let vmid = vm.vmid.unwrap_or_default();
         let labels = membership.marks();
         let vms = self.vms.clone();
-        let read = move |replica: &Replica| Records {
+        let records = read_replica(&membership, move |replica| Records {
             origins: PveOrigin::recorded(replica, vmid),
             expected: ExpectedVm::recorded(replica, vmid),
             indexed_on: vm_index::nodes_of(replica, &uuid),
             reservations: vms.import_reservations(replica),
             tag_rules: TagRules::of(replica, &labels),
-        };
-        let records = membership.replica.read(read).await.map_err(write_error_to_api)?;
+        })
+        .await?;
         // The copy of a trial may just have been removed.
         for node in &records.indexed_on {
             self.guests.refresh(*node);
@@ -92,7 +91,7 @@ impl Agent {
 
         let visibility = self.visibility_filter(caller);
         let may_inherit_backups = visibility.may_read_all_backups()
-            && visibility.authorize(Privilege::AccessModify.on(Resource::Root)).is_ok();
+            && visibility.is_allowed(Privilege::AccessModify.on(Resource::Root));
         let inheritance = Inheritance { vmid, gets_grants: true, ..Inheritance::default() };
         let identity = Identity {
             id,
@@ -142,7 +141,7 @@ impl Claim<'_> {
 
     fn may(&self, privilege: Privilege, node: NodeId, engine: Engine, key: &str) -> bool {
         let guest = Resource::Guest { node: &node.to_string(), engine: engine.as_str(), key };
-        self.visibility.authorize(privilege.on(guest)).is_ok()
+        self.visibility.is_allowed(privilege.on(guest))
     }
 
     fn is_original(&self, node: NodeId, guest: &Guest) -> bool {
@@ -218,10 +217,7 @@ impl Claim<'_> {
         };
         let node = self.visibility.policy.roster.name_of(&node);
         if matches!(source, ImportSource::Local(_)) {
-            return Err(ApiError::new(
-                ErrorCode::Refused,
-                format!("the VM is running on {node}: shut it down first"),
-            ));
+            return Err(refused_error(format!("the VM is running on {node}: shut it down first")));
         }
         let effect =
             format!("the original is running on {node}, so the copy lacks its latest data");
@@ -275,7 +271,7 @@ impl Claim<'_> {
                  --new-uuid --new-macs"
             )
         };
-        Err(ApiError::new(ErrorCode::Refused, message).at("new_uuid"))
+        Err(refused_error(message).at("new_uuid"))
     }
 
     fn check_clashes(&self) -> ApiResult<()> {
@@ -306,7 +302,7 @@ impl Claim<'_> {
             (true, false) => ("new_uuid", "the VM's UUID is in use: add --new-uuid"),
             (false, true) => ("new_macs", "the VM's MAC address is in use: add --new-macs"),
         };
-        let mut error = ApiError::new(ErrorCode::Refused, message);
+        let mut error = refused_error(message);
         if let Some((node, guest)) = uuid_owner.or(mac_owner)
             && self.may(AUDIT, node, guest.engine, guest.key())
         {
@@ -328,7 +324,7 @@ impl Claim<'_> {
                     "not all backups can be read, so another VM may have left some under the UUID \
                      {id}: add --new-uuid, or ask an administrator to import the VM"
                 );
-                return Err(ApiError::new(ErrorCode::Refused, message).at("new_uuid"));
+                return Err(refused_error(message).at("new_uuid"));
             }
             Leftovers::Unknown => {
                 let effect = "not all backups can be read, so the VM may get those of an earlier one \
@@ -343,7 +339,7 @@ impl Claim<'_> {
             let message = format!(
                 "another VM has left permissions, tags or backups under the UUID {id}: add --new-uuid"
             );
-            return Err(ApiError::new(ErrorCode::Refused, message).at("new_uuid"));
+            return Err(refused_error(message).at("new_uuid"));
         }
         let effect = "the VM gets the permissions, tags and backups that an earlier one with its UUID \
                       has left: add --new-uuid unless that was a copy of the same VM";
@@ -387,7 +383,7 @@ impl Claim<'_> {
         let Identity { id, inheritance, differences, notes, .. } = &mut self.identity;
         let guest = GuestKey { engine: id.engine(), key: id.to_string() };
         let may_set_all =
-            self.visibility.authorize(Privilege::DataCenterModify.on(Resource::Root)).is_ok();
+            self.visibility.is_allowed(Privilege::DataCenterModify.on(Resource::Root));
         let of_original =
             self.labels.tags_across(&inheritance.hosts, Engine::Pve, &inheritance.vmid.to_string());
 

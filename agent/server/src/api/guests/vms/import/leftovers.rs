@@ -3,12 +3,11 @@
 use peerage_api::ApiResult;
 use peerage_api::guests::backups::ListVmBackups;
 use peerage_backups::jobs::BackupRecord;
-use peerage_crdt::Replica;
 use peerage_guest::vm::VmId;
 use peerage_inventory::Engine;
 
 use crate::api::Agent;
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, require_membership};
 use crate::api::guests::images::own_identity;
 
 /// Whether there are grants, a pool, tags or backups under a UUID. A deny rule gives nobody anything, so it
@@ -44,9 +43,8 @@ impl Agent {
             return Ok(true);
         }
 
-        let pools_on = |node| access.pools_of(node, Engine::Libvirt, id.as_str());
         let mut nodes = access.pools().nodes_with(Engine::Libvirt, id.as_str());
-        if nodes.any(|node| pools_on(node).sure.is_some()) {
+        if nodes.any(|node| access.pools_of(node, Engine::Libvirt, id.as_str()).sure.is_some()) {
             return Ok(true);
         }
 
@@ -58,8 +56,9 @@ impl Agent {
         }
 
         let uuid = id.to_string();
-        let has_backups =
-            move |replica: &Replica| BackupRecord::of(replica, &uuid) != BackupRecord::default();
-        membership.replica.read(has_backups).await.map_err(write_error_to_api)
+        read_replica(&membership, move |replica| {
+            BackupRecord::of(replica, &uuid) != BackupRecord::default()
+        })
+        .await
     }
 }

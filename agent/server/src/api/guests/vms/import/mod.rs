@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use peerage_access_proto::{Caller, Privilege, Resource};
+use peerage_api::ApiResult;
 use peerage_api::duplex::{Control, Message};
 use peerage_api::guests::consoles::Channel;
 use peerage_api::guests::images::UPLOAD_CHUNK_BYTES;
 use peerage_api::guests::import::{ImportVm, UploadVm, VmSource};
 use peerage_api::guests::vms::{VmDetails, VmTask};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_guest::vm::import::{
     HEAD_BYTES, ImportOptions, ImportOrder, ImportRequest, ImportSource, NO_NETWORK,
     NetworkMapping, SourceVm,
@@ -25,6 +25,7 @@ use peerage_vms::{ImportJob, unexpected_outcome};
 use self::identity::Identity;
 use super::new_vm_pool::NewVm;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner};
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::guests::images::{UploadRequest, UploadSource};
 use crate::api::{Agent, DuplexReply, Serve, Target};
 
@@ -97,7 +98,7 @@ impl UploadRequest for UploadVm {
         mut data: UploadSource,
     ) -> ApiResult<()> {
         let options = serde_json::from_str(self.options.as_deref().unwrap_or("{}"))
-            .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("options: {error}")))?;
+            .map_err(|error| bad_request(format!("options: {error}")))?;
         let _permit = agent.images.acquire_permit()?;
         let head = data.peek(HEAD_BYTES).await?;
         let source = ImportSource::Upload(printable(&self.file_name));
@@ -170,9 +171,8 @@ impl Agent {
         };
         self.check_vm_name(caller, &plan.name).await?;
         // The worker sees only this node's backups, of which the agent's difference also speaks.
-        let is_inherited = |other: &Difference| other.item == "uuid" && other.needs_consent;
-        if differences.iter().any(is_inherited) {
-            plan.differences.retain(|difference| !is_inherited(difference));
+        if differences.iter().any(is_uuid_consent) {
+            plan.differences.retain(|difference| !is_uuid_consent(difference));
         }
         plan.differences.extend(chosen_networks.into_iter().chain(differences));
         plan.differences.sort_by_key(|difference| !difference.needs_consent);
@@ -210,6 +210,10 @@ impl Agent {
             accepted,
         ))
     }
+}
+
+fn is_uuid_consent(difference: &Difference) -> bool {
+    difference.item == "uuid" && difference.needs_consent
 }
 
 /// Replaces the mappings in `options` with one for each card, to a bridge that the caller may use.
@@ -275,15 +279,13 @@ fn check_mappings_apply(vm: &SourceVm, options: &ImportOptions) -> ApiResult<()>
         printable(unknown),
         Vec::from_iter(known).join(", ")
     );
-    Err(ApiError::new(ErrorCode::BadRequest, message).at("nets"))
+    Err(bad_request(message).at("nets"))
 }
 
 fn check_needs_no_consent(plan: &VmDetails) -> ApiResult<()> {
     if plan.differences.iter().any(|difference| difference.needs_consent) {
-        let error = ApiError::new(
-            ErrorCode::Refused,
-            "the copy would differ from its original, which needs your consent",
-        );
+        let error =
+            refused_error("the copy would differ from its original, which needs your consent");
         return Err(error.hint("a dry run lists the differences, and --yes accepts them"));
     }
     Ok(())

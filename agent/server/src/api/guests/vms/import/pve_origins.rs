@@ -2,13 +2,13 @@
 
 use peerage_access_proto::{Caller, ExpectedVm, Privilege};
 use peerage_api::guests::import::{PveVm, RECORDED_VMS_MAX, RecordPveVms};
-use peerage_api::{ApiError, ApiResult, ErrorCode, Wait};
-use peerage_crdt::Replica;
+use peerage_api::{ApiResult, Wait};
 use peerage_inventory::pve_origins::PveOrigin;
 use peerage_inventory::{mac, machine_id_hash};
 
+use crate::api::failure::bad_request;
 use crate::api::writes::commit::commit_and_wait;
-use crate::api::{Agent, Serve, Target};
+use crate::api::{Agent, Serve};
 
 /// Proxmox VE allows this many network cards.
 const MACS_MAX: usize = 32;
@@ -16,10 +16,7 @@ const MACS_MAX: usize = 32;
 impl Serve<RecordPveVms> for Agent {
     async fn serve(&self, caller: &Caller, request: RecordPveVms) -> ApiResult<()> {
         if request.vms.len() > RECORDED_VMS_MAX {
-            return Err(ApiError::new(
-                ErrorCode::BadRequest,
-                format!("a request can have at most {RECORDED_VMS_MAX} VMs"),
-            ));
+            return Err(bad_request(format!("a request can have at most {RECORDED_VMS_MAX} VMs")));
         }
         let mut origins: Vec<PveOrigin> = Vec::new();
         let mut expected: Vec<ExpectedVm> = Vec::new();
@@ -35,17 +32,16 @@ impl Serve<RecordPveVms> for Agent {
                 }
                 continue;
             };
-            let node = match self.resolve_target(&node)? {
-                Target::Here => self.node.id(),
-                Target::There(other) => other.id,
-            };
+            let node = self.resolve_node_id(&node)?;
             origins.retain(|other| other.node != node || other.vmid != vmid);
             origins.push(PveOrigin { node, vmid, machine, macs });
         }
-        let decide = move |replica: &Replica, _: &_, _: &_| {
+
+        commit_and_wait(&self.node, &visibility, Wait::Local, None, move |replica, _, _| {
             let of_origins = origins.iter().filter_map(|origin| origin.edit(replica));
             Ok(of_origins.chain(expected.iter().flat_map(|vm| vm.edits(replica))).collect())
-        };
-        commit_and_wait(&self.node, &visibility, Wait::Local, None, decide).await.map(drop)
+        })
+        .await
+        .map(drop)
     }
 }

@@ -10,7 +10,7 @@ use peerage_access_proto::Privilege;
 use peerage_api::guests::images::catalog::CatalogEntry;
 use peerage_api::guests::images::{ImageFormat, ImageRef, StorageId, catalog};
 use peerage_api::guests::vms::{VmDetails, VmOptions};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::{ApiResult, ErrorCode};
 use peerage_guest::vm::{ByteSize, ExpectedImage, StorageUse, VmRequest};
 use peerage_inventory::Kind;
 use peerage_jobs::JobContext;
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::{Planner, unavailable_here};
 use crate::api::Agent;
-use crate::api::failure::require_membership;
+use crate::api::failure::{bad_request, refused_error, require_membership};
 use crate::api::guests::images::RemoteImage;
 
 /// Timeout for finding an image of the catalog on another node. After it, the image is downloaded.
@@ -81,13 +81,13 @@ impl Planner<'_> {
             return Ok(());
         }
         let host = self.offer().await?;
-        let is_usable = |model: &&str| {
+        let usable = V3_CPUS.into_iter().find(|model| {
             host.cpus.iter().any(|cpu| cpu == model) && (host.kvm || *model != "host")
-        };
-        let Some(cpu) = V3_CPUS.into_iter().find(is_usable) else {
+        });
+        let Some(cpu) = usable else {
             let node = &self.context.node;
             let message = format!("{title} needs x86-64-v3, and {node} offers no such CPU model");
-            let error = ApiError::new(ErrorCode::Refused, message).hint(
+            let error = refused_error(message).hint(
                 "choose rocky-9 or almalinux-10, which need less, or name a model with --cpu",
             );
             return Err(unavailable_here(error));
@@ -110,7 +110,7 @@ impl Planner<'_> {
             }
             (Kind::Vm, _) => return Ok(entry),
         };
-        Err(ApiError::new(ErrorCode::BadRequest, message).at("image"))
+        Err(bad_request(message).at("image"))
     }
 
     /// Returns the storages on which an image of the catalog may be: that of the first disk, and then
@@ -178,7 +178,7 @@ impl Planner<'_> {
                 return Err(error);
             }
             let message = format!("{node} has no active storage for images that you may use");
-            let error = ApiError::new(ErrorCode::Refused, message).hint(format!(
+            let error = refused_error(message).hint(format!(
                 "as root on {node}, run `peerage setup`; or see `peerage guide images`"
             ));
             return Err(unavailable_here(error));

@@ -22,6 +22,7 @@ use tokio::sync::OnceCell;
 
 use self::images::ImageFetch;
 use super::networks::{AddressSource, HostDevices, address_warnings, connected_cards};
+use crate::api::failure::{bad_request, refused_error};
 use crate::api::{Agent, VisibilityFilter};
 
 /// Maximum number of alternatives that an error names.
@@ -211,7 +212,7 @@ impl<'a> Planner<'a> {
             let message = format!(
                 "{image} is a disk image, and a CD drive needs an ISO: see `peerage image list`"
             );
-            return Err(ApiError::new(ErrorCode::BadRequest, message));
+            return Err(bad_request(message));
         }
         self.check_storage(image.storage(), StorageUse::of(&image.name()))
     }
@@ -268,7 +269,7 @@ impl<'a> Planner<'a> {
         let Some(id) = self.offer().await?.storages.first().cloned() else {
             let node = &self.context.node;
             let message = format!("{node} has no active storage for disks that you may use");
-            let error = ApiError::new(ErrorCode::Refused, message).hint(
+            let error = refused_error(message).hint(
                 "run `peerage setup` there as root, or add a storage with the content type images; \
                  you also need settings.use on it",
             );

@@ -12,7 +12,7 @@ use peerage_crdt::Replica;
 use peerage_settings::effective_fields;
 
 use super::usage::{NodeUsage, UNNAMED};
-use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, require_membership};
 use crate::api::guests::vms::AUDIT;
 use crate::api::{Agent, List, Serve, VisibilityFilter};
 
@@ -20,9 +20,10 @@ impl Serve<ListImpact> for Agent {
     async fn serve(&self, caller: &Caller, request: ListImpact) -> ApiResult<List<Impact>> {
         let visibility = self.visibility_filter(caller);
         let viewer = visibility.clone();
-        let begin = move |replica: &Replica| begin_analysis(replica, request, &viewer);
         let membership = require_membership(&self.node)?;
-        let mut analysis = membership.replica.read(begin).await.map_err(write_error_to_api)?;
+        let mut analysis =
+            read_replica(&membership, move |replica| begin_analysis(replica, request, &viewer))
+                .await?;
 
         if analysis.needs_vms() {
             for node in self.cluster_usage(caller).await? {
@@ -55,13 +56,13 @@ fn begin_analysis(
     }
 
     let mut analysis = Analysis::new(&current, request);
-    let sees_jobs = visibility.authorize(AUDIT.on(Resource::Root)).is_ok();
+    let sees_jobs = visibility.is_allowed(AUDIT.on(Resource::Root));
     for (id, job) in BackupJob::all(replica) {
         let has_problem = job.storage_problem(&id, replica, roster).is_some();
         analysis.add_job(if sees_jobs { &id } else { UNNAMED }, &job.storage, has_problem);
     }
     if let Some(schedule) = BackupSchedule::of(replica)
-        && visibility.authorize(Privilege::DataCenterAudit.on(Resource::Root)).is_ok()
+        && visibility.is_allowed(Privilege::DataCenterAudit.on(Resource::Root))
     {
         analysis.add_schedule(&schedule.storage, schedule.pinned_storage(replica, roster).is_err());
     }
@@ -72,7 +73,7 @@ fn begin_analysis(
 fn names(node: &NodeUsage, visibility: &VisibilityFilter) -> Vec<String> {
     let mut names = Vec::new();
     for (id, name) in &node.listed {
-        if visibility.authorize(AUDIT.on(vm_resource(&node.host.id, id))).is_ok() {
+        if visibility.is_allowed(AUDIT.on(vm_resource(&node.host.id, id))) {
             names.push(name.clone());
         }
     }

@@ -28,7 +28,9 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::usage::NodeUsage;
-use crate::api::failure::{bad_name_error, require_membership, write_error_to_api};
+use crate::api::failure::{
+    bad_name_error, bad_request, failed_error, read_replica, refused_error, require_membership,
+};
 use crate::api::guests::vms::backups::job_changes::JobChange;
 use crate::api::guests::vms::backups::moved::BackupCheck;
 use crate::api::guests::vms::planner::ALL_STORAGES;
@@ -63,9 +65,11 @@ struct PathChange {
 impl Serve<MoveStorage> for Agent {
     async fn serve(&self, caller: &Caller, request: MoveStorage) -> ApiResult<StorageMove> {
         let visibility = self.visibility_filter(caller);
-        let read = move |replica: &Replica| PathChange::new(replica, request, &visibility);
         let membership = require_membership(&self.node)?;
-        let change = membership.replica.read(read).await.map_err(write_error_to_api)??;
+        let change = read_replica(&membership, move |replica| {
+            PathChange::new(replica, request, &visibility)
+        })
+        .await??;
 
         let mut names = Vec::new();
         let mut vms = Vec::new();
@@ -113,7 +117,7 @@ impl PathChange {
         let roster = &visibility.policy.roster;
         let path = Path::setting(&request.path).map_err(|error| bad_name_error(&error))?;
         let Some(storage) = path.as_str().strip_prefix(ALL_STORAGES).map(str::to_owned) else {
-            return Err(ApiError::new(ErrorCode::BadRequest, "only a storage can get a new path"));
+            return Err(bad_request("only a storage can get a new path"));
         };
         let document = replica.document(&path).filter(|document| document.exists());
         let document = document.ok_or_else(|| no_document_error(&request.path))?;
@@ -176,7 +180,7 @@ impl PathChange {
             Err(error) if error.code == ErrorCode::Refused => return Ok(Vec::new()),
             Err(ApiError { message: why, .. }) => {
                 let message = format!("it is unknown which VMs of {name} use the storage: {why}");
-                return Err(ApiError::new(ErrorCode::Refused, message).hint(
+                return Err(refused_error(message).hint(
                     "repair that node, or leave it out of the storage's `nodes`; after you add it \
                      again, set the same path once more",
                 ));
@@ -282,7 +286,7 @@ impl MoveJob {
         for node in self.agent.cluster_usage(&self.caller).await? {
             for (_, follower) in self.change.followers(node)? {
                 if !self.vms.iter().any(|vm| vm.uuid == follower.uuid) {
-                    let error = ApiError::new(ErrorCode::Refused, "it was added during the move")
+                    let error = refused_error("it was added during the move")
                         .hint("copy its files too, and set the path again");
                     return Err(cannot_follow(follower.uuid.as_str(), error));
                 }
@@ -321,7 +325,7 @@ impl MoveJob {
 
     fn check_cancelled(&self) -> ApiResult<()> {
         if self.job.is_cancelled() {
-            return Err(ApiError::new(ErrorCode::Failed, "the move was cancelled"));
+            return Err(failed_error("the move was cancelled"));
         }
         Ok(())
     }
