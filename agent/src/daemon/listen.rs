@@ -48,10 +48,7 @@ pub(super) async fn bind_web_socket(
         return (WebStatus::Off, None);
     };
     let bound = http::bind_web(address).await;
-    let bound = bound.and_then(|listener| match listener.local_addr() {
-        Ok(address) => Ok((listener, address)),
-        Err(error) => Err(error.to_string()),
-    });
+    let bound = bound.and_then(|listener| listener.local_addr().map(|address| (listener, address)));
     match bound {
         Ok((listener, address)) => {
             if config.certificate.is_some()
@@ -65,7 +62,7 @@ pub(super) async fn bind_web_socket(
         }
         Err(why) => {
             warn!("the web UI is not served: {why}");
-            (WebStatus::Failed(why), None)
+            (WebStatus::Failed(why.to_string()), None)
         }
     }
 }

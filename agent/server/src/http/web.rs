@@ -4,7 +4,6 @@
 //! and per network, the time for the handshake and the first request, and idle time.
 
 use std::convert::Infallible;
-use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -24,7 +23,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use ipnet::IpNet;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_certs::WebCertificate;
+use peerage_certs::{CertificateError, WebCertificate};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -130,13 +129,30 @@ pub async fn serve_web(
             let served =
                 serve_connection(stream, address, proxies, certificate, router, requests, shutdown);
             if let Err(error) = served.await {
-                debug!(%remote, error, "a connection broke");
+                debug!(%remote, %error, "a connection broke");
             }
             drop(permit);
         });
     }
     drop(web.listener);
     join_connections(connections).await;
+}
+
+/// Why a connection broke.
+#[derive(Debug, thiserror::Error)]
+enum ConnectionError {
+    #[error("the client sent nothing")]
+    Silent,
+    #[error("the TLS handshake timed out")]
+    HandshakeTimeout,
+    #[error("the redirect to HTTPS timed out")]
+    RedirectTimeout,
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
 }
 
 async fn serve_connection(
@@ -147,28 +163,24 @@ async fn serve_connection(
     router: Router,
     requests: FairLimiter,
     shutdown: CancellationToken,
-) -> Result<(), String> {
+) -> Result<(), ConnectionError> {
     // Disable Nagle's algorithm, which would delay small responses until earlier ones are
     // acknowledged.
     let _ = stream.set_nodelay(true);
     let begun = Instant::now();
     let mut first = [0];
     let peeked = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await;
-    match peeked
-        .map_err(|_| "the client sent nothing".to_owned())?
-        .map_err(|error| error.to_string())?
-    {
+    match peeked.map_err(|_| ConnectionError::Silent)?? {
         0 => return Ok(()),
         _ if first[0] != TLS_HANDSHAKE => return redirect_to_https(stream).await,
         _ => {}
     }
-    let current = certificate.current().await.map_err(|error| error.to_string())?;
+    let current = certificate.current().await?;
     let handshake =
         TlsAcceptor::from(current.config.clone()).accept(WriteTimeout::new(stream, WRITE_TIMEOUT));
     let left = HANDSHAKE_TIMEOUT.saturating_sub(begun.elapsed());
     let stream =
-        timeout(left, handshake).await.map_err(|_| "the TLS handshake timed out".to_owned())?;
-    let stream = stream.map_err(|error| error.to_string())?;
+        timeout(left, handshake).await.map_err(|_| ConnectionError::HandshakeTimeout)??;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
 
     let activity = ConnectionActivity::new();
@@ -231,7 +243,7 @@ async fn serve_connection(
         )
         .await
     };
-    ended.map_err(|error| error.to_string())
+    Ok(ended?)
 }
 
 fn too_many_requests_response(limit_error: LimitReachedError) -> Response {
@@ -248,16 +260,14 @@ fn too_many_requests_response(limit_error: LimitReachedError) -> Response {
 }
 
 /// Redirects a plain HTTP request to the same URL with HTTPS.
-async fn redirect_to_https(stream: TcpStream) -> Result<(), String> {
+async fn redirect_to_https(stream: TcpStream) -> Result<(), ConnectionError> {
     let answer = service_fn(|request: hyper::Request<Incoming>| async move {
         Ok::<Response, Infallible>(response_to_plain_http(&request))
     });
     let answering =
         http1_builder().keep_alive(false).serve_connection(TokioIo::new(stream), answer);
-    let ended = timeout(HANDSHAKE_TIMEOUT, answering)
-        .await
-        .map_err(|_| "the redirect to HTTPS timed out".to_owned())?;
-    ended.map_err(|error| error.to_string())
+    let ended = timeout(HANDSHAKE_TIMEOUT, answering).await;
+    Ok(ended.map_err(|_| ConnectionError::RedirectTimeout)??)
 }
 
 fn response_to_plain_http(request: &hyper::Request<Incoming>) -> Response {
@@ -334,16 +344,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceTimeout<S> {
 /// Binds the TCP port of the web UI.
 ///
 /// # Errors
-/// A message that explains why binding failed.
-pub async fn bind_web(address: SocketAddr) -> Result<TcpListener, String> {
-    TcpListener::bind(address).await.map_err(|error| match error.kind() {
-        io::ErrorKind::AddrInUse => {
-            format!("another program is using the TCP port {address}")
-        }
-        io::ErrorKind::PermissionDenied => format!(
-            "the agent cannot listen on TCP {address}: ports below 1024 require \
-             CAP_NET_BIND_SERVICE; use a higher port, or a reverse proxy"
-        ),
-        _ => format!("cannot listen on TCP {address}: {error}"),
+/// The port cannot be bound. The message explains why.
+pub async fn bind_web(address: SocketAddr) -> io::Result<TcpListener> {
+    TcpListener::bind(address).await.map_err(|error| {
+        let message = match error.kind() {
+            io::ErrorKind::AddrInUse => format!("another program is using the TCP port {address}"),
+            io::ErrorKind::PermissionDenied => format!(
+                "the agent cannot listen on TCP {address}: ports below 1024 require \
+                 CAP_NET_BIND_SERVICE; use a higher port, or a reverse proxy"
+            ),
+            _ => format!("cannot listen on TCP {address}: {error}"),
+        };
+        io::Error::new(error.kind(), message)
     })
 }
