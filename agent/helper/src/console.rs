@@ -55,7 +55,7 @@ impl ConsoleSpec {
         &self,
         has_host_access: bool,
     ) -> Result<Option<EngineSite>, GuestError> {
-        let allowlist = Allowlist::read(&self.allowlist_path).map_err(GuestError::NotAllowed)?;
+        let allowlist = Allowlist::read(&self.allowlist_path)?;
         if allowlist.shell.is_none()
             && (has_host_access || matches!(self.target, ConsoleTarget::Host))
         {
@@ -64,9 +64,8 @@ impl ConsoleSpec {
         let ConsoleTarget::Guest { guest, configured_path, .. } = &self.target else {
             return Ok(None);
         };
-        let site =
-            allowlist.find_engine(EngineAccess::Consoles, guest.source, configured_path.as_deref());
-        site.map(Some).map_err(GuestError::NotAllowed)
+        let path = configured_path.as_deref();
+        Ok(Some(allowlist.find_engine(EngineAccess::Consoles, guest.source, path)?))
     }
 
     /// Starts the process, and returns it with the agent's end of its socket.

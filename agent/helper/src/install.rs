@@ -5,12 +5,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use peerage_base::task::spawn_blocking;
 use peerage_helper_proto::{CommandError, FilesOutcome, GeneratedFile};
 use tracing::{info, warn};
 
 use super::allowlist::Allowlist;
 use super::exec::{self, Command, RunOptions, run_command};
+use crate::error::RequestError;
+use crate::files::run_blocking;
 use crate::files::write::FileDraft;
 
 /// A file that differs from the one on disk.
@@ -34,9 +35,12 @@ pub(super) async fn install_files(
     for file in files {
         let prepared = match paths.insert(file.file.path.clone()) {
             true => prepare(allowlist, file, is_dry_run).await,
-            false => Err(format!("{} is given twice", file.file.path.display())),
+            false => {
+                Err(RequestError::Invalid(format!("{} is given twice", file.file.path.display())))
+            }
         };
-        let prepared = prepared.inspect_err(|why| warn!("not done: {why}"));
+        let prepared =
+            prepared.map_err(|error| error.to_string()).inspect_err(|why| warn!("not done: {why}"));
         results.push(prepared.map(|file| file.map(|file| changed.push(file)).is_some()));
     }
     if is_dry_run || changed.is_empty() {
@@ -56,10 +60,12 @@ pub(super) async fn install_files(
             (Ok(()), None) => info!("wrote {}", draft.path().display()),
             (Ok(()), Some(_)) => {}
             (Err(why), Some(rejection)) => *rejection = format!("{why}; {rejection}"),
-            (Err(why), None) => rejection = Some(why),
+            (Err(why), None) => rejection = Some(why.message),
         }
     }
-    rejection.iter().for_each(|why| warn!("not done: {why}"));
+    if let Some(why) = &rejection {
+        warn!("not done: {why}");
+    }
     FilesOutcome { files: results, rejection, output: Some(output) }
 }
 
@@ -68,7 +74,7 @@ async fn prepare(
     allowlist: &Allowlist,
     generated: GeneratedFile,
     is_dry_run: bool,
-) -> Result<Option<ChangedFile<'_>>, String> {
+) -> Result<Option<ChangedFile<'_>>, RequestError> {
     let GeneratedFile { file, inherited, .. } = generated;
     let check = file
         .check
@@ -79,15 +85,14 @@ async fn prepare(
     check_path_characters(&file.path)?;
     let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
     if file.mode & forbidden != 0 {
-        return Err(format!(
+        return Err(RequestError::Invalid(format!(
             "{} cannot have the mode {:04o}: setuid, setgid and sticky bits are not allowed, and a \
              file with secrets must not be accessible to all users",
             file.path.display(),
             file.mode
-        ));
+        )));
     }
-    let path = file.path.clone();
-    let draft = run_blocking_at(&path, move || {
+    let draft = run_blocking(file.path.clone(), move |_| {
         let mut draft = FileDraft::new(&folder, file)?;
         if !is_dry_run {
             // Roll back any unvalidated file that a killed helper process left in place.
@@ -138,11 +143,13 @@ async fn replace_and_check(
 }
 
 /// Rejects a path with characters that are unsafe in a command line or in the log.
-pub(super) fn check_path_characters(path: &Path) -> Result<(), String> {
+pub(super) fn check_path_characters(path: &Path) -> Result<(), RequestError> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
     if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
         let path = path.display();
-        return Err(format!("{path} may only contain letters, digits and . _ - + @ :"));
+        return Err(RequestError::Invalid(format!(
+            "{path} may only contain letters, digits and . _ - + @ :"
+        )));
     }
     Ok(())
 }
@@ -156,16 +163,8 @@ fn checks_before_install(command: &Command) -> bool {
 async fn run_draft_step<T: Send + 'static>(
     draft: &Arc<FileDraft>,
     step: fn(&FileDraft) -> io::Result<T>,
-) -> Result<T, String> {
+) -> Result<T, CommandError> {
     let own = draft.clone();
-    run_blocking_at(draft.path(), move || step(&own)).await
-}
-
-/// Runs `step` on a blocking thread, and prefixes its error with `path`.
-pub(super) async fn run_blocking_at<T: Send + 'static>(
-    path: &Path,
-    step: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    let done = spawn_blocking(step).await.map_err(|error| error.to_string())?;
-    done.map_err(|error| format!("{}: {error}", path.display()))
+    let done = run_blocking(draft.path(), move |_| step(&own)).await;
+    done.map_err(|error| error.to_string().into())
 }

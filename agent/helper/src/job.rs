@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::allowlist::FILE;
 use super::exec::{Command, LINE_MAX, command_runner};
 use super::unconfined::is_confined;
-use super::updates::{DefaultCommand, PackageJob, RunFailure};
+use super::updates::{DefaultCommand, PackageJob, RunFailure, UpdateError};
 
 /// The first argument that selects the job's process. The second is the state directory.
 pub const JOB: &str = "@job";
@@ -157,6 +157,7 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
             () = saving => unreachable!("the sender outlives the command"),
         }
     });
+    let result = result.map_err(|error| error.to_string());
     status.send_modify(|status| status.result = Some(result));
     save()
 }
@@ -165,17 +166,15 @@ async fn run(
     spec: &JobSpec,
     state_dir: &Path,
     status: &watch::Sender<JobStatus>,
-) -> Result<(), String> {
+) -> Result<(), UpdateError> {
     let started = Instant::now();
     let (Some(packages), Some(command)) = (&spec.packages, DefaultCommand::of(&spec.run)) else {
-        let config = spec
-            .packages
-            .as_ref()
-            .map(|manager| manager.apt_config(state_dir))
-            .transpose()?
-            .flatten();
+        let config = match &spec.packages {
+            Some(packages) => packages.apt_config(state_dir)?,
+            None => None,
+        };
         let result = run_program(&spec.run, config.as_deref(), spec, started, status).await;
-        return result.map_err(|failure| failure.why);
+        return result.map_err(|failure| UpdateError::Command(failure.why));
     };
     let run = async |argv: Vec<String>| run_program(&argv, None, spec, started, status).await;
     let result = match packages.prepare(command, &run).await {
@@ -185,7 +184,7 @@ async fn run(
             prepared.map(drop)
         }
     };
-    result.inspect_err(|why| record_line(why.as_bytes(), status))
+    result.inspect_err(|why| record_line(why.to_string().as_bytes(), status))
 }
 
 /// Runs a program of a job that began at `started`.

@@ -13,6 +13,7 @@ mod certs;
 mod client;
 mod console;
 mod editor;
+mod error;
 mod exec;
 pub mod files;
 mod guest_protocol;
@@ -32,7 +33,7 @@ pub mod units;
 mod updates;
 pub mod vms;
 
-pub use allowlist::FILE;
+pub use allowlist::{AllowlistError, FILE};
 pub use client::vm_worker::{VmEvents, VmInput};
 pub use client::{EngineReports, HelperClient};
 pub use console::{CONSOLE, console_main};
@@ -41,8 +42,8 @@ pub use job::{JOB, job_main};
 pub use server::{Options, serve};
 pub use unconfined::{HOST_TASK, RESTORE_NETWORK, host_task_main, restore_network_main};
 
+pub use self::editor::AllowlistEditor;
 pub use self::editor::capability::{Capability, CapabilityStatus};
-pub use self::editor::{AllowlistEditor, AllowlistError};
 pub use self::storage::probe::{PROBE, probe_main};
 pub use self::units::boot_volumes::{
     RESTORE_STORAGE, recorded_volume_groups, restore_storage_main,

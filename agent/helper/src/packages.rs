@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use peerage_base::process::Runner;
 
-use super::program::{capture, clean_command, run_within};
+use super::program::{ProgramError, capture, clean_command, run_within};
 use super::updates::{PackageJob, PackageManager, RunFailure};
 use crate::allowlist::vm_policy::has_container_engine;
 
@@ -88,10 +88,10 @@ pub enum InstallError {
     Install(String),
     /// systemd cannot start libvirt.
     #[error("cannot start libvirt: {0}")]
-    Start(String),
+    Start(ProgramError),
     /// systemd cannot start the engine of containers.
     #[error("cannot start Incus or LXD: {0}")]
-    StartContainerEngine(String),
+    StartContainerEngine(ProgramError),
 }
 
 /// Returns the names of the packages that the host at `root` lacks.
@@ -191,8 +191,9 @@ pub async fn install(
     let has_journal = fs::read_dir(DPKG_JOURNAL).is_ok_and(|mut files| files.next().is_some());
     if manager == PackageManager::Apt && has_journal {
         // It also fails while another program installs packages, for which apt then waits.
-        let finished = PackageJob::run_when_unlocked(DPKG_FINISH, &run).await;
-        finished.unwrap_or_else(on_line.clone());
+        if let Err(why) = PackageJob::run_when_unlocked(DPKG_FINISH, &run).await {
+            on_line(why.to_string());
+        }
     }
     // One broken repository fails the refresh, and the others may still have the packages. dnf
     // refreshes by itself.
@@ -202,7 +203,7 @@ pub async fn install(
         on_line(format!("the package lists could not be refreshed: {why}"));
     }
     let installed = PackageJob::run_when_unlocked(&manager.add_line(packages), &run).await;
-    installed.map_err(InstallError::Install)
+    installed.map_err(|error| InstallError::Install(error.to_string()))
 }
 
 /// Enables and starts libvirt, which dnf's packages leave to the next boot.
@@ -228,7 +229,7 @@ pub async fn start_container_engine() -> Result<(), InstallError> {
     enable_and_start(&[unit]).await.map_err(InstallError::StartContainerEngine)
 }
 
-async fn enable_and_start(units: &[&str]) -> Result<(), String> {
+async fn enable_and_start(units: &[&str]) -> Result<(), ProgramError> {
     let argv = [&["systemctl", "--quiet", "enable", "--now"], units].concat();
     run_within(&argv, START_TIMEOUT).await.map(drop)
 }

@@ -35,12 +35,21 @@ const PACKAGES: [(&str, &str); 13] = [
     ("zfs zpool", "zfsutils-linux"),
 ];
 
-/// Why a program has not succeeded. Each variant has the whole message.
+/// Why a program has not succeeded.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ProgramError {
+pub enum ProgramError {
+    /// The host lacks the program.
+    #[error("{program} is missing on this host: install the package {package}")]
+    NotInstalled {
+        /// Its name.
+        program: String,
+        /// The package that has it.
+        package: String,
+    },
     /// Another program has the port or the address (`EADDRINUSE`).
     #[error("{0}")]
     AddressInUse(String),
+    /// It cannot be started, has timed out, or has exited with an error.
     #[error("{0}")]
     Failed(String),
 }
@@ -50,14 +59,14 @@ pub(super) fn is_installed(program: &str) -> bool {
 }
 
 /// Fails with the name of the package if a program is not installed.
-pub fn require_installed(program: &str) -> Result<(), String> {
+pub fn require_installed(program: &str) -> Result<(), ProgramError> {
     if is_installed(program) {
         return Ok(());
     }
     let package =
         PACKAGES.iter().find(|(programs, _)| programs.split(' ').any(|name| name == program));
     let package = package.map_or(program, |(_, package)| package);
-    Err(format!("{program} is missing on this host: install the package {package}"))
+    Err(ProgramError::NotInstalled { program: program.to_owned(), package: package.to_owned() })
 }
 
 /// Runs a command in this process group, so that the parent's timeout also kills it.
@@ -67,17 +76,12 @@ pub(super) fn capture(command: Command, input: &str) -> Result<Output, RunError>
 
 /// Runs a command line whose words are separated by spaces. Every value in it must have been
 /// validated to be one word.
-pub(super) fn run(line: &str) -> Result<String, String> {
+pub(super) fn run(line: &str) -> Result<String, ProgramError> {
     run_with(&Vec::from_iter(line.split_whitespace()), "", &[])
 }
 
 /// Runs a program with standard input and environment variables. Returns its standard output.
-pub fn run_with(argv: &[&str], input: &str, variables: &[(&str, &str)]) -> Result<String, String> {
-    try_run(argv, input, variables).map_err(|error| error.to_string())
-}
-
-/// Like [`run_with`], with an error on which the caller can branch.
-pub(super) fn try_run(
+pub fn run_with(
     argv: &[&str],
     input: &str,
     variables: &[(&str, &str)],
@@ -85,20 +89,21 @@ pub(super) fn try_run(
     let [program, args @ ..] = argv else {
         return Err(ProgramError::Failed("no program is configured".to_owned()));
     };
-    require_installed(program).map_err(ProgramError::Failed)?;
+    require_installed(program)?;
     let mut command = clean_command(program);
     command.args(args).envs(variables.iter().copied());
     into_stdout(program, capture(command, input))
 }
 
 /// Runs a program with a timeout of its own. Returns its standard output.
-pub(super) async fn run_within(argv: &[&str], timeout: Duration) -> Result<String, String> {
-    let [program, args @ ..] = argv else { return Err("no program is configured".to_owned()) };
+pub(super) async fn run_within(argv: &[&str], timeout: Duration) -> Result<String, ProgramError> {
+    let [program, args @ ..] = argv else {
+        return Err(ProgramError::Failed("no program is configured".to_owned()));
+    };
     require_installed(program)?;
     let mut command = clean_command(program);
     command.args(args);
     into_stdout(program, Runner::new(command, timeout).capture(OUTPUT_BYTES_MAX).await)
-        .map_err(|error| error.to_string())
 }
 
 /// Returns a command that inherits no environment, and prints in English.

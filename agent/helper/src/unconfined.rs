@@ -24,7 +24,8 @@ use tokio::process::{Child, Command};
 use super::allowlist::{Allowlist, FILE};
 use super::network;
 use crate::storage::libvirt_pool::Pool;
-use crate::storage::pool_status::PoolStatus;
+
+use crate::error::RequestError;
 use crate::storage::{ceph, disks, libvirt_pool, volume};
 
 /// The first argument that selects the subprocess.
@@ -69,49 +70,48 @@ pub(super) enum HostTask {
 }
 
 impl HostTask {
-    pub(super) async fn run(&self) -> Result<HostResponse, String> {
-        let failed = |error: &dyn fmt::Display| format!("the helper's subprocess failed: {error}");
-        let mut command = subprocess_command().map_err(|error| failed(&error))?;
+    pub(super) async fn run(&self) -> Result<HostResponse, RequestError> {
+        let mut command = subprocess_command().map_err(subprocess_error)?;
         command.arg(HOST_TASK).env_remove("INVOCATION_ID");
-        let request = serde_json::to_vec(self).map_err(|error| failed(&error))?;
+        let request = serde_json::to_vec(self).map_err(subprocess_error)?;
         let runner = Runner::new(command, TASK_TIMEOUT).own_process_group().input(&request);
         let output = runner.redirect_stderr(Stdio::inherit()).capture(RESPONSE_BYTES_MAX).await;
         let output = output.map_err(|error| match error {
-            RunError::TimedOut(_) => {
-                format!("there was no answer within {} s", TASK_TIMEOUT.as_secs())
-            }
-            error => failed(&error),
+            RunError::TimedOut(_) => RequestError::TimedOut(format!(
+                "there was no answer within {} s",
+                TASK_TIMEOUT.as_secs()
+            )),
+            error => subprocess_error(error),
         })?;
-        match serde_json::from_slice(&output.stdout).map_err(|error| failed(&error))? {
-            HostResponse::Failed(why) => Err(why),
+        match serde_json::from_slice(&output.stdout).map_err(subprocess_error)? {
+            HostResponse::Failed(why) => Err(RequestError::Process(why)),
             response => Ok(response),
         }
     }
 
-    fn execute(self) -> Result<HostResponse, String> {
+    fn execute(self) -> Result<HostResponse, RequestError> {
         match self {
             Self::ReconcileNetwork { request, state_dir } => {
-                network::reconcile(&request, &state_dir).map(HostResponse::NetworkReport)
+                return Ok(HostResponse::NetworkReport(network::reconcile(&request, &state_dir)?));
             }
             Self::Volume { volume, is_active } => {
-                volume::activate(&volume, is_active).map(PoolStatus::into_response)
+                return Ok(volume::activate(&volume, is_active)?.into_response());
             }
             Self::Rbd { id, volume, data_pool } => {
-                ceph::probe(id.as_deref(), &volume, data_pool.as_deref())
-                    .map(PoolStatus::into_response)
+                let status = ceph::probe(id.as_deref(), &volume, data_pool.as_deref())?;
+                return Ok(status.into_response());
             }
-            Self::RemoveCephSecrets => {
-                ceph::remove_unused_secrets().map(|()| HostResponse::Allowed)
-            }
-            Self::CheckDisks => disks::check().map(HostResponse::DiskCheck),
-            Self::DefinePool { id, pool } => {
-                libvirt_pool::define(&id, &pool).map(|()| HostResponse::Allowed)
-            }
-            Self::UndefinePool { id, pool } => {
-                libvirt_pool::undefine(&id, &pool).map(|()| HostResponse::Allowed)
-            }
+            Self::CheckDisks => return Ok(HostResponse::DiskCheck(disks::check()?)),
+            Self::RemoveCephSecrets => ceph::remove_unused_secrets()?,
+            Self::DefinePool { id, pool } => libvirt_pool::define(&id, &pool)?,
+            Self::UndefinePool { id, pool } => libvirt_pool::undefine(&id, &pool)?,
         }
+        Ok(HostResponse::Allowed)
     }
+}
+
+fn subprocess_error(error: impl fmt::Display) -> RequestError {
+    RequestError::Process(format!("the helper's subprocess failed: {error}"))
 }
 
 /// Returns whether the helper runs in the sandbox of its systemd unit.
@@ -162,8 +162,11 @@ fn subprocess_command() -> io::Result<Command> {
 
 /// Runs the task on standard input, and prints the response.
 pub fn host_task_main() {
-    let task = serde_json::from_reader(io::stdin().lock()).map_err(|error| error.to_string());
-    let response = task.and_then(HostTask::execute).unwrap_or_else(HostResponse::Failed);
+    let outcome = match serde_json::from_reader::<_, HostTask>(io::stdin().lock()) {
+        Ok(task) => task.execute(),
+        Err(error) => Err(RequestError::Invalid(error.to_string())),
+    };
+    let response = outcome.unwrap_or_else(|error| HostResponse::Failed(error.to_string()));
     println!("{}", serde_json::to_string(&response).unwrap_or_default());
 }
 
@@ -172,7 +175,7 @@ pub fn host_task_main() {
 ///
 /// # Errors
 /// The allowlist cannot be read, or no part of the plan can be applied.
-pub fn restore_network_main() -> Result<(), String> {
+pub fn restore_network_main() -> anyhow::Result<()> {
     if Allowlist::read(Path::new(FILE))?.network.is_some() {
         let state_dir = network::state_dir(Path::new(FILE));
         for (document, problem) in network::restore(&state_dir)? {

@@ -25,6 +25,34 @@ const DOMAIN_BYTES_MAX: usize = 253;
 /// Maximum length of a hook's environment variable value, in bytes.
 const VARIABLE_BYTES_MAX: usize = 16 * 1024;
 
+/// Why a request about a certificate is invalid. No message quotes a key or a variable's value.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CertRequestError {
+    /// The serial number is not hexadecimal, or too long.
+    #[error("a serial number has 1 to {SERIAL_DIGITS_MAX} hex digits")]
+    Serial,
+    /// The mode has special bits, or gives access to all users.
+    #[error("a private key cannot have the mode {:04o}: use 0600, or 0640 with a group", .0)]
+    Mode(u32),
+    /// The PEM texts are too long.
+    #[error("the key and the chain are longer than {PEM_BYTES_MAX} bytes")]
+    TooLong,
+    /// A domain is not safe as an argument.
+    #[error("a DNS hook only accepts domains of letters, digits and . _ -")]
+    Domain,
+    /// A part of a challenge is not base64url.
+    #[error("{what} must have 1 to {TOKEN_BYTES_MAX} letters, digits, - or _")]
+    Token {
+        /// The parts that were checked.
+        what: &'static str,
+    },
+    /// A value cannot be passed in the environment.
+    #[error(
+        "a value in the plugin's data has a zero byte, or is longer than {VARIABLE_BYTES_MAX} bytes"
+    )]
+    Variable,
+}
+
 /// A certificate with its key, as files in `FOLDER/current`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertFiles {
@@ -50,19 +78,16 @@ impl CertFiles {
     /// Validates the serial number, the mode and the size.
     ///
     /// # Errors
-    /// A message that names the invalid value.
-    pub fn check(&self) -> Result<(), String> {
+    /// One of them is invalid.
+    pub fn check(&self) -> Result<(), CertRequestError> {
         if !is_bounded_and_consists_of(&self.serial, SERIAL_DIGITS_MAX, |c| c.is_ascii_hexdigit()) {
-            return Err(format!("a serial number has 1 to {SERIAL_DIGITS_MAX} hex digits"));
+            return Err(CertRequestError::Serial);
         }
         if self.mode & !0o770 != 0 {
-            return Err(format!(
-                "a private key cannot have the mode {:04o}: use 0600, or 0640 with a group",
-                self.mode
-            ));
+            return Err(CertRequestError::Mode(self.mode));
         }
         if self.key.len() + self.chain.len() > PEM_BYTES_MAX {
-            return Err(format!("the key and the chain are longer than {PEM_BYTES_MAX} bytes"));
+            return Err(CertRequestError::TooLong);
         }
         Ok(())
     }
@@ -98,24 +123,21 @@ impl DnsChange {
     /// within their size limit.
     ///
     /// # Errors
-    /// A message that names the invalid part. It never quotes a variable's value.
-    pub fn check(&self) -> Result<(), String> {
+    /// One of them is invalid.
+    pub fn check(&self) -> Result<(), CertRequestError> {
         let is_label = |label: &str| is_token(label) && !label.starts_with('-');
         for name in [&self.domain, &self.fqdn] {
             if name.len() > DOMAIN_BYTES_MAX || !name.split('.').all(is_label) {
-                return Err(
-                    "a DNS hook only accepts domains of letters, digits and . _ -".to_owned()
-                );
+                return Err(CertRequestError::Domain);
             }
         }
         if !is_token(&self.token) || !is_token(&self.value) {
-            return Err(base64url_error("the token and the value of an ACME challenge"));
+            let what = "the token and the value of an ACME challenge";
+            return Err(CertRequestError::Token { what });
         }
         let is_invalid = |value: &String| value.len() > VARIABLE_BYTES_MAX || value.contains('\0');
         if self.environment.values().any(is_invalid) {
-            return Err(format!(
-                "a value in the plugin's data has a zero byte, or is longer than {VARIABLE_BYTES_MAX} bytes"
-            ));
+            return Err(CertRequestError::Variable);
         }
         Ok(())
     }
@@ -132,17 +154,12 @@ impl fmt::Debug for DnsChange {
 ///
 /// # Errors
 /// `token` is not a valid token, or `text` is not a valid key authorization.
-pub fn check_webroot_file(token: &str, text: Option<&str>) -> Result<(), String> {
-    match is_token(token) && text.is_none_or(|text| text.splitn(2, '.').all(is_token)) {
-        true => Ok(()),
-        false => {
-            Err(base64url_error("the token of an ACME challenge and both parts of its response"))
-        }
+pub fn check_webroot_file(token: &str, text: Option<&str>) -> Result<(), CertRequestError> {
+    if is_token(token) && text.is_none_or(|text| text.splitn(2, '.').all(is_token)) {
+        return Ok(());
     }
-}
-
-fn base64url_error(what: &str) -> String {
-    format!("{what} must have 1 to {TOKEN_BYTES_MAX} letters, digits, - or _")
+    let what = "the token of an ACME challenge and both parts of its response";
+    Err(CertRequestError::Token { what })
 }
 
 fn is_token(text: &str) -> bool {

@@ -10,7 +10,7 @@ mod section;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-pub use certs::{CertFiles, DnsChange, check_webroot_file};
+pub use certs::{CertFiles, CertRequestError, DnsChange, check_webroot_file};
 pub use command_error::CommandError;
 pub use files::{FileAttributes, FilesOutcome, FilesRequest, GeneratedFile};
 pub use host::{BackupUpload, HostRequest, HostResponse};

@@ -12,6 +12,7 @@ use peerage_types::text::strip_bom;
 use toml::{Table, Value};
 use tracing::{debug, info};
 
+use super::AllowlistError;
 use super::file::read_root_owned_file;
 
 const CURRENT: &str = "helper.toml";
@@ -33,7 +34,7 @@ pub(crate) fn current_path(path: &Path) -> PathBuf {
 ///
 /// # Errors
 /// A file cannot be read or parsed, or the two contradict each other.
-pub(crate) fn read_converted(path: &Path) -> Result<String, String> {
+pub(crate) fn read_converted(path: &Path) -> Result<String, AllowlistError> {
     let path = &current_path(path);
     let former_path = path.with_file_name(FORMER);
     let lock = match File::open(&former_path) {
@@ -48,11 +49,11 @@ pub(crate) fn read_converted(path: &Path) -> Result<String, String> {
     let mut merged = parse(&former, &former_path)?;
     let has_entries = !merged.is_empty();
     merge_tables(&mut merged, parse(&current, path)?).map_err(|key| {
-        format!(
+        AllowlistError::Invalid(format!(
             "{} and {} set different values for {key}: remove one of them",
             former_path.display(),
             path.display()
-        )
+        ))
     })?;
 
     // The first of these that means the same keeps the comments, and with them what `deny` has disabled.
@@ -94,8 +95,10 @@ fn join(first: &str, second: &str) -> String {
     if second.is_empty() { first.to_owned() } else { format!("{first}\n{second}") }
 }
 
-fn parse(text: &str, path: &Path) -> Result<Table, String> {
-    text.parse().map_err(|error| format!("{} cannot be parsed: {error}", path.display()))
+fn parse(text: &str, path: &Path) -> Result<Table, AllowlistError> {
+    text.parse().map_err(|error| {
+        AllowlistError::Invalid(format!("{} cannot be parsed: {error}", path.display()))
+    })
 }
 
 fn save(text: &str, path: &Path, former_path: &Path, has_entries: bool) -> io::Result<()> {

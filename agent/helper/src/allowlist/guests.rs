@@ -14,6 +14,8 @@ use tokio::net::unix::WriteHalf;
 use tokio::sync::mpsc;
 use tracing::info;
 
+use super::AllowlistError;
+
 /// The `[guests]` table of the allowlist.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -74,7 +76,7 @@ impl AllowedEngines {
         source: Source,
         configured_path: Option<&Path>,
         file: &Path,
-    ) -> Result<EngineSite, String> {
+    ) -> Result<EngineSite, AllowlistError> {
         let engine = source.engine;
         let file = file.display();
         let (is_listed, name, key) = match access {
@@ -89,22 +91,23 @@ impl AllowedEngines {
             EngineAccess::Consoles => (consoles.engines.contains(&engine), "consoles", "engines"),
         };
         if !is_listed {
-            return Err(format!(
+            return Err(AllowlistError::NotAllowed(format!(
                 "to allow it, run `peerage helper allow {name}` as root, or set `{key} = \
                  [\"{engine}\"]` in [{name}] of {file}"
-            ));
+            )));
         }
         match configured_path {
-            None => EngineSite::detect(source)
-                .ok_or_else(|| format!("{source} was not found on this host")),
+            None => EngineSite::detect(source).ok_or_else(|| {
+                AllowlistError::NoEngine(format!("{source} was not found on this host"))
+            }),
             Some(configured_path)
                 if self.at.get(&engine).is_some_and(|at| at == configured_path) =>
             {
                 Ok(EngineSite::at_configured_path(source, configured_path.to_owned()))
             }
-            Some(configured_path) => Err(format!(
+            Some(configured_path) => Err(AllowlistError::NotAllowed(format!(
                 "to allow it, set `{engine} = {configured_path:?}` in [guests.at] of {file}"
-            )),
+            ))),
         }
     }
 }

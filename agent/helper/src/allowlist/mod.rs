@@ -1,5 +1,6 @@
 //! The allowlist: the operations that root permits the agent to request on this host.
 
+mod error;
 mod file;
 pub(crate) mod former;
 pub(crate) mod guests;
@@ -18,6 +19,7 @@ use peerage_inventory::{Engine, Kind, Source};
 use peerage_storage::Storage;
 use serde::Deserialize;
 
+pub use self::error::AllowlistError;
 use self::former::read_converted;
 use self::guests::{AllowedEngines, EngineAccess, EngineList};
 use self::vm_policy::{AllowedBackups, AllowedContainers, AllowedFailover, AllowedVms, VmPolicy};
@@ -117,77 +119,83 @@ impl Allowlist {
     ///
     /// # Errors
     /// A message that describes what is wrong with a file.
-    pub(super) fn read(path: &Path) -> Result<Self, String> {
+    pub(super) fn read(path: &Path) -> Result<Self, AllowlistError> {
         Self::parse(&read_converted(path)?, path)
     }
 
     /// Parses and validates the contents of the file at `path`.
-    pub(super) fn parse(text: &str, path: &Path) -> Result<Self, String> {
-        let invalid = |why: &dyn std::fmt::Display| format!("{} {why}", path.display());
-        let parsed: Self = toml::from_str(text).map_err(|error| {
-            invalid(&format_args!("cannot be parsed: {}", error.to_string().trim()))
-        })?;
-        let of_storages = parsed.storage.iter().flat_map(|mounts| &mounts.folders);
-        let of_files = parsed.folders.iter().map(|folder| &folder.path);
-        let scratch = parsed.backups.iter().flat_map(|backups| &backups.scratch);
-        for folder in of_files.chain(of_storages).chain(scratch).chain(&parsed.webroot.folders) {
+    pub(super) fn parse(text: &str, path: &Path) -> Result<Self, AllowlistError> {
+        let why = match toml::from_str::<Self>(text) {
+            Ok(parsed) => match parsed.validation_error() {
+                None => return Ok(Self { source: path.to_owned(), ..parsed }),
+                Some(why) => why,
+            },
+            Err(error) => format!("cannot be parsed: {}", error.to_string().trim()),
+        };
+        Err(AllowlistError::Invalid(format!("{} {why}", path.display())))
+    }
+
+    /// Returns the first validation error, as a phrase whose subject is the file.
+    fn validation_error(&self) -> Option<String> {
+        let of_storages = self.storage.iter().flat_map(|mounts| &mounts.folders);
+        let of_files = self.folders.iter().map(|folder| &folder.path);
+        let scratch = self.backups.iter().flat_map(|backups| &backups.scratch);
+        for folder in of_files.chain(of_storages).chain(scratch).chain(&self.webroot.folders) {
             if !folder.is_absolute() {
                 let folder = folder.display();
-                return Err(invalid(&format_args!(
+                return Some(format!(
                     "lists the directory {folder}, which is not an absolute path"
-                )));
+                ));
             }
         }
-        for directory in parsed.containers.iter().flat_map(|containers| &containers.directories) {
+        for directory in self.containers.iter().flat_map(|containers| &containers.directories) {
             // The engine separates its own list by commas.
             if !directory.starts_with('/') || directory.contains(',') {
-                return Err(invalid(&format_args!(
+                return Some(format!(
                     "lists the directory {directory}, which is not an absolute path without commas"
-                )));
+                ));
             }
         }
+
         let known = HostConfigKind::ALL.map(HostConfigKind::name);
-        for (name, section) in &parsed.sections {
+        for (name, section) in &self.sections {
             if !known.contains(&name.as_str()) {
                 let known = known.join(", ");
-                return Err(invalid(&format_args!(
+                return Some(format!(
                     "has the unknown table [follow.{name}]; valid names: {known}"
-                )));
+                ));
             }
             if let Some(fault) = section.validation_error() {
-                return Err(invalid(&format_args!("has an error in [follow.{name}]: it {fault}")));
+                return Some(format!("has an error in [follow.{name}]: it {fault}"));
             }
         }
-        for (name, hook) in &parsed.hooks {
+        for (name, hook) in &self.hooks {
             if let Some(fault) = hook.validation_error() {
-                return Err(invalid(&format_args!("has an error in [dns.{name}]: it {fault}")));
+                return Some(format!("has an error in [dns.{name}]: it {fault}"));
             }
         }
-        if let Some(fault) = parsed.engines.validation_error([&parsed.logs, &parsed.consoles]) {
-            return Err(invalid(&format_args!("has an error in [guests]: it {fault}")));
+        if let Some(fault) = self.engines.validation_error([&self.logs, &self.consoles]) {
+            return Some(format!("has an error in [guests]: it {fault}"));
         }
-        let of_hooks = parsed
-            .hooks
-            .iter()
-            .flat_map(|(name, hook)| hook.commands().map(move |one| (name, one)));
-        let of_sections = parsed
-            .sections
-            .iter()
-            .filter_map(|(name, one)| Some((name, one.post_change_command()?)));
-        let listed = parsed.commands.iter().map(|(name, command)| (name, command.clone()));
-        let of_updates = parsed.updates.iter().map(|(name, run)| (name, update_command(run)));
+
+        let of_hooks =
+            self.hooks.iter().flat_map(|(name, hook)| hook.commands().map(move |one| (name, one)));
+        let of_sections =
+            self.sections.iter().filter_map(|(name, one)| Some((name, one.post_change_command()?)));
+        let listed = self.commands.iter().map(|(name, command)| (name, command.clone()));
+        let of_updates = self.updates.iter().map(|(name, run)| (name, update_command(run)));
         for (name, command) in listed.chain(of_sections).chain(of_hooks).chain(of_updates) {
             if command.run.first().is_none_or(String::is_empty) {
-                return Err(invalid(&format_args!("names no program for {name}")));
+                return Some(format!("names no program for {name}"));
             }
             if !(1..=TIMEOUT_SECONDS_MAX).contains(&command.timeout().as_secs()) {
-                return Err(invalid(&format_args!(
+                return Some(format!(
                     "sets a timeout for {name} outside the range of 1 to {TIMEOUT_SECONDS_MAX} \
                      seconds"
-                )));
+                ));
             }
         }
-        Ok(Self { source: path.to_owned(), ..parsed })
+        None
     }
 
     /// Returns how a section is applied to this host, or `None` if it is not enabled.
@@ -199,13 +207,13 @@ impl Allowlist {
     ///
     /// # Errors
     /// If there is none with this name. The message says how to add it.
-    pub(super) fn find_command(&self, name: &str) -> Result<&Command, String> {
+    pub(super) fn find_command(&self, name: &str) -> Result<&Command, AllowlistError> {
         self.commands.get(name).ok_or_else(|| {
-            format!(
+            AllowlistError::NotAllowed(format!(
                 "the command {name} is not allowed on this node: as root, add it to {} as \
                  [command.{name}]",
                 self.source.display()
-            )
+            ))
         })
     }
 
@@ -221,7 +229,10 @@ impl Allowlist {
     }
 
     /// Looks up a command for a rollout, and returns whether it runs outside the sandbox.
-    pub(super) fn find_rollout_command(&self, name: &str) -> Result<(Command, bool), String> {
+    pub(super) fn find_rollout_command(
+        &self,
+        name: &str,
+    ) -> Result<(Command, bool), AllowlistError> {
         match self.updates.get(name) {
             Some(run) => Ok((update_command(run), true)),
             None => Ok((self.find_command(name)?.clone(), false)),
@@ -229,13 +240,13 @@ impl Allowlist {
     }
 
     /// Returns the http-01 port, or a message that says how to allow it.
-    pub(super) fn http01_port(&self) -> Result<&Http01Port, String> {
+    pub(super) fn http01_port(&self) -> Result<&Http01Port, AllowlistError> {
         self.port.as_ref().ok_or_else(|| {
-            format!(
+            AllowlistError::NotAllowed(format!(
                 "this node does not let the agent listen on port 80: as root, run `peerage helper \
                  allow http-01`, which adds [http-01] to {}",
                 self.source.display()
-            )
+            ))
         })
     }
 
@@ -245,12 +256,14 @@ impl Allowlist {
         access: EngineAccess,
         source: Source,
         configured_path: Option<&Path>,
-    ) -> Result<EngineSite, String> {
+    ) -> Result<EngineSite, AllowlistError> {
         if matches!(access, EngineAccess::Migration) && self.migration.is_none() {
-            return Err(MIGRATION_REMEDY.to_owned());
+            return Err(AllowlistError::NotAllowed(MIGRATION_REMEDY.to_owned()));
         }
         if matches!(access, EngineAccess::Snapshots) && self.snapshots.is_none() {
-            return Err("to allow it, run `peerage helper allow snapshots` as root".to_owned());
+            return Err(AllowlistError::NotAllowed(
+                "to allow it, run `peerage helper allow snapshots` as root".into(),
+            ));
         }
         let is_implied = match (source.engine, access) {
             (Engine::Incus, EngineAccess::ManagedPower | EngineAccess::List) => {
@@ -307,26 +320,26 @@ impl Allowlist {
     }
 
     /// Returns an allowlisted webroot, or a message that says how to allow it.
-    pub(super) fn find_webroot(&self, root: &Path) -> Result<&PathBuf, String> {
+    pub(super) fn find_webroot(&self, root: &Path) -> Result<&PathBuf, AllowlistError> {
         self.webroot.folders.iter().find(|listed| *listed == root).ok_or_else(|| {
-            format!(
+            AllowlistError::NotAllowed(format!(
                 "the webroot {} is not allowed on this node: as root, add it to `folders` of \
                  [webroot] in {}",
                 root.display(),
                 self.source.display()
-            )
+            ))
         })
     }
 
     /// Returns an allowlisted DNS hook, or a message that says how to allow it.
-    pub(super) fn find_dns_hook(&self, name: &str) -> Result<&DnsHook, String> {
+    pub(super) fn find_dns_hook(&self, name: &str) -> Result<&DnsHook, AllowlistError> {
         self.hooks.get(name).ok_or_else(|| {
-            format!(
+            AllowlistError::NotAllowed(format!(
                 "the DNS hook {name} is not allowed on this node: as root, add it to {} as \
                  [dns.{name}]; the built-in providers are {}",
                 self.source.display(),
                 DnsProvider::ALL.map(DnsProvider::name).join(", ")
-            )
+            ))
         })
     }
 
@@ -338,25 +351,25 @@ impl Allowlist {
         &self,
         file: &Path,
         has_secrets: bool,
-    ) -> Result<&AllowedDir, String> {
+    ) -> Result<&AllowedDir, AllowlistError> {
         let source = self.source.display();
         let above = self
             .folders
             .iter()
             .filter(|folder| file.starts_with(&folder.path) && file != folder.path);
         let Some(folder) = above.max_by_key(|folder| folder.path.as_os_str().len()) else {
-            return Err(format!(
+            return Err(AllowlistError::NotAllowed(format!(
                 "writing {} is not allowed on this node: as root, add its directory to {source} \
                  as [[folder]]",
                 file.display()
-            ));
+            )));
         };
         if has_secrets && !folder.secrets {
-            return Err(format!(
+            return Err(AllowlistError::NotAllowed(format!(
                 "secrets are not allowed in {} on this node: as root, set `secrets = true` for it \
                  in {source}",
                 folder.path.display()
-            ));
+            )));
         }
         Ok(folder)
     }

@@ -1,5 +1,7 @@
 //! The five files of a certificate: the four that certbot writes, and the one that HAProxy reads.
 
+use std::io;
+
 use peerage_base::tls::crypto_provider;
 use peerage_helper_proto::{CertFiles, NewFile};
 use rustls::InconsistentKeys::KeyMismatch;
@@ -22,12 +24,13 @@ const END: &str = "-----END CERTIFICATE-----";
 /// # Errors
 /// If the request is invalid, or the key does not match the leaf certificate. The message never
 /// quotes the key.
-pub(super) fn build_files(cert: &CertFiles) -> Result<Vec<NewFile>, String> {
-    cert.check()?;
+pub(super) fn build_files(cert: &CertFiles) -> io::Result<Vec<NewFile>> {
+    cert.check().map_err(io::Error::other)?;
     let key = format!("{}\n", cert.key.trim());
     let full = format!("{}\n", cert.chain.trim());
-    let (leaf, issuers) = full.split_once(END).ok_or("the chain has no certificate")?;
-    check_key_matches_chain(&key, &full)?;
+    let (leaf, issuers) =
+        full.split_once(END).ok_or_else(|| io::Error::other("the chain has no certificate"))?;
+    check_key_matches_chain(&key, &full).map_err(io::Error::other)?;
     let contents = [
         (format!("{leaf}{END}\n"), PUBLIC_MODE),
         (issuers.trim_start().to_owned(), PUBLIC_MODE),

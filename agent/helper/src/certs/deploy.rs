@@ -46,7 +46,7 @@ const ASIDE_MAX: u32 = 100;
 /// If the request is invalid, a foreign file is in the way, or the disk fails. `current` remains
 /// complete.
 pub(crate) fn deploy_certificate(allowed_dir: &Path, cert: &CertFiles) -> io::Result<bool> {
-    let files = bundle::build_files(cert).map_err(io::Error::other)?;
+    let files = bundle::build_files(cert)?;
     let below = cert.folder.strip_prefix(allowed_dir).map_err(io::Error::other)?;
     let folder = nofollow::reopen_readable(nofollow::open_descendant_dir(
         nofollow::open_allowlisted_dir(allowed_dir)?,

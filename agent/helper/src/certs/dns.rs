@@ -10,6 +10,8 @@ use peerage_types::redact::SecretMask;
 use serde::Deserialize;
 use tracing::info;
 
+use crate::allowlist::AllowlistError;
+use crate::error::RequestError;
 use crate::exec::{Command, RunOptions, run_command};
 
 /// The script that loads an acme.sh DNS provider.
@@ -94,23 +96,26 @@ impl DnsHook {
     /// # Errors
     /// If the change is invalid or sets a variable that is not allowlisted, or if the hook fails or
     /// times out.
-    pub(crate) async fn apply_change(&self, change: &DnsChange) -> Result<bool, String> {
+    pub(crate) async fn apply_change(&self, change: &DnsChange) -> Result<bool, RequestError> {
         change.check()?;
         let name = format!("dns.{}", change.hook);
         if let Some(variable) =
             change.environment.keys().find(|name| !self.variables.contains(name))
         {
             let variable = if is_variable_name(variable) { variable } else { "with such a name" };
-            return Err(format!(
+            return Err(AllowlistError::NotAllowed(format!(
                 "the variable {variable:.64} in the plugin's data is not allowed on this node: as \
                  root, add it to `variables` of [{name}]"
-            ));
+            ))
+            .into());
         }
         let private = Permissions::from_mode(0o700);
         let scratch =
             tempfile::Builder::new().prefix("peerage-dns-").permissions(private).tempdir();
         let scratch = scratch.map_err(|error| {
-            format!("no temporary directory can be created for {name}: {error}")
+            RequestError::Process(format!(
+                "no temporary directory can be created for {name}: {error}"
+            ))
         })?;
         let Some(argv) = self.command_line(change, scratch.path()) else { return Ok(false) };
         let has_secrets = !change.environment.is_empty();
@@ -128,7 +133,9 @@ impl DnsHook {
             ""
         };
         let command = Command { run: argv, timeout: self.timeout };
-        run_command(&name, &command, with).await.map_err(|why| format!("{why}{hidden}"))?;
+        run_command(&name, &command, with)
+            .await
+            .map_err(|why| RequestError::Process(format!("{why}{hidden}")))?;
         let done = if change.is_added { "added" } else { "removed" };
         info!("{name} {done} a value of {}", change.fqdn);
         Ok(true)

@@ -1,6 +1,7 @@
 //! The http-01 port. The helper binds it and passes the socket to the agent, so root never reads
 //! from the network, and the port is released when the agent drops the socket.
 
+use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 
@@ -27,7 +28,7 @@ impl Http01Port {
     ///
     /// # Errors
     /// If the port is in use, or the address is not one of this host's.
-    pub(crate) fn open_listener(&self) -> Result<OwnedFd, String> {
+    pub(crate) fn open_listener(&self) -> io::Result<OwnedFd> {
         let address = self.listen.unwrap_or((Ipv6Addr::UNSPECIFIED, PORT).into());
         let socket = match bind_and_listen(address) {
             // Fall back to IPv4 if the kernel has no IPv6 support.
@@ -42,7 +43,8 @@ impl Http01Port {
                 address.port()
             ),
             error => format!("cannot listen on {address}: {error}"),
-        })?;
+        });
+        let socket = socket.map_err(io::Error::other)?;
         info!("opened {address} for the agent");
         Ok(socket)
     }

@@ -19,35 +19,11 @@ use toml::{Table, Value};
 use wildmatch::WildMatch;
 
 use self::capability::{Capability, CapabilityStatus};
-use super::allowlist::Allowlist;
+use super::allowlist::{Allowlist, AllowlistError};
 use super::host_config::install_if_changed;
 use crate::allowlist::former::{check_converted, current_path, read_converted};
 use crate::files::nofollow::resolve_configured_path;
 use crate::files::write::FileDraft;
-
-/// Why the allowlist cannot be read or edited.
-#[derive(Debug, thiserror::Error)]
-pub enum AllowlistError {
-    /// A file is unreadable or invalid. The message names it.
-    #[error("{0}")]
-    Invalid(String),
-    /// The table is spelled in a way that cannot be edited line by line.
-    #[error("cannot edit [{table}] in {}: it is an inline table or has dotted keys", file.display())]
-    Layout {
-        /// The file.
-        file: PathBuf,
-        /// The dotted key of the table.
-        table: String,
-    },
-    /// A file cannot be written.
-    #[error("cannot write {}: {error}", file.display())]
-    Write {
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        error: io::Error,
-    },
-}
 
 #[derive(Debug, Clone)]
 struct EditedFile {
@@ -58,7 +34,7 @@ struct EditedFile {
 
 impl EditedFile {
     fn read(path: PathBuf) -> Result<Self, AllowlistError> {
-        let text = read_converted(&path).map_err(AllowlistError::Invalid)?;
+        let text = read_converted(&path)?;
         Ok(Self { path, original: text.clone(), text })
     }
 
@@ -324,7 +300,7 @@ impl AllowlistEditor {
     }
 
     fn parse(&self) -> Result<Allowlist, AllowlistError> {
-        Allowlist::parse(&self.current.text, &self.current.path).map_err(AllowlistError::Invalid)
+        Allowlist::parse(&self.current.text, &self.current.path)
     }
 
     fn table(&self) -> Table {

@@ -36,14 +36,6 @@ pub fn open_dir_path(path: &Path) -> io::Result<OwnedFd> {
 /// A symlink is followed only if no other user could have created or replaced it. The end of the
 /// path need not exist.
 pub fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
-    let is_trusted = |uid: u32| uid == 0 || uid == geteuid().as_raw();
-    let is_protected = |directory: &Path| {
-        // In a sticky directory, only an entry's owner can replace it.
-        fs::symlink_metadata(directory).is_ok_and(|metadata| {
-            is_trusted(metadata.uid())
-                && (metadata.mode() & 0o022 == 0 || metadata.mode() & 0o1000 != 0)
-        })
-    };
     let mut resolved = PathBuf::from("/");
     let mut links = 0;
     let mut pending = Vec::from_iter(path.iter().rev().map(OsString::from));
@@ -57,7 +49,7 @@ pub fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
             None => resolved = next,
             Some(link)
                 if links < LINKS_MAX
-                    && is_trusted(link.uid())
+                    && is_trusted_uid(link.uid())
                     && resolved.ancestors().all(is_protected) =>
             {
                 links += 1;
@@ -73,6 +65,19 @@ pub fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
         }
     }
     Ok(resolved)
+}
+
+/// Returns whether a user is root, or the one who runs this process.
+pub(crate) fn is_trusted_uid(uid: u32) -> bool {
+    uid == 0 || uid == geteuid().as_raw()
+}
+
+/// Returns whether no other user can replace our entries in a directory.
+fn is_protected(directory: &Path) -> bool {
+    let Ok(metadata) = fs::symlink_metadata(directory) else { return false };
+    // In a sticky directory, only an entry's owner can replace it.
+    is_trusted_uid(metadata.uid())
+        && (metadata.mode() & 0o022 == 0 || metadata.mode() & 0o1000 != 0)
 }
 
 /// Returns an `O_PATH` descriptor for a directory that the allowlist names.

@@ -65,7 +65,7 @@ pub(super) fn add_missing(link: &Link, pass: &mut Pass<'_>) {
             match is_ipv6 {
                 true if device.mtu < IPV6_MTU_MIN => small_mtu_problem(device.mtu),
                 true if is_off => format!("IPv6 is disabled on {name}: enable it on this host"),
-                _ => why,
+                _ => why.to_string(),
             }
         });
         pass.report(document, outcome);

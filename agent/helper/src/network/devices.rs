@@ -2,13 +2,14 @@
 
 use peerage_network::{HOST_GROUP, Link, LinkKind, Plan, VLAN_TAG_BYTES, VNET_GROUP};
 
+use super::error::NetworkError;
 use super::observe::{self, Device, Host};
 use super::pass::{NO_DOCUMENT, Pass};
 use super::{addresses, guest_ports, ports, sysctls, tunnels};
 use crate::program::run_with;
 
 /// Deletes peerage's devices that the plan lacks, or that cannot be changed to match it.
-pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), String> {
+pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     let planned =
         |device: &Device| plan.links.iter().find(|link| link.name.as_str() == device.ifname);
     let is_stale = |device: &&Device| {
@@ -76,15 +77,15 @@ fn type_arguments(link: &Link, host: &Host) -> String {
 }
 
 /// Creates or changes a device, with its ports and addresses.
-pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
+pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     let Link { name, document, .. } = link;
     match pass.host.get(name) {
         Ok(device) if device.is_owned() => {}
         Ok(_) => {
-            return Err(format!(
+            return Err(NetworkError::Conflict(format!(
                 "this node has a device {name} that peerage did not create: choose another name, \
                  or remove it from the host's network configuration"
-            ));
+            )));
         }
         Err(_) => create(link, pass)?,
     }
@@ -120,15 +121,16 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> 
     if is_new && pass.needs(document, &format!("ip link set dev {name} alias")) {
         run_with(&["ip", "link", "set", "dev", name.as_str(), "alias", &alias], "", &[])?;
     }
-    if link.autostart && !device.is_up() {
-        let arguments = "up";
-        if let Err(why) = pass.try_change(document, &format!("ip link set dev {name} {arguments}"))
-        {
-            let conflict = tunnels::explain_conflict(link, &pass.host, &why);
-            return Err(
-                conflict.unwrap_or_else(|| format!("cannot set `{arguments}` on {name}: {why}"))
-            );
-        }
+    if link.autostart
+        && !device.is_up()
+        && let Err(why) = pass.change(document, &format!("ip link set dev {name} up"))
+    {
+        let conflict = tunnels::explain_conflict(link, &pass.host, &why);
+        return Err(conflict.unwrap_or_else(|| NetworkError::Set {
+            name: name.clone(),
+            arguments: "up".to_owned(),
+            why,
+        }));
     }
     match &link.kind {
         LinkKind::Vxlan { peers, .. } => tunnels::reconcile_peers(link, peers, pass)?,
@@ -140,14 +142,14 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> 
     outcome
 }
 
-fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
+fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     let Link { name, document, .. } = link;
     match &link.kind {
         LinkKind::Vlan { parent, .. } if !pass.would_create(parent) => {
             pass.host.get(parent)?;
         }
         LinkKind::Macvlan { parent } if !pass.would_create(parent) => {
-            pass.host.owned(parent).ok_or("its vnet is not applied")?;
+            pass.host.owned(parent).ok_or(NetworkError::VnetNotApplied)?;
         }
         _ => {}
     }
@@ -157,25 +159,27 @@ fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
     let arguments = type_arguments(link, &pass.host);
     pass.created.insert(name.clone());
     let command = format!("ip link add name {name} group {group} {mac}{arguments}");
-    if let Err(why) = pass.try_change(document, &command) {
+    if let Err(why) = pass.change(document, &command) {
         let conflict = tunnels::explain_conflict(link, &pass.host, &why);
-        return Err(
-            conflict.unwrap_or_else(|| format!("cannot create {name} ({arguments}): {why}"))
-        );
+        return Err(conflict.unwrap_or_else(|| NetworkError::Create {
+            name: name.clone(),
+            arguments,
+            why,
+        }));
     }
     pass.refresh(name)
 }
 
-fn set_mtu(link: &Link, is_new: bool, pass: &mut Pass<'_>) -> Result<(), String> {
+fn set_mtu(link: &Link, is_new: bool, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     let Link { name, document, .. } = link;
     let Some(mtu) = link.mtu.or_else(|| derived_mtu(link, &pass.host)) else { return Ok(()) };
     if let LinkKind::Vlan { parent, .. } = &link.kind
         && let available = pass.host.get(parent)?.mtu
         && available < mtu
     {
-        return Err(format!(
+        return Err(NetworkError::Conflict(format!(
             "it needs an MTU of {mtu}, but {parent} has {available}: raise that, or set a lower `mtu`"
-        ));
+        )));
     }
     pass.refresh(name)?;
     // A bridge follows its smallest port, such as a guest's, until its MTU is changed explicitly.
@@ -208,12 +212,11 @@ fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
 
 /// Adds a local forwarding entry for an anycast gateway. Its bridge would flood the guests' frames for
 /// it to all nodes.
-fn keep_gateway_local(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
+fn keep_gateway_local(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     let bridge = link.guest_bridge();
     let mac = link.mac_text().unwrap_or_default();
-    match observe::fdb(bridge)?.iter().any(|entry| entry.mac == mac && entry.master.is_some()) {
-        true => Ok(()),
-        false => pass
-            .change(&link.document, &format!("bridge fdb replace {mac} dev {bridge} self local")),
+    if !observe::fdb(bridge)?.iter().any(|entry| entry.mac == mac && entry.master.is_some()) {
+        pass.change(&link.document, &format!("bridge fdb replace {mac} dev {bridge} self local"))?;
     }
+    Ok(())
 }

@@ -8,22 +8,24 @@ use std::{env, fs, io, thread};
 use peerage_network::{Leases, Link, Plan, dnsmasq_options, parse_leases};
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::error::NetworkError;
 use super::pass::{NO_DOCUMENT, Pass};
-use crate::program::{ProgramError, require_installed, try_run};
+use crate::files::error_at;
+use crate::program::{ProgramError, require_installed, run_with};
 
 const CONFIG: &str = "conf";
 
-pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), String> {
+pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     pass.report.leases = Some(read_leases(plan, pass.state_dir));
     let mut served = BTreeSet::new();
     for link in plan.links.iter().filter(|link| dnsmasq_options(link).is_some()) {
         let config = pass.state_dir.join(format!("{}.{CONFIG}", link.name));
         let subnets = Vec::from_iter(link.subnets.iter().filter(|subnet| subnet.serves_dhcp()));
         let outcome = start(link, &subnets[0].document, &config, pass);
-        subnets.iter().for_each(|subnet| pass.report(&subnet.document, outcome.clone()));
+        pass.report_all(subnets.iter().map(|subnet| &subnet.document), &outcome);
         served.insert(config);
     }
-    let files = fs::read_dir(pass.state_dir).map_err(|error| error.to_string())?.flatten();
+    let files = fs::read_dir(pass.state_dir)?.flatten();
     let is_unused = |path: &PathBuf| {
         path.extension().is_some_and(|extension| extension == CONFIG) && !served.contains(path)
     };
@@ -57,9 +59,14 @@ fn read_leases(plan: &Plan, state_dir: &Path) -> BTreeMap<String, Leases> {
     by_subnet
 }
 
-fn start(link: &Link, document: &str, config: &Path, pass: &mut Pass<'_>) -> Result<(), String> {
+fn start(
+    link: &Link,
+    document: &str,
+    config: &Path,
+    pass: &mut Pass<'_>,
+) -> Result<(), NetworkError> {
     require_installed("dnsmasq")?;
-    let device = pass.host.owned(&link.name).ok_or("its vnet is not applied")?;
+    let device = pass.host.owned(&link.name).ok_or(NetworkError::VnetNotApplied)?;
     let options =
         dnsmasq_options(&Link { mtu: Some(device.mtu), ..link.clone() }).unwrap_or_default();
     // The index is included so that dnsmasq restarts when the bridge is recreated.
@@ -75,27 +82,26 @@ fn start(link: &Link, document: &str, config: &Path, pass: &mut Pass<'_>) -> Res
         return Ok(());
     }
     stop(config);
-    fs::write(config, text).map_err(|error| format!("{}: {error}", config.display()))?;
+    fs::write(config, text).map_err(|error| error_at(config, error))?;
     // In a systemd unit, the daemon needs a scope of its own to outlive this process.
     let description = format!("--description=peerage DHCP server for {}", link.name);
     let scope = ["systemd-run", "--scope", "--collect", "--quiet", &description];
     let scope = if env::var_os("INVOCATION_ID").is_some() { &scope[..] } else { &[] };
-    let started = try_run(&[scope, &["dnsmasq", &config_argument(config)]].concat(), "", &[]);
+    let started = run_with(&[scope, &["dnsmasq", &config_argument(config)]].concat(), "", &[]);
     started.map(drop).map_err(explain_port_conflict)
 }
 
 /// Names the port in dnsmasq's errors, which do not (`dhcp.c`, `dhcp6.c` and `network.c`).
-fn explain_port_conflict(error: ProgramError) -> String {
-    let ProgramError::AddressInUse(output) = &error else { return error.to_string() };
-    if output.contains("DHCP") {
+fn explain_port_conflict(error: ProgramError) -> NetworkError {
+    let ProgramError::AddressInUse(output) = &error else { return error.into() };
+    let remedy = if output.contains("DHCP") {
         "another DHCP server on this host uses port 67 or 547 on all interfaces: restrict it to its \
          own interfaces"
-            .to_owned()
     } else {
         "a DNS server on this host uses port 53 on all addresses, so DHCP cannot start: restrict it \
          to its own addresses, or set `dhcp-dns-server`"
-            .to_owned()
-    }
+    };
+    NetworkError::Conflict(remedy.to_owned())
 }
 
 fn stop(config: &Path) {

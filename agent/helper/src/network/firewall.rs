@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::observe;
 use super::pass::{NO_DOCUMENT, Pass};
-use crate::program::{is_installed, run, run_with};
+use crate::program::{ProgramError, is_installed, run, run_with};
 
 const CHAIN: &str = "PEERAGE-FORWARD";
 
@@ -40,7 +40,7 @@ pub(super) fn load_table(table: &NftTable<'_>, pass: &mut Pass<'_>) -> Result<bo
         return Ok(false);
     }
     let loaded = run_with(&["nft", "-f", "-"], &table.script, &[]).map(drop);
-    table.documents.iter().for_each(|id| pass.report(id, loaded.clone()));
+    pass.report_all(&table.documents, &loaded);
     match (&loaded, table.documents.is_empty()) {
         (_, true) => pass.state.rules.remove(name),
         (Ok(()), false) => pass.state.rules.insert(name.to_owned(), observe()),
@@ -98,7 +98,7 @@ fn reconcile_iptables(
         let documents = Vec::from_iter(links.map(|link| link.document.as_str()));
         let outcome =
             allow_forwarding(program, &forward_rules(plan, is_ipv6), listing, &documents, pass);
-        documents.iter().for_each(|id| pass.report(id, outcome.clone()));
+        pass.report_all(documents, &outcome);
     } else if has_line("-P FORWARD DROP") {
         report_drop_policy(program, is_ipv6, listing, plan, pass);
     }
@@ -132,7 +132,7 @@ fn report_drop_policy(
             let text = format!(
                 "this host's firewall drops forwarded packets, and no rule names {name}: allow its traffic"
             );
-            if has_rules { pass.warn(id, text) } else { pass.report(id, Err(text)) }
+            if has_rules { pass.warn(id, text) } else { pass.add_problem(id, text) }
         }
     }
 }
@@ -145,7 +145,7 @@ fn allow_forwarding(
     listing: &str,
     documents: &[&str],
     pass: &mut Pass<'_>,
-) -> Result<(), String> {
+) -> Result<(), ProgramError> {
     let jump = format!("FORWARD -j {CHAIN}");
     let observe = |listing: &str| {
         digest(

@@ -10,6 +10,7 @@ use std::fs;
 
 use peerage_network::{Link, Plan, guard_table};
 
+use super::error::NetworkError;
 use super::firewall::load_table;
 use super::observe::{self, Device};
 use super::pass::{NO_DOCUMENT, Pass};
@@ -35,9 +36,9 @@ pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) {
         let outcome = match subnet.gateway.address().is_ipv6() {
             // Turning it on would make the host ignore router advertisements, and lose its own route.
             true if subnet.snat && !is_on(IPV6_FORWARDING) => {
-                Err("IPv6 forwarding is off on this \
-                host: set net.ipv6.conf.all.forwarding=1, and accept_ra=2 on its uplink"
-                    .to_owned())
+                let remedy = "IPv6 forwarding is off on this host: set \
+                              net.ipv6.conf.all.forwarding=1, and accept_ra=2 on its uplink";
+                Err(NetworkError::Conflict(remedy.to_owned()))
             }
             true => Ok(()),
             false if link.is_guest_only => {
@@ -49,7 +50,7 @@ pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) {
         pass.report(id, outcome);
     }
     let outcome = reconcile_interfaces(plan, &documents, pass);
-    documents.iter().for_each(|id| pass.report(id, outcome.clone()));
+    pass.report_all(documents, &outcome);
 }
 
 /// Turns forwarding on for the host's own interfaces if the subnets `documents` need it, or else off.
@@ -57,7 +58,7 @@ fn reconcile_interfaces(
     plan: &Plan,
     documents: &[&str],
     pass: &mut Pass<'_>,
-) -> Result<(), String> {
+) -> Result<(), NetworkError> {
     let boot_id = fs::read_to_string(BOOT_ID).unwrap_or_default();
     let is_same_boot = pass.state.boot_id == boot_id;
     let is_router = is_on(IPV4_FORWARDING);

@@ -1,15 +1,15 @@
 //! Tracks the guests whose bridge a setting has removed, and reattaches them if it comes back, as
 //! after a rollback or `settings try`.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
 use super::observe::{Device, access_vlan};
 use super::pass::{Mode, Pass};
 use super::state::write_json;
-use crate::program::run_with;
+use crate::program::{ProgramError, run_with};
 
 const FILE: &str = "detached.json";
 
@@ -25,7 +25,7 @@ struct Detached {
 }
 
 /// Records the guests' ports on the devices that are about to be deleted.
-pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> Result<(), String> {
+pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> io::Result<()> {
     let is_ours =
         |port: &Device| pass.state.ports.iter().any(|(_, name)| name.as_str() == port.ifname);
     let ports = pass.host.foreign().filter(|port| !is_ours(port)).filter_map(|port| {
@@ -49,7 +49,7 @@ pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> Result<(), String> {
 
 /// Attaches the recorded ports whose bridge exists again, forgets those that are gone or in use, and
 /// reports the others.
-pub(super) fn reattach(pass: &mut Pass<'_>) -> Result<(), String> {
+pub(super) fn reattach(pass: &mut Pass<'_>) -> io::Result<()> {
     let mut detached = load(pass.state_dir);
     let count = detached.len();
     detached.retain(|Detached { bridge, name, ifindex, vlan }| {
@@ -81,7 +81,7 @@ pub(super) fn reattach(pass: &mut Pass<'_>) -> Result<(), String> {
 }
 
 /// An access port is down meanwhile, so that it is never in the default VLAN.
-fn attach(name: &str, bridge: &str, vlan: Option<u64>) -> Result<String, String> {
+fn attach(name: &str, bridge: &str, vlan: Option<u64>) -> Result<String, ProgramError> {
     let set =
         |words: &[&str]| run_with(&[&["ip", "link", "set", "dev", name], words].concat(), "", &[]);
     let Some(vlan) = vlan.map(|vlan| vlan.to_string()) else { return set(&["master", bridge]) };

@@ -7,6 +7,7 @@
 mod addresses;
 mod devices;
 mod dhcp;
+mod error;
 mod firewall;
 mod forwarding;
 mod guest_ports;
@@ -21,13 +22,16 @@ mod tunnels;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use peerage_network::{NetworkAction, NetworkReport, NetworkRequest, Plan};
 
+pub(crate) use self::error::NetworkError;
 use self::pass::{Mode, Pass};
 use super::allowlist::FILE;
+use crate::files::error_at;
 
 /// Directory for the saved plan and the DHCP leases. `peerage-network.service` names it too.
 const STATE_DIR: &str = "/var/lib/peerage-network";
@@ -47,7 +51,7 @@ pub(super) fn state_dir(config: &Path) -> PathBuf {
 pub(super) fn reconcile(
     request: &NetworkRequest,
     state_dir: &Path,
-) -> Result<NetworkReport, String> {
+) -> Result<NetworkReport, NetworkError> {
     let NetworkRequest { plan, members, action } = request;
     let lock = lock(state_dir)?;
     let run = |mode| run_pass(plan, members, state_dir, mode);
@@ -79,7 +83,7 @@ pub(super) fn reconcile(
 }
 
 /// Applies the plan that was confirmed last.
-pub(super) fn restore(state_dir: &Path) -> Result<Problems, String> {
+pub(super) fn restore(state_dir: &Path) -> Result<Problems, NetworkError> {
     let _lock = lock(state_dir)?;
     let pass = run_pass(&state::saved_plan(state_dir), &BTreeSet::new(), state_dir, Mode::Change)?;
     Ok(problems_and_refusals(pass.report))
@@ -92,10 +96,10 @@ fn problems_and_refusals(NetworkReport { mut problems, refusals, .. }: NetworkRe
 }
 
 /// Locks the state directory, because the unit at boot and the helper can run at the same time.
-fn lock(state_dir: &Path) -> Result<File, String> {
+fn lock(state_dir: &Path) -> io::Result<File> {
     let lock = fs::create_dir_all(state_dir).and_then(|()| File::open(state_dir));
     let lock = lock.and_then(|lock| lock.lock().map(|()| lock));
-    lock.map_err(|error| format!("{}: {error}", state_dir.display()))
+    lock.map_err(|error| error_at(state_dir, error))
 }
 
 fn run_pass<'d>(
@@ -103,7 +107,7 @@ fn run_pass<'d>(
     members: &BTreeSet<IpAddr>,
     state_dir: &'d Path,
     mode: Mode,
-) -> Result<Pass<'d>, String> {
+) -> Result<Pass<'d>, NetworkError> {
     let mut pass = Pass::begin(state_dir, mode)?;
     pass.report.missing = safety::missing_elements(plan, &pass.host);
     let plan = safety::without_hazards(plan, members, &mut pass);
@@ -112,10 +116,8 @@ fn run_pass<'d>(
     ports::release_stale(&plan, &mut pass);
     addresses::delete_stale(&plan, &mut pass);
     for link in &plan.links {
-        if let Err(why) = devices::reconcile(link, &mut pass) {
-            let documents = link.subnet_documents().chain([&link.document]);
-            documents.for_each(|id| pass.report(id, Err(why.clone())));
-        }
+        let outcome = devices::reconcile(link, &mut pass);
+        pass.report_all(link.subnet_documents().chain([&link.document]), &outcome);
     }
     pass.observe_again()?;
     // Rules for a device or an address that was refused would affect the host's own networks.

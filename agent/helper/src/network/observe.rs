@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::error::NetworkError;
 use crate::program::run;
 
 /// The directory of the kernel's network parameters.
@@ -24,7 +25,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn observe() -> Result<Self, String> {
+    pub(super) fn observe() -> Result<Self, NetworkError> {
         let devices: Vec<Device> = query("ip -json -details address show")?;
         let devices = devices.into_iter().map(|device| (device.ifname.clone(), device)).collect();
         let mut routes = routes("-4", Ipv4Addr::UNSPECIFIED.into())?;
@@ -33,10 +34,8 @@ impl Host {
         Ok(Self { devices, routes })
     }
 
-    pub(super) fn get(&self, name: &LinkName) -> Result<&Device, String> {
-        self.devices.get(name.as_str()).ok_or_else(|| {
-            format!("this node has no device {name}: create it, or leave this node out of `nodes`")
-        })
+    pub(super) fn get(&self, name: &LinkName) -> Result<&Device, NetworkError> {
+        self.devices.get(name.as_str()).ok_or_else(|| NetworkError::NoDevice { name: name.clone() })
     }
 
     /// Returns the device of this name if peerage created it.
@@ -190,7 +189,7 @@ struct ListedRoute {
     nexthops: Vec<Self>,
 }
 
-fn routes(family: &str, any: IpAddr) -> Result<Vec<Route>, String> {
+fn routes(family: &str, any: IpAddr) -> Result<Vec<Route>, NetworkError> {
     let listed: Vec<ListedRoute> =
         query(&format!("ip -json {family} route show table all type unicast"))?;
     let mut routes = Vec::new();
@@ -222,17 +221,17 @@ pub(super) struct FdbEntry {
     pub(super) master: Option<String>,
 }
 
-pub(super) fn device(name: &LinkName) -> Result<Device, String> {
+pub(super) fn device(name: &LinkName) -> Result<Device, NetworkError> {
     let mut found = query(&format!("ip -json -details address show dev {name}"))?;
-    found.pop().ok_or_else(|| format!("the device {name} has disappeared"))
+    found.pop().ok_or_else(|| NetworkError::Disappeared { name: name.clone() })
 }
 
-pub(super) fn fdb(name: &LinkName) -> Result<Vec<FdbEntry>, String> {
+pub(super) fn fdb(name: &LinkName) -> Result<Vec<FdbEntry>, NetworkError> {
     query(&format!("bridge -json fdb show dev {name}"))
 }
 
 /// Returns the ranges of VLANs that a bridge or one of its ports carries.
-pub(super) fn vlans(name: &LinkName) -> Result<Vec<(u64, u64)>, String> {
+pub(super) fn vlans(name: &LinkName) -> Result<Vec<(u64, u64)>, NetworkError> {
     let ports: Vec<Value> = query(&format!("bridge -json -compressvlans vlan show dev {name}"))?;
     let listed = ports.iter().filter_map(|port| port["vlans"].as_array()).flatten();
     let range = |entry: &Value| {
@@ -255,8 +254,9 @@ pub(super) fn sysctl(key: &str) -> Option<String> {
     Some(fs::read_to_string(Path::new(SYSCTLS).join(key)).ok()?.trim().to_owned())
 }
 
-fn query<T: DeserializeOwned>(line: &str) -> Result<Vec<T>, String> {
+fn query<T: DeserializeOwned>(line: &str) -> Result<Vec<T>, NetworkError> {
     let output = run(line)?;
     let output = if output.trim().is_empty() { "[]" } else { &output };
-    serde_json::from_str(output).map_err(|error| format!("`{line}` printed no valid JSON: {error}"))
+    serde_json::from_str(output)
+        .map_err(|error| NetworkError::Json { line: line.to_owned(), error })
 }

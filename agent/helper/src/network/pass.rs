@@ -2,15 +2,17 @@
 //! everything that peerage sets is also watched.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::fs;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::Path;
 
 use peerage_network::{LinkName, NetworkReport, Plan};
 
+use super::error::NetworkError;
 use super::observe::{self, Host};
 use super::state::{self, State};
-use crate::program::{ProgramError, try_run};
+use crate::program::{ProgramError, run};
 
 /// The document under which removals are listed, since theirs may be gone.
 pub(super) const NO_DOCUMENT: &str = "";
@@ -45,7 +47,7 @@ pub(super) struct Pass<'d> {
 }
 
 impl<'d> Pass<'d> {
-    pub(super) fn begin(state_dir: &'d Path, mode: Mode) -> Result<Self, String> {
+    pub(super) fn begin(state_dir: &'d Path, mode: Mode) -> Result<Self, NetworkError> {
         let saved = state::saved_plan(state_dir);
         let stored_state = State::load(state_dir);
         Ok(Self {
@@ -72,17 +74,11 @@ impl<'d> Pass<'d> {
     }
 
     /// Runs a command line that changes the host.
-    pub(super) fn change(&mut self, document: &str, line: &str) -> Result<(), String> {
-        self.try_change(document, line).map_err(|error| error.to_string())
-    }
-
-    /// Like [`change`](Self::change), with an error on which the caller can branch.
-    pub(super) fn try_change(&mut self, document: &str, line: &str) -> Result<(), ProgramError> {
+    pub(super) fn change(&mut self, document: &str, line: &str) -> Result<(), ProgramError> {
         if !self.needs(document, line) {
             return Ok(());
         }
-        let words: Vec<&str> = line.split_whitespace().collect();
-        try_run(&words, "", &[]).map(drop)
+        run(line).map(drop)
     }
 
     /// Changes a property of a device.
@@ -91,9 +87,13 @@ impl<'d> Pass<'d> {
         document: &str,
         name: &LinkName,
         arguments: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), NetworkError> {
         let done = self.change(document, &format!("ip link set dev {name} {arguments}"));
-        done.map_err(|why| format!("cannot set `{arguments}` on {name}: {why}"))
+        done.map_err(|why| NetworkError::Set {
+            name: name.clone(),
+            arguments: arguments.to_owned(),
+            why,
+        })
     }
 
     /// Sets a kernel parameter below `/proc/sys/net`, unless the kernel lacks it.
@@ -102,19 +102,19 @@ impl<'d> Pass<'d> {
         document: &str,
         key: &str,
         value: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), NetworkError> {
         if observe::sysctl(key).is_none_or(|current| current == value) {
             return Ok(());
         }
-        let failed =
-            |error: io::Error| format!("cannot set the kernel parameter net/{key}: {error}");
         // In a container it may be read-only, which no retry changes.
         let file = fs::File::options().write(true).open(Path::new(observe::SYSCTLS).join(key));
-        let mut file = file.map_err(failed)?;
-        match self.needs(document, &format!("sysctl net/{key}={value}")) {
-            true => file.write_all(value.as_bytes()).map_err(failed),
-            false => Ok(()),
-        }
+        let written = file.and_then(|mut file| {
+            if self.needs(document, &format!("sysctl net/{key}={value}")) {
+                file.write_all(value.as_bytes())?;
+            }
+            Ok(())
+        });
+        written.map_err(|error| NetworkError::Sysctl { key: key.to_owned(), error })
     }
 
     /// Records what users should know about a document that does take effect.
@@ -128,20 +128,34 @@ impl<'d> Pass<'d> {
     }
 
     /// Records a document's problem, unless it has one.
-    pub(super) fn report(&mut self, document: &str, outcome: Result<(), String>) {
-        if let Err(why) = outcome {
-            self.report.problems.entry(document.to_owned()).or_insert(why);
+    pub(super) fn add_problem(&mut self, document: &str, why: impl Display) {
+        self.report.problems.entry(document.to_owned()).or_insert_with(|| why.to_string());
+    }
+
+    /// Records a failure as a document's problem.
+    pub(super) fn report(&mut self, document: &str, outcome: Result<(), impl Display>) {
+        self.report_all([document], &outcome);
+    }
+
+    pub(super) fn report_all(
+        &mut self,
+        documents: impl IntoIterator<Item = impl AsRef<str>>,
+        outcome: &Result<(), impl Display>,
+    ) {
+        let Err(why) = outcome else { return };
+        for document in documents {
+            self.add_problem(document.as_ref(), why);
         }
     }
 
-    pub(super) fn refresh(&mut self, name: &LinkName) -> Result<(), String> {
+    pub(super) fn refresh(&mut self, name: &LinkName) -> Result<(), NetworkError> {
         if self.mode == Mode::Change {
             self.host.devices.insert(name.to_string(), observe::device(name)?);
         }
         Ok(())
     }
 
-    pub(super) fn observe_again(&mut self) -> Result<(), String> {
+    pub(super) fn observe_again(&mut self) -> Result<(), NetworkError> {
         if self.mode == Mode::Change {
             self.host = Host::observe()?;
         }
@@ -149,7 +163,7 @@ impl<'d> Pass<'d> {
     }
 
     /// Writes the state if it has changed. Call it before a change that only the state can undo.
-    pub(super) fn save_state(&mut self) -> Result<(), String> {
+    pub(super) fn save_state(&mut self) -> Result<(), NetworkError> {
         if self.mode == Mode::Change && self.stored_state.as_ref() != Some(&self.state) {
             self.state.save(self.state_dir)?;
             self.stored_state = Some(self.state.clone());

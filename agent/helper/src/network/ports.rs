@@ -2,6 +2,7 @@
 
 use peerage_network::{Link, LinkKind, LinkName, Plan};
 
+use super::error::NetworkError;
 use super::observe;
 use super::pass::{Mode, NO_DOCUMENT, Pass};
 
@@ -36,21 +37,23 @@ pub(super) fn enslave(
     master: &Link,
     has_new_vlans: bool,
     pass: &mut Pass<'_>,
-) -> Result<(), String> {
+) -> Result<(), NetworkError> {
     if pass.would_create(port) {
         return Ok(());
     }
     let device = pass.host.get(port)?.clone();
     let Link { name, document, .. } = master;
     if master.is_of_vnet && !device.is_owned() {
-        return Err(format!(
+        return Err(NetworkError::Conflict(format!(
             "this node already has a device {port} that peerage did not create: remove it"
-        ));
+        )));
     }
     let is_bond = matches!(master.kind, LinkKind::Bond { .. });
     let is_attached = match &device.master {
         Some(other) if other != name.as_str() => {
-            return Err(format!("{port} is already a port of {other}: release it there first"));
+            return Err(NetworkError::Conflict(format!(
+                "{port} is already a port of {other}: release it there first"
+            )));
         }
         Some(_) if has_new_vlans && !is_bond => {
             // This clears the port's VLANs.
@@ -102,7 +105,7 @@ pub(super) fn add_vlans(
     ranges: &[(u64, u64)],
     flags: &str,
     pass: &mut Pass<'_>,
-) -> Result<(), String> {
+) -> Result<(), NetworkError> {
     let present = observe::vlans(name)?;
     let is_present = |vlan| present.iter().any(|(first, last)| (*first..=*last).contains(&vlan));
     for (first, last) in ranges.iter().filter(|(first, last)| !(*first..=*last).all(is_present)) {

@@ -226,7 +226,7 @@ pub(super) fn keep_devices_in_use(plan: &Plan, members: &BTreeSet<IpAddr>, pass:
             "{name} is not deleted, because the host uses it with the address {address}, which peerage \
              did not add: move that address to another interface"
         );
-        pass.report(&name, Err(why));
+        pass.add_problem(&name, why);
         // It needs the devices below it too.
         let mut needed = vec![name];
         while let Some(name) = needed.pop() {

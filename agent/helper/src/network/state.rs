@@ -2,12 +2,15 @@
 //! that carry no mark of peerage.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+
 use std::path::Path;
+use std::{fs, io};
 
 use peerage_base::atomic_file::Replacement;
 use peerage_network::{Cidr, LinkName, Plan, nft_tables};
 use serde::{Deserialize, Serialize};
+
+use crate::files::error_at;
 
 const PLAN_FILE: &str = "plan.json";
 const STATE_FILE: &str = "state.json";
@@ -49,7 +52,7 @@ impl State {
         Self { ports: ports.collect(), addresses: addresses.collect(), rules, ..Self::default() }
     }
 
-    pub(super) fn save(&self, state_dir: &Path) -> Result<(), String> {
+    pub(super) fn save(&self, state_dir: &Path) -> io::Result<()> {
         write_json(&state_dir.join(STATE_FILE), self)
     }
 }
@@ -60,15 +63,15 @@ pub(super) fn saved_plan(state_dir: &Path) -> Plan {
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-pub(super) fn save_plan(plan: &Plan, state_dir: &Path) -> Result<(), String> {
+pub(super) fn save_plan(plan: &Plan, state_dir: &Path) -> io::Result<()> {
     let file = state_dir.join(PLAN_FILE);
     match plan.links.is_empty() {
-        true => fs::remove_file(&file).map_err(|error| format!("{}: {error}", file.display())),
+        true => fs::remove_file(&file).map_err(|error| error_at(&file, error)),
         false => write_json(&file, plan),
     }
 }
 
-pub(super) fn write_json(file: &Path, value: &impl Serialize) -> Result<(), String> {
+pub(super) fn write_json(file: &Path, value: &impl Serialize) -> io::Result<()> {
     let written = Replacement::new(file).write(&serde_json::to_vec(value).unwrap_or_default());
-    written.map_err(|error| format!("{}: {error}", file.display()))
+    written.map_err(|error| error_at(file, error))
 }

@@ -38,7 +38,7 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) {
         // The guests' network works without them.
         if let Err(why) = pass.set_sysctl(document, &format!("{family}/conf/{name}/{key}"), &value)
         {
-            pass.warn(document, why);
+            pass.warn(document, why.to_string());
         }
     }
 }

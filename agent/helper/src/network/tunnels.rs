@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use peerage_base::route::route_to;
 use peerage_network::{ETHERNET_MTU, Link, LinkKind, vxlan_overhead};
 
+use super::error::NetworkError;
 use super::observe::{self, Host};
 use super::pass::Pass;
 use crate::program::{ProgramError, run_with};
@@ -54,7 +55,7 @@ pub(super) fn reconcile_peers(
     link: &Link,
     peers: &[IpAddr],
     pass: &mut Pass<'_>,
-) -> Result<(), String> {
+) -> Result<(), NetworkError> {
     let name = &link.name;
     let peers = remote(peers, &pass.host);
     let entries = Vec::from_iter(
@@ -78,18 +79,24 @@ pub(super) fn reconcile_peers(
 }
 
 /// Returns the cause of the kernel's error, if another program has the tunnel's port or tag.
-pub(super) fn explain_conflict(link: &Link, host: &Host, error: &ProgramError) -> Option<String> {
+pub(super) fn explain_conflict(
+    link: &Link,
+    host: &Host,
+    error: &ProgramError,
+) -> Option<NetworkError> {
     let LinkKind::Vxlan { vni, port, .. } = &link.kind else { return None };
     let mut others = host
         .foreign()
         .filter(|device| device.kind() == "vxlan" && device.parameter("port") == *port);
     if let Some(other) = others.find(|device| device.parameter("id") == *vni) {
         let other = &other.ifname;
-        Some(format!("this host's {other} already uses the VXLAN tag {vni}: choose another `tag`"))
+        Some(NetworkError::Conflict(format!(
+            "this host's {other} already uses the VXLAN tag {vni}: choose another `tag`"
+        )))
     } else if matches!(error, ProgramError::AddressInUse(_)) {
-        Some(format!(
+        Some(NetworkError::Conflict(format!(
             "another program on this host uses UDP port {port}: set another `vxlan-port` in the zone"
-        ))
+        )))
     } else {
         None
     }

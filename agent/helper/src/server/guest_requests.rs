@@ -13,6 +13,7 @@ use tokio::process::Child;
 use tokio::sync::{SemaphorePermit, mpsc};
 use tracing::{info, warn};
 
+use super::vm_requests::subprocess_error;
 use super::{HelperServer, respond};
 use crate::allowlist::guests::EngineAccess;
 use crate::console::ConsoleSpec;
@@ -144,8 +145,8 @@ impl HelperServer {
             }
             _ => {}
         }
-        let site = site.map_err(GuestError::NotAllowed)?;
-        peerage_engines::perform_with_output(&site, operation, output).await
+
+        peerage_engines::perform_with_output(&site?, operation, output).await
     }
 
     /// Refuses a VM that is being migrated. Resuming a copy that does not own the VM would run it
@@ -184,15 +185,15 @@ impl HelperServer {
             .map_err(GuestError::failed)??;
         let permit =
             self.consoles.try_acquire().map_err(|_| GuestError::TooManyConsoles(CONSOLES_MAX))?;
-        let failed = |error| GuestError::Failed(format!("the helper's subprocess failed: {error}"));
-        let (child, socket) = spec.spawn_process().await.map_err(failed)?;
+
+        let (child, socket) = spec.spawn_process().await.map_err(subprocess_error)?;
         match &spec.target {
             ConsoleTarget::Host => info!("opens a shell on this host"),
             ConsoleTarget::Guest { guest, .. } => {
                 info!("opens a console of {:?} in {}", guest.id, guest.source)
             }
         }
-        send_fd(stream, socket).await.map_err(failed)?;
+        send_fd(stream, socket).await.map_err(subprocess_error)?;
         Ok((child, permit))
     }
 }

@@ -1,6 +1,7 @@
 //! Serves the requests about the host's storage, network, logs and packages.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,12 +15,13 @@ use tokio::time::timeout;
 
 use super::pool_records::reconcile_pool;
 use super::{HelperServer, has_hung_up, respond};
-use crate::allowlist::Allowlist;
 use crate::allowlist::guests::EngineAccess;
+use crate::allowlist::{Allowlist, AllowlistError};
+use crate::error::RequestError;
 use crate::paused_vms::has_unsavable_vm;
 use crate::storage::libvirt_pool::Pool;
 use crate::storage::mount::set_up_storage;
-use crate::storage::{backups, ceph, seen_mounts};
+use crate::storage::{StorageError, backups, ceph, seen_mounts};
 use crate::unconfined::HostTask;
 use crate::units::boot_volumes;
 use crate::updates::{DefaultCommand, PackageJob, refresh_record_path};
@@ -34,7 +36,7 @@ impl HelperServer {
         &self,
         request: HostRequest,
         stream: &mut UnixStream,
-    ) -> Result<HostResponse, String> {
+    ) -> Result<HostResponse, RequestError> {
         let allowlist = self.read_allowlist().await?;
         let storage_of = |type_name: &str| {
             allowlist.storage.as_ref().filter(|storage| storage.allows_type(type_name))
@@ -47,10 +49,10 @@ impl HelperServer {
                 match (storage_type, place) {
                     (Some(type_name), place) => {
                         let rules = storage_of(&type_name).ok_or_else(|| {
-                            format!(
+                            AllowlistError::NotAllowed(format!(
                                 "this node does not allow {type_name} storage: as root, run \
                                  `peerage helper allow storage`"
-                            )
+                            ))
                         })?;
                         place.map_or(Ok(()), |path| rules.check_location(&path))?;
                     }
@@ -61,8 +63,7 @@ impl HelperServer {
                 Ok(HostResponse::Allowed)
             }
             HostRequest::ListCapabilities => {
-                let editor = AllowlistEditor::open(&self.allowlist_path)
-                    .map_err(|error| error.to_string())?;
+                let editor = AllowlistEditor::open(&self.allowlist_path)?;
                 Ok(HostResponse::Capabilities(
                     Capability::ALL
                         .into_iter()
@@ -105,7 +106,9 @@ impl HelperServer {
             HostRequest::ReconcileNetwork(request) if allowlist.network.is_some() => {
                 let _lock = self.lock_resource("network".to_owned()).await;
                 if has_hung_up(stream) {
-                    return Err("network: the requesting agent has disconnected".to_owned());
+                    return Err(RequestError::Disconnected(
+                        "network: the requesting agent has disconnected".into(),
+                    ));
                 }
                 let state_dir = network::state_dir(&self.allowlist_path);
                 HostTask::ReconcileNetwork { request, state_dir }.run().await
@@ -135,7 +138,9 @@ impl HelperServer {
                 let response = HostTask::Volume { volume: volume.clone(), is_active }.run().await?;
                 // The storage may have been removed meanwhile, and its record with it.
                 if has_hung_up(stream) {
-                    return Err(format!("storage/{id}: the requesting agent has disconnected"));
+                    return Err(RequestError::Disconnected(format!(
+                        "storage/{id}: the requesting agent has disconnected"
+                    )));
                 }
                 self.record_for_boot(&id, Some(&volume)).await?;
                 offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
@@ -159,7 +164,7 @@ impl HelperServer {
         id: &str,
         layout: Layout,
         storage: &Storage,
-    ) -> Result<HostResponse, String> {
+    ) -> Result<HostResponse, StorageError> {
         if layout.unit.is_some() || !boot_volumes::is_supported(&self.allowlist_path) {
             return set_up_storage(id, layout, storage).await;
         }
@@ -182,7 +187,7 @@ impl HelperServer {
         allowlist: &Allowlist,
         skip_packages: bool,
         stream: &mut UnixStream,
-    ) -> Result<UpdateReport, String> {
+    ) -> Result<UpdateReport, RequestError> {
         let commands = allowlist.update_commands();
         let upgrade = commands.get(UPGRADE).and_then(|run| DefaultCommand::of(run));
         let mut report = UpdateReport {
@@ -196,7 +201,9 @@ impl HelperServer {
         if !skip_packages {
             let _lock = self.lock_resource("packages".to_owned()).await;
             if has_hung_up(stream) {
-                return Err("the requesting agent has disconnected".to_owned());
+                return Err(RequestError::Disconnected(
+                    "the requesting agent has disconnected".into(),
+                ));
             }
             let state_dir = self.job_dir()?;
             let refreshes = commands.values().any(|run| DefaultCommand::of(run).is_some());
@@ -212,7 +219,7 @@ impl HelperServer {
         id: &str,
         name: &str,
         allows_removals: bool,
-    ) -> Result<HostResponse, String> {
+    ) -> Result<HostResponse, RequestError> {
         let (command, is_unconfined) = allowlist.find_rollout_command(name)?;
         let state_dir = self.job_dir()?;
         let is_about_packages = DefaultCommand::of(&command.run).is_some()
@@ -223,7 +230,9 @@ impl HelperServer {
         });
         let _lock = self.lock_resource("job".to_owned()).await;
         let started = job::start(&state_dir, id, command, is_unconfined, packages).await;
-        started.map_err(|error| format!("the command {name} cannot be started: {error}"))?;
+        started.map_err(|error| {
+            RequestError::Process(format!("the command {name} cannot be started: {error}"))
+        })?;
         Ok(HostResponse::Allowed)
     }
 
@@ -233,7 +242,7 @@ impl HelperServer {
         upload: BackupUpload,
         age_min_s: u64,
         stream: &mut UnixStream,
-    ) -> Result<HostResponse, String> {
+    ) -> Result<HostResponse, RequestError> {
         let type_name = upload.storage.type_name();
         let Some(allowed) =
             allowlist.storage.as_ref().filter(|storage| storage.allows_type(type_name))
@@ -246,34 +255,36 @@ impl HelperServer {
         respond(stream, &HostResponse::Allowed).await;
         let stored =
             timeout(BACKUP_TIMEOUT, backups::store(upload, age_min_s, layout, stream)).await;
-        stored.map_err(|_| "the storage does not answer")?.map(HostResponse::Stored)
+        let path =
+            stored.map_err(|_| RequestError::TimedOut("the storage does not answer".into()))??;
+        Ok(HostResponse::Stored(path))
     }
 
-    async fn record_for_boot(&self, id: &str, volume: Option<&Volume>) -> Result<(), String> {
+    async fn record_for_boot(&self, id: &str, volume: Option<&Volume>) -> Result<(), StorageError> {
         if !boot_volumes::is_supported(&self.allowlist_path) {
             return Ok(());
         }
-        boot_volumes::record(id, volume)
-            .await
-            .map_err(|why| format!("it cannot be set up for the next boot: {why}"))
+        boot_volumes::record(id, volume).await.map_err(|why| {
+            StorageError::Unit(format!("it cannot be set up for the next boot: {why}"))
+        })
     }
 
-    fn job_dir(&self) -> Result<PathBuf, String> {
-        job::state_dir(&self.allowlist_path).map_err(|error| error.to_string())
+    fn job_dir(&self) -> io::Result<PathBuf> {
+        job::state_dir(&self.allowlist_path)
     }
 }
 
-fn check_storage_id(id: &str) -> Result<(), String> {
+fn check_storage_id(id: &str) -> Result<(), RequestError> {
     if id.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
         return Ok(());
     }
-    Err(format!("{id:.80?} is not a valid storage name"))
+    Err(RequestError::Invalid(format!("{id:.80?} is not a valid storage name")))
 }
 
 /// Removes the Ceph keys of all storages except `retained`.
 pub(super) async fn remove_ceph_keys_except<T>(
     retained: &BTreeMap<String, T>,
-) -> Result<(), String> {
+) -> Result<(), RequestError> {
     ceph::forget_except(retained).await?;
     if ceph::has_unused_secrets() {
         HostTask::RemoveCephSecrets.run().await?;
@@ -285,20 +296,23 @@ async fn offer_to_libvirt(
     id: &str,
     pool: Option<Pool>,
     allowlist: &Allowlist,
-) -> Result<(), String> {
-    match allowlist.storage.as_ref().is_some_and(|storage| storage.libvirt) {
-        true => reconcile_pool(id, pool).await,
-        false if pool.is_none() => Ok(()),
-        false => Err(
-            "this node does not allow libvirt pools: as root, run `peerage helper allow storage`"
-                .to_owned(),
-        ),
+) -> Result<(), RequestError> {
+    if allowlist.storage.as_ref().is_some_and(|storage| storage.libvirt) {
+        return reconcile_pool(id, pool).await;
     }
+    if pool.is_some() {
+        let remedy =
+            "this node does not allow libvirt pools: as root, run `peerage helper allow storage`";
+        return Err(AllowlistError::NotAllowed(remedy.to_owned()).into());
+    }
+    Ok(())
 }
 
 async fn log_response(
     read: impl Future<Output = Result<LogPage, EngineError>>,
-) -> Result<HostResponse, String> {
-    let page = timeout(LOG_TIMEOUT, read).await.map_err(|_| "it does not answer")?;
-    page.map(HostResponse::Log).map_err(|error| error.why)
+) -> Result<HostResponse, RequestError> {
+    let page = timeout(LOG_TIMEOUT, read)
+        .await
+        .map_err(|_| RequestError::TimedOut("it does not answer".into()))?;
+    Ok(HostResponse::Log(page?))
 }

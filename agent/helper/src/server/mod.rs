@@ -36,13 +36,15 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use self::pool_records::remove_pools_except;
-use super::allowlist::Allowlist;
+use super::allowlist::{Allowlist, AllowlistError};
 use super::exec::{RunOptions, run_command};
-use super::install::{self, check_path_characters, run_blocking_at};
+use super::install::{self, check_path_characters};
 use super::job;
 use crate::allowlist::guests;
 use crate::allowlist::guests::EngineAccess;
 use crate::certs::{deploy, webroot};
+use crate::error::RequestError;
+use crate::files::run_blocking;
 use crate::storage::mount::{ManagedMount, reload_systemd};
 use crate::units::boot_volumes;
 
@@ -174,61 +176,69 @@ impl HelperServer {
         {
             return match self.execute_files_request(request, &stream).await {
                 Ok(outcome) => respond(&mut stream, &outcome).await,
-                Err(why) => respond(&mut stream, &HelperResponse::Failed(why)).await,
+                Err(why) => respond(&mut stream, &HelperResponse::Failed(why.to_string())).await,
             };
         }
         if let Some(request) = line.as_ref().ok().and_then(|line| serde_json::from_slice(line).ok())
         {
             let outcome = self.execute_host_request(request, &mut stream).await;
-            let outcome = outcome.inspect_err(|why| warn!("not done: {why}"));
-            return respond(&mut stream, &outcome.unwrap_or_else(HostResponse::Failed)).await;
+            let response = outcome.unwrap_or_else(|error| HostResponse::Failed(log_failure(error)));
+            return respond(&mut stream, &response).await;
         }
         if let Some(request) = line.as_ref().ok().and_then(|line| serde_json::from_slice(line).ok())
         {
             return self.serve_guest_request(request, stream).await;
         }
         let request = line.and_then(|line| {
-            serde_json::from_slice(&line)
-                .map_err(|error| format!("the request cannot be parsed: {error}"))
+            serde_json::from_slice(&line).map_err(|error| {
+                RequestError::Invalid(format!("the request cannot be parsed: {error}"))
+            })
         });
-        let outcome = match request {
+        let response = match request {
             Ok(Request::Guests { source, place }) => {
-                let engine = || self.authorize_engine(EngineAccess::List, source, place.clone());
-                match engine().await {
-                    Ok(site) => {
-                        return guests::stream_reports(&site, &mut stream, || {
-                            engine().map(|engine| engine.is_ok())
-                        })
-                        .await;
-                    }
-                    // Not logged, because the agent displays this error and keeps retrying.
-                    Err(why) => Ok(HelperResponse::Failed(why)),
-                }
+                return self.stream_guests(source, place, stream).await;
             }
             Ok(request @ Request::Run { .. }) => {
                 let outcome = self.execute_request(request, &mut stream).await;
-                let outcome = outcome.inspect_err(|why| warn!("not done: {why}"));
-                Ok(outcome.unwrap_or_else(|why| HelperResponse::CommandFailed(why.into())))
+                outcome.unwrap_or_else(|error| {
+                    HelperResponse::CommandFailed(log_failure(error).into())
+                })
             }
-            Ok(request) => self.execute_request(request, &mut stream).await,
-            Err(why) => Err(why),
+            Ok(request) => {
+                let outcome = self.execute_request(request, &mut stream).await;
+                outcome.unwrap_or_else(|error| HelperResponse::Failed(log_failure(error)))
+            }
+            Err(error) => HelperResponse::Failed(log_failure(error)),
         };
-        let answer = outcome
-            .inspect_err(|why| warn!("not done: {why}"))
-            .unwrap_or_else(HelperResponse::Failed);
-        respond(&mut stream, &answer).await;
+        respond(&mut stream, &response).await;
     }
 
-    async fn read_allowlist(&self) -> Result<Allowlist, String> {
+    /// Streams an engine's reports for as long as the allowlist permits it.
+    async fn stream_guests(&self, source: Source, place: Option<PathBuf>, mut stream: UnixStream) {
+        match self.authorize_engine(EngineAccess::List, source, place.clone()).await {
+            Ok(site) => {
+                guests::stream_reports(&site, &mut stream, || {
+                    self.authorize_engine(EngineAccess::List, source, place.clone())
+                        .map(|site| site.is_ok())
+                })
+                .await;
+            }
+            // Not logged, because the agent displays this error and keeps retrying.
+            Err(error) => respond(&mut stream, &HelperResponse::Failed(error.to_string())).await,
+        }
+    }
+
+    async fn read_allowlist(&self) -> Result<Allowlist, AllowlistError> {
         let file = self.allowlist_path.clone();
-        spawn_blocking(move || Allowlist::read(&file)).await.map_err(|error| error.to_string())?
+        let read = spawn_blocking(move || Allowlist::read(&file));
+        read.await.map_err(|error| AllowlistError::Invalid(error.to_string()))?
     }
 
     async fn execute_files_request(
         &self,
         request: FilesRequest,
         stream: &UnixStream,
-    ) -> Result<FilesOutcome, String> {
+    ) -> Result<FilesOutcome, RequestError> {
         let allowlist = self.read_allowlist().await.inspect_err(|why| warn!("not done: {why}"))?;
         let (files, is_dry_run) = match request {
             FilesRequest::InstallFiles(files) => (files, false),
@@ -242,7 +252,7 @@ impl HelperServer {
             locks.push(self.lock_dir(folder).await);
         }
         if has_hung_up(stream) {
-            return Err("the requesting agent has disconnected".to_owned());
+            return Err(RequestError::Disconnected("the requesting agent has disconnected".into()));
         }
         Ok(install::install_files(&allowlist, files, is_dry_run).await)
     }
@@ -251,7 +261,7 @@ impl HelperServer {
         &self,
         request: Request,
         stream: &mut UnixStream,
-    ) -> Result<HelperResponse, String> {
+    ) -> Result<HelperResponse, RequestError> {
         let allowlist = self.read_allowlist().await?;
         let changed = match request {
             Request::Run { command, input, has_secrets, loads } => {
@@ -264,7 +274,9 @@ impl HelperServer {
                     None => None,
                 };
                 if has_hung_up(stream) {
-                    return Err(format!("{command}: the requesting agent has disconnected"));
+                    return Err(RequestError::Disconnected(format!(
+                        "{command}: the requesting agent has disconnected"
+                    )));
                 }
                 let with = RunOptions { input: &input, has_secrets, ..RunOptions::default() };
                 if let Err(error) = run_command(&command, listed, with).await {
@@ -278,13 +290,9 @@ impl HelperServer {
                 };
                 let _lock = self.lock_resource(format!("section {section}")).await;
                 let command = follow.post_change_command();
-                let applied = spawn_blocking(move || follow.write_texts(&texts)).await;
-                let changed = applied.map_err(|error| error.to_string())?;
-                let changed = changed.map_err(|error| format!("{section}: {error}"))?;
+                let changed = run_blocking(&section, move |_| follow.write_texts(&texts)).await?;
                 if let Some(command) = command.filter(|_| changed || !is_known) {
-                    run_command(&format!("of {section}"), &command, RunOptions::default())
-                        .await
-                        .map_err(|error| error.to_string())?;
+                    run_command(&format!("of {section}"), &command, RunOptions::default()).await?;
                 }
                 if changed {
                     info!("applied {section} to this host");
@@ -305,14 +313,17 @@ impl HelperServer {
             Request::Unmount { but } => {
                 let mut outcome = remove_pools_except(&but).await.map(|()| false);
                 if boot_volumes::is_supported(&self.allowlist_path) {
-                    outcome = boot_volumes::forget_except(&but).await.and(outcome);
+                    outcome = boot_volumes::forget_except(&but)
+                        .await
+                        .map_err(RequestError::from)
+                        .and(outcome);
                     outcome = host_requests::remove_ceph_keys_except(&but).await.and(outcome);
                 }
                 let mut needs_reload = false;
                 for gone in ManagedMount::list_except(but).await? {
                     let taking = async {
                         let _lock = self.lock_storage(&gone.path, stream).await?;
-                        gone.unmount_and_clean_up().await
+                        gone.unmount_and_clean_up().await.map_err(RequestError::from)
                     };
                     // A busy mount must not block the others.
                     let taken = taking.await;
@@ -329,20 +340,22 @@ impl HelperServer {
                 let link = cert.folder.join(deploy::CURRENT);
                 let listed = allowlist.dir_containing(&link, true)?.path.clone();
                 let _lock = self.lock_dir(&listed).await;
-                run_blocking_at(&cert.folder.clone(), move || {
+                run_blocking(cert.folder.clone(), move |_| {
                     deploy::deploy_certificate(&listed, &cert)
                 })
                 .await?
             }
             Request::Listen => {
                 let passed = send_fd(stream, allowlist.http01_port()?.open_listener()?).await;
-                passed.map_err(|error| format!("the socket cannot be passed: {error}"))?;
+                passed.map_err(|error| {
+                    io::Error::other(format!("the socket cannot be passed: {error}"))
+                })?;
                 true
             }
             Request::Webroot { root, token, text } => {
                 let listed = allowlist.find_webroot(&root)?.clone();
                 let _lock = self.lock_dir(&listed).await;
-                run_blocking_at(&root, move || {
+                run_blocking(root, move |_| {
                     webroot::publish_challenge_response(&listed, &token, text)
                 })
                 .await?
@@ -359,15 +372,17 @@ impl HelperServer {
                 // concurrent calls would lose a value.
                 let _lock = self.lock_resource(format!("dns {}", change.hook)).await;
                 if change.is_added && has_hung_up(stream) {
-                    return Err(format!(
+                    return Err(RequestError::Disconnected(format!(
                         "dns.{}: the requesting agent has disconnected",
                         change.hook
-                    ));
+                    )));
                 }
                 hook.apply_change(&change).await?
             }
             Request::Guests { .. } => {
-                return Err("the engine returned more than one list of guests".to_owned());
+                return Err(RequestError::Invalid(
+                    "the engine returned more than one list of guests".into(),
+                ));
             }
         };
         Ok(HelperResponse::Done { changed })
@@ -379,25 +394,29 @@ impl HelperServer {
         access: EngineAccess,
         source: Source,
         configured_path: Option<PathBuf>,
-    ) -> Result<EngineSite, String> {
+    ) -> Result<EngineSite, AllowlistError> {
         let file = self.allowlist_path.clone();
         let site = spawn_blocking(move || {
             Allowlist::read(&file)?.find_engine(access, source, configured_path.as_deref())
         });
-        site.await.map_err(|error| error.to_string())?
+        site.await.map_err(|error| AllowlistError::Invalid(error.to_string()))?
     }
 
     async fn lock_dir(&self, folder: &Path) -> ResourceLock {
         self.lock_resource(format!("folder {}", folder.display())).await
     }
 
-    async fn lock_storage(&self, path: &str, stream: &UnixStream) -> Result<ResourceLock, String> {
+    async fn lock_storage(
+        &self,
+        path: &str,
+        stream: &UnixStream,
+    ) -> Result<ResourceLock, RequestError> {
         match timeout(STORAGE_LOCK_TIMEOUT, self.lock_resource(format!("storage {path}"))).await {
-            Ok(_) if has_hung_up(stream) => {
-                Err(format!("{path}: the requesting agent has disconnected"))
-            }
+            Ok(_) if has_hung_up(stream) => Err(RequestError::Disconnected(format!(
+                "{path}: the requesting agent has disconnected"
+            ))),
             Ok(lock) => Ok(lock),
-            Err(_) => Err(format!("{path} does not answer")),
+            Err(_) => Err(RequestError::TimedOut(format!("{path} does not answer"))),
         }
     }
 
@@ -422,6 +441,12 @@ fn has_hung_up(stream: &UnixStream) -> bool {
     matches!(stream.try_read(&mut [0]), Ok(0))
 }
 
+/// Logs why a request has failed, and returns that as the text of the response.
+fn log_failure(why: RequestError) -> String {
+    warn!("not done: {why}");
+    why.to_string()
+}
+
 async fn respond(stream: &mut UnixStream, response: &impl Serialize) {
     let mut line = serde_json::to_vec(response).unwrap_or_default();
     line.push(b'\n');
@@ -430,23 +455,31 @@ async fn respond(stream: &mut UnixStream, response: &impl Serialize) {
 }
 
 /// Reads a request from an authorized caller: root, or the owner of the socket.
-async fn read_request_line(stream: &mut UnixStream) -> Result<Vec<u8>, String> {
-    let caller = stream.peer_cred().map_err(|error| error.to_string())?.uid();
+async fn read_request_line(stream: &mut UnixStream) -> Result<Vec<u8>, RequestError> {
+    let caller = stream.peer_cred()?.uid();
     let own = rustix::process::geteuid().as_raw();
     let address = stream.local_addr().ok();
     let socket = address.as_ref().and_then(|address| address.as_pathname()).map(fs::metadata);
     let agent = socket.and_then(Result::ok).map(|socket| socket.uid());
     if caller != 0 && caller != own && Some(caller) != agent {
-        return Err(format!("the user {caller} is not the user that runs the agent"));
+        return Err(AllowlistError::NotAllowed(format!(
+            "the user {caller} is not the user that runs the agent"
+        ))
+        .into());
     }
     let mut line = Vec::new();
     let mut reader = BufReader::new(stream).take(REQUEST_BYTES_MAX + 1);
     match timeout(READ_TIMEOUT, reader.read_until(b'\n', &mut line)).await {
-        Ok(Ok(_)) if line.len() as u64 > REQUEST_BYTES_MAX => {
-            Err(format!("the request is longer than {REQUEST_BYTES_MAX} bytes"))
-        }
+        Ok(Ok(_)) if line.len() as u64 > REQUEST_BYTES_MAX => Err(RequestError::Invalid(format!(
+            "the request is longer than {REQUEST_BYTES_MAX} bytes"
+        ))),
         Ok(Ok(_)) => Ok(line),
-        Ok(Err(error)) => Err(format!("the request did not arrive: {error}")),
-        Err(_) => Err(format!("the request did not arrive within {} s", READ_TIMEOUT.as_secs())),
+        Ok(Err(error)) => {
+            Err(RequestError::Invalid(format!("the request did not arrive: {error}")))
+        }
+        Err(_) => Err(RequestError::TimedOut(format!(
+            "the request did not arrive within {} s",
+            READ_TIMEOUT.as_secs()
+        ))),
     }
 }

@@ -79,7 +79,7 @@ impl HelperServer {
     }
 
     async fn admit_worker(&self, request: &VmRequest) -> Result<SemaphorePermit<'_>, GuestError> {
-        let allowlist = self.read_allowlist().await.map_err(GuestError::NotAllowed)?;
+        let allowlist = self.read_allowlist().await?;
         allowlist.into_vm_policy(request)?;
 
         self.vm_workers.try_acquire().map_err(|_| {
@@ -104,6 +104,6 @@ async fn respond_and_wait(
     }
 }
 
-fn subprocess_error(error: std::io::Error) -> GuestError {
+pub(super) fn subprocess_error(error: std::io::Error) -> GuestError {
     GuestError::Failed(format!("the helper's subprocess failed: {error}"))
 }

@@ -13,7 +13,9 @@ use peerage_storage::Layout;
 use rustix::fs::Dir;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use super::StorageError;
 use super::probe::{StorageProbe, probe_storage, resolve_storage_dir};
+use crate::files::error_at;
 use crate::files::nofollow::{open_descendant_dir, reopen_readable, unlink_if_exists};
 
 /// Maximum size of a backup.
@@ -25,13 +27,16 @@ pub(crate) async fn store(
     age_min_s: u64,
     layout: Layout,
     source: impl AsyncRead + Unpin,
-) -> Result<String, String> {
+) -> Result<String, StorageError> {
     if cluster_of_file(&upload.name).is_none() || !(1..=BYTES_MAX).contains(&upload.bytes) {
-        return Err(format!("{:.80} is not a valid name for a backup file", upload.name));
+        return Err(StorageError::Invalid(format!(
+            "{:.80} is not a valid name for a backup file",
+            upload.name
+        )));
     }
 
     let Layout { path, mount_point, .. } = layout;
-    let below = upload.storage.backup_directory()?.to_owned();
+    let below = upload.storage.backup_directory().map_err(StorageError::Invalid)?.to_owned();
     let type_name = upload.storage.type_name().to_owned();
 
     // The probe fails if the storage is not mounted or hangs.
@@ -45,18 +50,16 @@ pub(crate) async fn store(
     probe_storage(&probe).await?;
 
     let file = format!("{path}/{below}/{}", upload.name);
-    let open_directory = move || {
-        let storage = resolve_storage_dir(Path::new(&path), false)?;
-        reopen_readable(open_descendant_dir(storage, Path::new(&below), false)?)
-    };
     let writing = async {
-        let directory = spawn_blocking(open_directory).await??;
+        let directory = spawn_blocking(move || {
+            let storage = resolve_storage_dir(Path::new(&path), false)?;
+            reopen_readable(open_descendant_dir(storage, Path::new(&below), false)?)
+        })
+        .await??;
         write_and_prune(directory, upload, age_min_s, source).await
     };
-    match writing.await {
-        Ok(()) => Ok(file),
-        Err(error) => Err(format!("{file}: {error}")),
-    }
+    writing.await.map_err(|error| error_at(&file, error))?;
+    Ok(file)
 }
 
 /// Writes the backup under a temporary name, renames it, and then deletes the expired backups.

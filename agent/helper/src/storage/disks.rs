@@ -2,9 +2,10 @@
 //! timeout, so that one that hangs discards no other result.
 
 use std::collections::BTreeMap;
-use std::fs;
+
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
@@ -63,11 +64,10 @@ pub fn pool_states() -> BTreeMap<String, String> {
 }
 
 /// Checks all disks and imported pools. It only reads.
-pub(crate) fn check() -> Result<DiskCheck, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let ((disks, disks_error), (pools, pools_error), hidden) = runtime
-        .map_err(|error| error.to_string())?
-        .block_on(async { tokio::join!(check_disks(), check_pools(), measure_hidden()) });
+pub(crate) fn check() -> io::Result<DiskCheck> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let ((disks, disks_error), (pools, pools_error), hidden) =
+        runtime.block_on(async { tokio::join!(check_disks(), check_pools(), measure_hidden()) });
     let has_all_disks = disks_error.is_none();
     let has_all_pools = pools_error.is_none();
     let mut check = DiskCheck { has_all_disks, has_all_pools, ..DiskCheck::default() };
@@ -89,7 +89,7 @@ pub(crate) fn check() -> Result<DiskCheck, String> {
 async fn check_disks() -> (Vec<(Disk, Counters)>, Option<String>) {
     let names = physical_disks();
     if let Err(why) = require_installed("smartctl") {
-        return (Vec::new(), (!names.is_empty()).then_some(why));
+        return (Vec::new(), (!names.is_empty()).then(|| why.to_string()));
     }
     let checks = stream::iter(&names).map(|name| check_disk(name));
     let checks = checks.buffer_unordered(CONCURRENT_CHECKS).take_until(sleep(ALL_DISKS_TIMEOUT));
@@ -122,7 +122,7 @@ async fn check_pools() -> (Vec<(Pool, Counters)>, Option<String>) {
         let list = ["zpool", "list", "-H", "-p", "-o", "name,allocated,size,health"];
         match run_within(&list, ZFS_TIMEOUT).await {
             Ok(text) => states.extend(zfs::parse_zpool_list(&text)),
-            Err(why) => error = Some(why),
+            Err(why) => error = Some(why.to_string()),
         }
     }
     (join_all(states.iter().map(|(name, state)| check_pool(name, state))).await, error)

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::program::run;
+use crate::program::{ProgramError, run};
 
 const VIRSH: &str = "virsh --quiet --connect qemu:///system";
 
@@ -14,7 +14,7 @@ pub(crate) enum Pool {
 }
 
 /// Defines the pool `peerage-ID` unless it exists, and starts it.
-pub(crate) fn define(id: &str, pool: &Pool) -> Result<(), String> {
+pub(crate) fn define(id: &str, pool: &Pool) -> Result<(), ProgramError> {
     if !is_listed(id, "--all --persistent")? {
         let source = match pool {
             Pool::Directory(path) => format!("dir --target {path}"),
@@ -30,7 +30,7 @@ pub(crate) fn define(id: &str, pool: &Pool) -> Result<(), String> {
 }
 
 /// Removes the definition of the pool `peerage-ID`.
-pub(crate) fn undefine(id: &str, pool: &Pool) -> Result<(), String> {
+pub(crate) fn undefine(id: &str, pool: &Pool) -> Result<(), ProgramError> {
     // Stopping the pool of a volume group would deactivate its volumes.
     if matches!(pool, Pool::Directory(_)) && is_listed(id, "")? {
         run(&format!("{VIRSH} pool-destroy peerage-{id}"))?;
@@ -42,7 +42,7 @@ pub(crate) fn undefine(id: &str, pool: &Pool) -> Result<(), String> {
 }
 
 /// Returns whether `pool-list` has the pool. Without a `filter` it lists the running ones.
-fn is_listed(id: &str, filter: &str) -> Result<bool, String> {
+fn is_listed(id: &str, filter: &str) -> Result<bool, ProgramError> {
     let names = run(&format!("{VIRSH} pool-list --name {filter}"))?;
     Ok(names.split_whitespace().any(|name| name.strip_prefix("peerage-") == Some(id)))
 }

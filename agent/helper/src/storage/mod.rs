@@ -3,6 +3,7 @@
 pub(crate) mod backups;
 pub mod ceph;
 pub mod disks;
+mod error;
 pub mod file_systems;
 pub(crate) mod libvirt_pool;
 pub(crate) mod mount;
@@ -11,3 +12,5 @@ pub mod pool_status;
 pub(crate) mod probe;
 pub mod seen_mounts;
 pub(crate) mod volume;
+
+pub use self::error::StorageError;

@@ -12,8 +12,8 @@ use std::{fs, io};
 
 use nix::unistd::User;
 use peerage_base::blocking::run_isolated;
-use peerage_base::task::spawn_blocking;
-use peerage_helper_proto::{HostResponse, NewFile};
+
+use peerage_helper_proto::{CommandError, HostResponse, NewFile};
 use peerage_storage::{Layout, MOUNT_SECONDS, MountMatch, MountUnit, Storage};
 use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
 use serde::Deserialize;
@@ -21,14 +21,15 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
+use super::StorageError;
 use super::mount_errors::{with_remedy, without_systemctl_output};
 use super::probe::{
-    ProbeReport, StorageProbe, is_mounted, is_stale_handle, probe_storage, resolve_parent,
-    resolve_storage_dir,
+    ProbeReport, StorageProbe, is_mounted, probe_storage, resolve_parent, resolve_storage_dir,
 };
+use crate::allowlist::AllowlistError;
 use crate::exec::{Command, RunOptions, run_command};
-use crate::files::nofollow;
 use crate::files::write::FileDraft;
+use crate::files::{nofollow, run_blocking};
 use crate::host_config::{install_if_changed, remove_if_exists};
 use crate::program::require_installed;
 
@@ -79,8 +80,10 @@ impl AllowedStorage {
         &self,
         id: &str,
         storage: &Storage,
-    ) -> Result<Layout, String> {
-        let layout = storage.layout(id, &state_file_path(&storage.path, "credentials"))?;
+    ) -> Result<Layout, StorageError> {
+        let layout = storage
+            .layout(id, &state_file_path(&storage.path, "credentials"))
+            .map_err(StorageError::Invalid)?;
         self.check_location(Path::new(&layout.path))?;
         // systemd refuses a mount point with a symlink in its path.
         let mut storage = storage.clone();
@@ -90,11 +93,13 @@ impl AllowedStorage {
         {
             storage.give_share_to_qemu(uid);
         }
-        storage.layout(id, &state_file_path(&storage.path, "credentials"))
+        storage
+            .layout(id, &state_file_path(&storage.path, "credentials"))
+            .map_err(StorageError::Invalid)
     }
 
     /// Checks that a storage may have this directory.
-    pub(crate) fn check_location(&self, path: &Path) -> Result<(), String> {
+    pub(crate) fn check_location(&self, path: &Path) -> Result<(), AllowlistError> {
         let above = path.parent().unwrap_or(Path::new("/"));
         if self.folders.iter().any(|listed| listed == above) {
             return Ok(());
@@ -102,21 +107,21 @@ impl AllowedStorage {
         let above = above.display();
         let listed = Vec::from_iter(self.folders.iter().map(|folder| folder.to_string_lossy()));
         if listed.is_empty() {
-            return Err(format!(
+            return Err(AllowlistError::NotAllowed(format!(
                 "storage in {above} is not allowed on this node: as root, add it to `folders` of \
                  [storage] in helper.toml"
-            ));
+            )));
         }
         let allowed = listed.join(", ");
-        Err(format!(
+        Err(AllowlistError::NotAllowed(format!(
             "storage in {above} is not allowed on this node, only directly in {allowed}: choose a \
              path there, or as root add {above} to `folders` of [storage] in helper.toml"
-        ))
+        )))
     }
 }
 
 /// Returns the ID of QEMU's user, if libvirt is installed.
-async fn find_qemu_uid() -> Result<Option<u32>, String> {
+async fn find_qemu_uid() -> io::Result<Option<u32>> {
     run_blocking("/etc/passwd", |_| {
         for name in QEMU_USERS {
             if let Some(user) = User::from_name(name)? {
@@ -129,12 +134,13 @@ async fn find_qemu_uid() -> Result<Option<u32>, String> {
 }
 
 /// Returns the path of a storage without root's symlinks in its allowed folder.
-async fn real_path(path: &str) -> Result<String, String> {
+async fn real_path(path: &str) -> Result<String, StorageError> {
     let owned = PathBuf::from(path);
     let parent = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0;
     let resolved = run_isolated(parent, RESOLVE_TIMEOUT, move || resolve_parent(&owned)).await;
-    let resolved = resolved.map_err(|error| format!("{parent}: {error}"))?;
-    Ok(resolved.map_err(|error| error.to_string())?.to_string_lossy().into_owned())
+    let resolved =
+        resolved.map_err(|error| StorageError::Unreachable(format!("{parent}: {error}")))?;
+    Ok(resolved?.to_string_lossy().into_owned())
 }
 
 /// Mounts a storage if necessary, creates its directories, and returns its state.
@@ -142,7 +148,7 @@ pub(crate) async fn set_up_storage(
     id: &str,
     layout: Layout,
     storage: &Storage,
-) -> Result<HostResponse, String> {
+) -> Result<HostResponse, StorageError> {
     let Layout { path, unit, mount_point, folders } = layout;
     let create_missing = storage.create_base_path;
     let type_name = storage.type_name().to_owned();
@@ -152,25 +158,25 @@ pub(crate) async fn set_up_storage(
     };
     let probe = StorageProbe { path, creates: create_missing, mount_point, folders, type_name };
     let report = match (probe_storage(&probe).await, &unit) {
-        (Err(why), Some(unit)) if is_stale_handle(&why) => {
+        (Err(StorageError::StaleHandle(_)), Some(unit)) => {
             unmount_stale_share(&probe.path, &unit.name).await?;
             active_mount =
                 install_and_start_mount_unit(id, &probe.path, unit, create_missing).await?;
             probe_storage(&probe).await?
         }
-        (Err(why), None) if is_stale_handle(&why) => {
-            return Err(format!(
+        (Err(StorageError::StaleHandle(why)), None) => {
+            return Err(StorageError::StaleHandle(format!(
                 "{why}; the server has replaced this export: unmount it, and mount it again"
-            ));
+            )));
         }
         (report, _) => report?,
     };
     let name = unit.map(|unit| unit.name).unwrap_or_default();
     if active_mount == MountMatch::Outdated {
-        return Err(format!(
+        return Err(StorageError::Unusable(format!(
             "it is still mounted with its previous options: when it is no longer in use, run \
              `systemctl restart '{name}'` as root"
-        ));
+        )));
     }
     match judge(report, &probe.path, storage)? {
         // The share works as before, so its guests and backups go on.
@@ -185,12 +191,12 @@ pub(crate) async fn set_up_storage(
     }
 }
 
-fn judge(report: ProbeReport, path: &str, storage: &Storage) -> Result<HostResponse, String> {
+fn judge(report: ProbeReport, path: &str, storage: &Storage) -> Result<HostResponse, StorageError> {
     let limited = |why: &str| Ok(HostResponse::Limited(report.usage, why.to_owned()));
     match (report.is_read_only, storage.needs_writes()) {
-        (true, true) => Err(format!(
+        (true, true) => Err(StorageError::Unusable(format!(
             "{path} is read-only: look for disk errors with `dmesg`; if it is meant to be, limit the storage's content to ISO images and templates, or add ro to a share's options"
-        )),
+        ))),
         (true, false) if !storage.is_read_only() => limited("it is read-only"),
         (false, true) if report.is_write_denied => {
             limited("its server does not let root write to it")
@@ -200,12 +206,12 @@ fn judge(report: ProbeReport, path: &str, storage: &Storage) -> Result<HostRespo
 }
 
 /// Unmounts a share whose handle is stale, unless it is in use. Nothing is forced or stopped.
-async fn unmount_stale_share(path: &str, unit: &str) -> Result<(), String> {
+async fn unmount_stale_share(path: &str, unit: &str) -> Result<(), StorageError> {
     let _ = run_systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
-    match is_mounted(path).map_err(|error| error.to_string())? {
-        true => Err(format!(
+    match is_mounted(path)? {
+        true => Err(StorageError::StaleHandle(format!(
             "{path} has a stale file handle, because the server has replaced the export; it is mounted again once the programs that use it have stopped (`fuser -vm {path}` lists them)"
-        )),
+        ))),
         false => Ok(()),
     }
 }
@@ -218,21 +224,23 @@ async fn install_and_start_mount_unit(
     path: &str,
     unit: &MountUnit,
     create_missing: bool,
-) -> Result<MountMatch, String> {
+) -> Result<MountMatch, StorageError> {
     let file = Path::new(UNIT_DIR).join(&unit.name);
     let name = unit.name.as_str();
     let before = tokio::fs::read_to_string(&file).await.ok();
-    let is_up = is_mounted(path).map_err(|error| error.to_string())?;
+    let is_up = is_mounted(path)?;
     match before.as_deref().map(MountUnit::storage_of) {
         Some(Some((owner, _))) if owner == id => {}
         Some(Some((owner, _))) => {
-            return Err(format!("storage/{owner} already uses the directory {path}"));
+            return Err(StorageError::Conflict(format!(
+                "storage/{owner} already uses the directory {path}"
+            )));
         }
         None if !is_up && unit_property(name, "FragmentPath").await?.is_empty() => {}
         _ => {
-            return Err(format!(
+            return Err(StorageError::Conflict(format!(
                 "this host already has a mount at {path} that peerage does not manage"
-            ));
+            )));
         }
     }
     let mut active_mount = MountMatch::Same;
@@ -268,7 +276,8 @@ async fn install_and_start_mount_unit(
         require_installed(&format!("mount.{}", file_system.unwrap_or_default()))?;
         let begun = SystemTime::now();
         if run_systemctl(&["start", name]).await.is_err() {
-            return Err(with_remedy(mount_failure_message("mounted", name, begun).await));
+            let message = mount_failure_message("mounted", name, begun).await;
+            return Err(StorageError::Unit(with_remedy(message)));
         }
         info!("mounted storage/{id} at {path}");
     }
@@ -287,7 +296,7 @@ impl ManagedMount {
     /// Lists all managed mount units, except those of the storages in `retained`.
     pub(crate) async fn list_except(
         mut retained: BTreeMap<String, Option<String>>,
-    ) -> Result<Vec<Self>, String> {
+    ) -> io::Result<Vec<Self>> {
         for at in retained.values_mut() {
             // A storage whose path cannot be resolved stays wherever it is mounted.
             *at = match at.as_deref() {
@@ -319,18 +328,18 @@ impl ManagedMount {
 
     /// Unmounts the storage unless it is in use, then removes its unit, credentials and empty mount
     /// point. The caller must then [reload systemd](reload_systemd).
-    pub(crate) async fn unmount_and_clean_up(&self) -> Result<(), String> {
+    pub(crate) async fn unmount_and_clean_up(&self) -> Result<(), StorageError> {
         let Self { id, path, unit } = self;
         let begun = SystemTime::now();
         run_systemctl(&["disable", "--quiet", "--no-reload", unit]).await?;
         // Ignore requirements, or systemd would stop the services that depend on the mount at every
         // unmount attempt.
         let stopped = run_systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
-        if is_mounted(path).map_err(|error| error.to_string())? {
-            return Err(format!(
+        if is_mounted(path)? {
+            return Err(StorageError::Unit(format!(
                 "storage/{id}: {}",
                 mount_failure_message("unmounted", unit, begun).await
-            ));
+            )));
         }
         stopped?;
         // A directory that is missing or not empty is left alone.
@@ -357,7 +366,7 @@ impl ManagedMount {
 
 /// Makes systemd read the unit files again. Concurrent callers share one reload, because it can take
 /// seconds.
-pub(crate) async fn reload_systemd() -> Result<(), String> {
+pub(crate) async fn reload_systemd() -> Result<(), StorageError> {
     static LAST_BEGUN: Mutex<Option<Instant>> = Mutex::const_new(None);
     let asked = Instant::now();
     let mut last_begun = LAST_BEGUN.lock().await;
@@ -415,7 +424,7 @@ pub(crate) async fn write_or_remove(
     file: PathBuf,
     text: Option<String>,
     mode: u32,
-) -> Result<bool, String> {
+) -> io::Result<bool> {
     run_blocking(file, move |path| match text {
         Some(text) => install_if_changed(FileDraft::new(
             Path::new("/"),
@@ -424,16 +433,6 @@ pub(crate) async fn write_or_remove(
         None => remove_if_exists(path),
     })
     .await
-}
-
-async fn run_blocking<T: Send + 'static>(
-    path: impl Into<PathBuf>,
-    step: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    let path = path.into();
-    let done =
-        spawn_blocking(move || step(&path).map_err(|error| format!("{}: {error}", path.display())));
-    done.await.map_err(|error| error.to_string())?
 }
 
 /// Builds the error message for a failed mount or unmount, with the journal output of `mount` or
@@ -456,18 +455,16 @@ async fn mount_failure_message(desired_state: &str, unit: &str, since: SystemTim
     }
 }
 
-async fn unit_property(unit: &str, name: &str) -> Result<String, String> {
+async fn unit_property(unit: &str, name: &str) -> Result<String, CommandError> {
     run_systemctl(&["show", "--value", "--property", name, unit]).await
 }
 
-pub(crate) async fn run_systemctl(args: &[&str]) -> Result<String, String> {
+pub(crate) async fn run_systemctl(args: &[&str]) -> Result<String, CommandError> {
     system("systemctl", args).await
 }
 
-async fn system(program: &str, args: &[&str]) -> Result<String, String> {
+async fn system(program: &str, args: &[&str]) -> Result<String, CommandError> {
     let args = [program].into_iter().chain(args.iter().copied()).map(str::to_owned);
     let command = Command { run: args.collect(), timeout: Some(2 * MOUNT_SECONDS) };
-    run_command(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() })
-        .await
-        .map_err(|error| error.to_string())
+    run_command(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() }).await
 }

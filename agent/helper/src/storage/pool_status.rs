@@ -6,6 +6,8 @@ use peerage_helper_proto::HostResponse;
 use peerage_storage::Usage;
 use peerage_types::size::ByteSize;
 
+use super::StorageError;
+
 /// The share of a thin pool's metadata, in percent, from which it counts as full.
 pub const METADATA_FULL_PERCENT: f64 = 95.0;
 
@@ -105,15 +107,17 @@ pub(crate) fn zfs_pool(dataset: &str) -> &str {
 ///
 /// # Errors
 /// It is not imported, or has lost too many disks.
-pub fn check_zfs_pool(dataset: &str) -> Result<(), String> {
+pub fn check_zfs_pool(dataset: &str) -> Result<(), StorageError> {
     let pool = zfs_pool(dataset);
     match read_zfs_state(dataset).as_deref() {
         Some("ONLINE" | "DEGRADED") => Ok(()),
-        Some(state) => Err(format!(
+        Some(state) => Err(StorageError::Unreachable(format!(
             "the ZFS pool {pool} is unreachable ({state}): attach its disks, and run `zpool clear \
              {pool}`"
-        )),
-        None => Err(format!("the ZFS pool {pool} is not imported: see `peerage storage list`")),
+        ))),
+        None => Err(StorageError::Unreachable(format!(
+            "the ZFS pool {pool} is not imported: see `peerage storage list`"
+        ))),
     }
 }
 

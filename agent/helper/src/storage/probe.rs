@@ -10,6 +10,7 @@ use rustix::fs::{Access, AtFlags, accessat, fstatfs};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use super::StorageError;
 use crate::exec::{Command, RunOptions, run_command};
 use crate::files::nofollow::{open_descendant_dir, open_dir_path, resolve_configured_path};
 
@@ -50,26 +51,30 @@ pub(crate) struct ProbeReport {
     pub(crate) is_write_denied: bool,
 }
 
-/// Returns whether a probe has failed because the server no longer knows the mounted directory.
-pub(crate) fn is_stale_handle(error: &str) -> bool {
-    error.contains(&io::Error::from(Errno::STALE).to_string())
-}
-
 /// Creates a storage's directories, and checks that it responds.
-pub(crate) async fn probe_storage(probe: &StorageProbe) -> Result<ProbeReport, String> {
-    let input = serde_json::to_string(probe).map_err(|error| error.to_string())?;
+pub(crate) async fn probe_storage(probe: &StorageProbe) -> Result<ProbeReport, StorageError> {
+    let input = serde_json::to_string(probe).map_err(io::Error::other)?;
     let command = Command {
         run: vec!["/proc/self/exe".into(), PROBE.into()],
         timeout: Some(PROBE_TIMEOUT_SECONDS),
     };
     let with = RunOptions { input: &input, is_quiet: true, ..RunOptions::default() };
-    match run_command("that probes it", &command, with).await {
-        Ok(output) => {
-            serde_json::from_str(&output).map_err(|_| format!("{}: {output}", probe.path))
-        }
-        Err(why) => {
-            Err(format!("{} does not answer: {why}; check its server or its disk", probe.path))
-        }
+    let outcome = run_command("that probes it", &command, with).await;
+    let message = match &outcome {
+        Ok(output) => match serde_json::from_str(output) {
+            Ok(report) => return Ok(report),
+            Err(_) => format!("{}: {output}", probe.path),
+        },
+        Err(why) => format!("{} does not answer: {why}; check its server or its disk", probe.path),
+    };
+
+    // The subprocess reports an errno only as its text.
+    if message.contains(&io::Error::from(Errno::STALE).to_string()) {
+        Err(StorageError::StaleHandle(message))
+    } else if outcome.is_ok() {
+        Err(StorageError::Unusable(message))
+    } else {
+        Err(StorageError::Unreachable(message))
     }
 }
 

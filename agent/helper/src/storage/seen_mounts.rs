@@ -10,8 +10,10 @@ use std::{fs, io};
 
 use peerage_monitor_proto::resources::mounts::unescape;
 
+use super::StorageError;
 use super::mount::{state_file_path, write_or_remove};
 use super::probe::read_mount_table;
+use crate::files::error_at;
 
 /// The root, and the mounts that systemd adds for the helper's sandbox. Other processes may not
 /// have those.
@@ -22,28 +24,28 @@ const IGNORED_MOUNTS: [&str; 8] =
 ///
 /// # Errors
 /// The mount is missing, or the record cannot be read.
-pub fn check(directory: &str) -> Result<(), String> {
+pub fn check(directory: &str) -> Result<(), StorageError> {
     let path = record_path(directory);
     let record = path.display();
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound || !path.exists() => return Ok(()),
-        Err(error) => return Err(format!("{record}: {error}")),
+        Err(error) => return Err(error_at(&path, error).into()),
     };
     let seen = text.trim_end();
-    let table = read_mount_table().map_err(|error| error.to_string())?;
+    let table = read_mount_table()?;
     if Path::new(&containing_mount(&table, directory)).starts_with(seen) {
         return Ok(());
     }
-    Err(format!(
+    Err(StorageError::Unreachable(format!(
         "the disk that was mounted at {seen} is missing, so nothing is written to {directory}: \
          mount it, or if the directory no longer has a disk of its own, run `rm {record}` as root"
-    ))
+    )))
 }
 
 /// Records the mount that contains `directory` now.
-pub(crate) async fn remember(directory: &str) -> Result<(), String> {
-    let table = read_mount_table().map_err(|error| error.to_string())?;
+pub(crate) async fn remember(directory: &str) -> Result<(), StorageError> {
+    let table = read_mount_table()?;
     let mount = containing_mount(&table, directory);
     // The disk may have gone since the probe.
     check(directory)?;

@@ -9,11 +9,11 @@ use std::{fs, io};
 use peerage_storage::{Usage, Volume};
 use peerage_types::address::bracketed;
 
-use super::ceph;
 use super::pool_status::{
     PoolStatus, THIN_COLUMNS, check_zfs_pool, read_zfs_state, thin_pool_status, zfs_pool,
     zfs_status,
 };
+use super::{StorageError, ceph};
 use crate::program::{require_installed, run, run_with};
 
 const LVM_REPORT: &str = "--noheadings --units b --nosuffix -o";
@@ -28,8 +28,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const SECTOR_BYTES: u64 = 512;
 
 /// Finds a storage and returns its status. Unless it `is_active`, its volumes are activated.
-pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, String> {
-    volume.check()?;
+pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, StorageError> {
+    volume.check().map_err(StorageError::Invalid)?;
     let status = match volume {
         Volume::Lvm { vgname, shared } => {
             let report = volume_group_report(vgname)?;
@@ -45,8 +45,10 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
             let pool = format!("{vgname}/{thinpool}");
             let remedy = "create it with `lvcreate --type thin-pool`";
             let kind = run(&format!("lvs {LVM_REPORT} segtype {pool}"));
-            if kind.map_err(|why| format!("{why}; {remedy}"))?.trim() != "thin-pool" {
-                return Err(format!("{pool} is not a thin pool: {remedy}"));
+            if kind.map_err(|why| StorageError::Unreachable(format!("{why}; {remedy}")))?.trim()
+                != "thin-pool"
+            {
+                return Err(StorageError::Unusable(format!("{pool} is not a thin pool: {remedy}")));
             }
             let report = || run(&format!("lvs --separator | {LVM_REPORT} {THIN_COLUMNS} {vgname}"));
             let status = thin_pool_status(&report()?, thinpool);
@@ -77,64 +79,76 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
                 .extend(fingerprint.as_deref().map(|fingerprint| ("PBS_FINGERPRINT", fingerprint)));
             let remedy = "check the server, `username`, `password` and `fingerprint`";
             Usage::from_pbs_status(
-                &run_with(&argv, "", &variables).map_err(|why| format!("{why}; {remedy}"))?,
+                &run_with(&argv, "", &variables)
+                    .map_err(|why| StorageError::Unreachable(format!("{why}; {remedy}")))?,
             )
             .map(PoolStatus::of)
         }
     };
     status.ok_or_else(|| {
-        format!("the usage report of this {} storage cannot be read", volume.type_name())
+        StorageError::Unusable(format!(
+            "the usage report of this {} storage cannot be read",
+            volume.type_name()
+        ))
     })
 }
 
-fn volume_group_report(vgname: &str) -> Result<String, String> {
+fn volume_group_report(vgname: &str) -> Result<String, StorageError> {
     require_installed("vgs")?;
     run(&format!("vgs {LVM_REPORT} vg_size,vg_free {vgname}")).map_err(|why| {
-        format!("{why}; attach its disks or create it with `vgcreate`, or leave this node out of `nodes`")
+        StorageError::Unreachable(format!("{why}; attach its disks or create it with `vgcreate`, or leave this node out of `nodes`"))
     })
 }
 
-fn import_and_probe_dataset(dataset: &str) -> Result<Option<PoolStatus>, String> {
+fn import_and_probe_dataset(dataset: &str) -> Result<Option<PoolStatus>, StorageError> {
     require_installed("zfs")?;
     let pool = zfs_pool(dataset);
     if read_zfs_state(dataset).is_none() {
         // Without `-f`, a pool that another host uses is refused. Without `-N`, the pool would
         // choose where root mounts it.
-        run(&format!("zpool import -N -d /dev/disk/by-id -o cachefile=none {pool}"))
-            .map_err(|why| format!("{why}; attach its disks, or leave this node out of `nodes`"))?;
+        run(&format!("zpool import -N -d /dev/disk/by-id -o cachefile=none {pool}")).map_err(
+            |why| {
+                StorageError::Unreachable(format!(
+                    "{why}; attach its disks, or leave this node out of `nodes`"
+                ))
+            },
+        )?;
     }
     check_zfs_pool(dataset)?;
 
     let report = run(&format!("zfs list -Hp -o used,available {dataset}"))
-        .map_err(|why| format!("{why}; create it with `zfs create`"))?;
+        .map_err(|why| StorageError::Unreachable(format!("{why}; create it with `zfs create`")))?;
     let volume_sizes = run(&format!("zfs list -Hp -o volsize -t volume -r {dataset}"))?;
     let state = read_zfs_state(dataset).unwrap_or_default();
     Ok(Usage::from_zfs(&report).map(|usage| zfs_status(usage, &state, &volume_sizes)))
 }
 
 /// Logs in to an iSCSI target unless there is a session. The total is the size of its LUNs.
-fn log_in(portal: &str, target: &str) -> Result<Usage, String> {
+fn log_in(portal: &str, target: &str) -> Result<Usage, StorageError> {
     if sessions_of(target).is_empty() {
         require_installed("iscsiadm")?;
         // iscsiadm would keep trying for two minutes.
         connect_to_portal(portal).map_err(|error| {
-            format!("its portal cannot be reached: {error}; check that {portal} is up")
+            StorageError::Unreachable(format!(
+                "its portal cannot be reached: {error}; check that {portal} is up"
+            ))
         })?;
         let node = format!("iscsiadm --mode node --targetname {target} --portal {portal}");
         // An existing record is kept, because it may hold CHAP credentials.
         run(&node).or_else(|_| run(&format!("{node} --op new")))?;
         run(&format!("{node} --login")).map_err(|why| {
-            format!(
+            StorageError::Unreachable(format!(
                 "{why}; check that {portal} is up, exports this target and accepts this initiator"
-            )
+            ))
         })?;
         // The LUNs appear after the login. If this fails, the next check counts them.
         let _ = run("udevadm settle --timeout=10");
     }
     let is_up = |session: &PathBuf| read_line(&session.join("state")) == "LOGGED_IN";
     let session = sessions_of(target).into_iter().find(is_up);
-    let session =
-        session.ok_or_else(|| format!("its session is down: check that {portal} is up"))?;
+    let session = session.ok_or_else(|| {
+        StorageError::Unreachable(format!("its session is down: check that {portal} is up"))
+    })?;
     let luns = children(&session.join("device")).into_iter().flat_map(|target| children(&target));
     let disks = luns.flat_map(|lun| children(&lun.join("block")));
     let sectors: u64 =

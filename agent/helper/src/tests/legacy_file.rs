@@ -5,13 +5,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use super::{TestHelper, assert_refused};
-use crate::allowlist::Allowlist;
+use crate::allowlist::{Allowlist, AllowlistError};
 use crate::editor::AllowlistEditor;
 use crate::editor::capability::Capability;
 
 const LEGACY: &str = "[[folder]]\npath = '/etc/a'\n[command.a]\nrun = ['true']\n";
 
-fn read_merged_allowlist(legacy: &str, current: &str) -> Result<Allowlist, String> {
+fn read_merged_allowlist(legacy: &str, current: &str) -> Result<Allowlist, AllowlistError> {
     let host = TestHelper::with_allowlist(current);
     host.write_file("hands.toml", legacy);
     let first = Allowlist::read(&host.path("helper.toml"))?;

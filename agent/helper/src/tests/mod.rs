@@ -69,7 +69,7 @@ impl TestHelper {
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, String>, expected: &str) {
-    let why = outcome.unwrap_err();
+fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, impl ToString>, expected: &str) {
+    let why = outcome.unwrap_err().to_string();
     assert!(why.contains(expected) && !why.contains("hunter2") && !why.contains("BEGIN"), "{why}");
 }

@@ -13,9 +13,9 @@ use peerage_base::transient_unit::installed_binary;
 use peerage_storage::{GUEST_UNITS, Volume};
 use tokio::sync::Mutex;
 
-use crate::allowlist::{Allowlist, FILE};
+use crate::allowlist::{Allowlist, AllowlistError, FILE};
 use crate::storage::mount::{STATE_DIR, UNIT_DIR, run_systemctl, write_or_remove};
-use crate::storage::volume;
+use crate::storage::{StorageError, volume};
 
 /// The first argument with which the unit activates the storages.
 pub const RESTORE_STORAGE: &str = "@restore-storage";
@@ -35,7 +35,7 @@ pub(crate) fn is_supported(config: &Path) -> bool {
 }
 
 /// Records what the storage `id` needs at boot, which is nothing for `None` or a remote type.
-pub(crate) async fn record(id: &str, volume: Option<&Volume>) -> Result<(), String> {
+pub(crate) async fn record(id: &str, volume: Option<&Volume>) -> Result<(), StorageError> {
     let local = volume
         .filter(|volume| matches!(volume.type_name(), "iscsi" | "lvm" | "lvmthin" | "zfspool"));
     let text = local.and_then(|volume| serde_json::to_string(volume).ok());
@@ -47,23 +47,24 @@ pub(crate) async fn record(id: &str, volume: Option<&Volume>) -> Result<(), Stri
 }
 
 /// Removes the records of all storages except `retained`.
-pub(crate) async fn forget_except<T>(retained: &BTreeMap<String, T>) -> Result<(), String> {
+pub(crate) async fn forget_except<T>(retained: &BTreeMap<String, T>) -> Result<(), StorageError> {
     for id in recorded_ids().iter().filter(|id| !retained.contains_key(*id)) {
         record(id, None).await?;
     }
     Ok(())
 }
 
-async fn reconcile_unit() -> Result<(), String> {
+async fn reconcile_unit() -> Result<(), StorageError> {
     let file = Path::new(UNIT_DIR).join(UNIT);
     let link = Path::new(UNIT_DIR).join("multi-user.target.wants").join(UNIT);
     if recorded_ids().is_empty() {
         if link.is_symlink() {
             run_systemctl(&["disable", "--quiet", "--no-reload", UNIT]).await?;
         }
-        return write_or_remove(file, None, 0o644).await.map(drop);
+        write_or_remove(file, None, 0o644).await?;
+        return Ok(());
     }
-    let binary = installed_binary().map_err(|error| error.to_string())?;
+    let binary = installed_binary()?;
     let binary = binary.display();
     let text = format!(
         "# peerage writes this unit while the host has iSCSI, LVM or ZFS storages.\n\
@@ -86,7 +87,7 @@ async fn reconcile_unit() -> Result<(), String> {
 ///
 /// # Errors
 /// The allowlist cannot be read.
-pub fn restore_storage_main() -> Result<(), String> {
+pub fn restore_storage_main() -> Result<(), AllowlistError> {
     let Some(allowed) = Allowlist::read(Path::new(FILE))?.storage else { return Ok(()) };
     let read = |id: String| {
         Some((serde_json::from_slice::<Volume>(&fs::read(record_path(&id)).ok()?).ok()?, id))

@@ -9,6 +9,7 @@ use peerage_rollout_proto::updates::{
     Transaction, UPGRADE, UPGRADE_PEERAGE, parse_apt_simulation, parse_dnf_check_update,
 };
 
+use super::UpdateError;
 use crate::program::clean_command;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -147,7 +148,10 @@ impl PackageManager {
     }
 
     /// Returns what an upgrade would do with the current lists.
-    pub(super) async fn simulate(self, command: DefaultCommand) -> Result<Transaction, String> {
+    pub(super) async fn simulate(
+        self,
+        command: DefaultCommand,
+    ) -> Result<Transaction, UpdateError> {
         let action = self.action(command);
         let (program, line) = match self {
             Self::Apt => ("apt-get", format!("apt-get --simulate --quiet {action}")),
@@ -163,7 +167,9 @@ impl PackageManager {
             RunError::Spawn(error) => format!("{program} cannot be run: {error}"),
             RunError::TimedOut(_) => format!("{program} does not answer"),
             error => format!("{program}: {error}"),
-        })?;
+        });
+        let output = output.map_err(UpdateError::Command)?;
+
         let printed = String::from_utf8_lossy(&output.stdout);
         match (self, output.status.code()) {
             (Self::Apt, Some(0)) => Ok(parse_apt_simulation(&printed)),
@@ -171,7 +177,10 @@ impl PackageManager {
             _ => {
                 let error = String::from_utf8_lossy(&output.stderr);
                 let line = error_line(&error);
-                Err(format!("{program} failed ({}): {line:.300}", output.status))
+                Err(UpdateError::Command(format!(
+                    "{program} failed ({}): {line:.300}",
+                    output.status
+                )))
             }
         }
     }

@@ -5,14 +5,14 @@ mod manager;
 mod refresh_record;
 mod upgrade;
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+use std::{fs, io};
 
 use peerage_base::blocking::run_isolated;
 use peerage_base::process::Runner;
-use peerage_rollout_proto::updates::{Transaction, UpdateReport};
+use peerage_rollout_proto::updates::{PackageRemoval, Transaction, UpdateReport, removals_error};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::manager::{DefaultCommand, PackageManager};
@@ -27,6 +27,22 @@ const HOST_STATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a list is reused while the package database and the package lists are unchanged.
 const CACHE_MS: u64 = 600_000;
 
+/// Why packages cannot be listed or installed, or the command of a rollout has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpdateError {
+    #[error("this host has no package lists: `peerage rollout refresh` downloads them")]
+    NoLists,
+    #[error("the package lists could not be refreshed: {why}")]
+    Refresh { why: String },
+    #[error("{}", removals_error(.0))]
+    Removals(Vec<PackageRemoval>),
+    /// The package manager or the command cannot be started, has timed out, or has failed.
+    #[error("{0}")]
+    Command(String),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 /// The last list, which outlives the helper's process.
 #[derive(Serialize, Deserialize)]
 struct Cache {
@@ -37,10 +53,11 @@ struct Cache {
 }
 
 /// Returns a report that only says whether the host needs a reboot, or is still booting.
-pub(super) async fn check_host() -> Result<UpdateReport, String> {
+pub(super) async fn check_host() -> io::Result<UpdateReport> {
     let required = run_isolated("/boot", HOST_STATE_TIMEOUT, || is_reboot_required(Path::new("/")));
-    let reboot_required =
-        required.await.map_err(|error| format!("/boot cannot be read: {error}"))?;
+    let reboot_required = required
+        .await
+        .map_err(|error| io::Error::other(format!("/boot cannot be read: {error}")))?;
     Ok(UpdateReport { reboot_required, is_booting: is_booting().await, ..UpdateReport::default() })
 }
 
@@ -69,18 +86,16 @@ pub(super) async fn add_packages(
     let record = record.map(RefreshRecord::load).unwrap_or_default();
     let lists_ms = manager.lists_ms();
     report.refreshed_ms = record.refreshed_ms(lists_ms);
-    let listed =
-        match lists_ms {
-            Some(_) => {
-                let changed_ms = [lists_ms.max(report.refreshed_ms), manager.installed_ms()];
-                list_with_cache(manager, changed_ms, state_dir).await
-            }
-            None => Err("this host has no package lists: `peerage rollout refresh` downloads them"
-                .to_owned()),
-        };
+    let listed = match lists_ms {
+        Some(_) => {
+            let changed_ms = [lists_ms.max(report.refreshed_ms), manager.installed_ms()];
+            list_with_cache(manager, changed_ms, state_dir).await
+        }
+        None => Err(UpdateError::NoLists),
+    };
     match listed {
         Ok(found) => (report.packages, report.removals) = (found.packages, found.removals),
-        Err(why) => report.error = Some(why),
+        Err(why) => report.error = Some(why.to_string()),
     }
     if let Some(why) = record.error {
         report.error = Some(format!(
@@ -93,7 +108,7 @@ async fn list_with_cache(
     manager: PackageManager,
     changed_ms: [Option<u64>; 2],
     state_dir: &Path,
-) -> Result<Transaction, String> {
+) -> Result<Transaction, UpdateError> {
     let file = state_dir.join("packages.json");
     let now_ms = to_ms(SystemTime::now());
     let cache = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Cache>(&bytes).ok());

@@ -4,12 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use peerage_rollout_proto::updates::removals_error;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::UpdateError;
 use super::manager::{DefaultCommand, PackageManager, error_line, is_lock_conflict, to_ms};
 use super::refresh_record::RefreshRecord;
+use crate::files::error_at;
 
 /// How long another program, such as apt-daily, may hold a lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
@@ -36,23 +37,23 @@ impl PackageJob {
         &self,
         (manager, command): (PackageManager, DefaultCommand),
         run: &impl AsyncFn(Vec<String>) -> Result<(), RunFailure>,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, UpdateError> {
         let before_ms = RefreshRecord::load(&self.refresh_record).refreshed_ms(manager.lists_ms());
         let error = Self::run_when_unlocked(&manager.refresh_line(), run).await.err();
         let complete_ms = if error.is_some() { before_ms } else { Some(to_ms(SystemTime::now())) };
-        let record = RefreshRecord { complete_ms, error };
+        let record = RefreshRecord { complete_ms, error: error.map(|error| error.to_string()) };
         let saved = record.save(&self.refresh_record);
         if let Some(why) = record.error {
-            return Err(format!("the package lists could not be refreshed: {why}"));
+            return Err(UpdateError::Refresh { why });
         }
-        saved.map_err(|error| format!("{}: {error}", self.refresh_record.display()))?;
+        saved.map_err(|error| error_at(&self.refresh_record, error))?;
         if command == DefaultCommand::Refresh {
             return Ok(None);
         }
         if !self.allows_removals {
             let removals = manager.simulate(command).await?.removals;
             if !removals.is_empty() {
-                return Err(removals_error(&removals));
+                return Err(UpdateError::Removals(removals));
             }
         }
         Ok(Some(manager.install_line(command, self.allows_removals)))
@@ -62,7 +63,7 @@ impl PackageJob {
     pub(crate) async fn run_when_unlocked(
         line: &str,
         run: &impl AsyncFn(Vec<String>) -> Result<(), RunFailure>,
-    ) -> Result<(), String> {
+    ) -> Result<(), UpdateError> {
         let started = Instant::now();
         loop {
             let Err(failure) = run(line.split_whitespace().map(str::to_owned).collect()).await
@@ -70,10 +71,10 @@ impl PackageJob {
                 return Ok(());
             };
             if !is_lock_conflict(&failure.output) || started.elapsed() > LOCK_TIMEOUT {
-                return Err(match error_line(&failure.output) {
+                return Err(UpdateError::Command(match error_line(&failure.output) {
                     "" => failure.why,
                     line => format!("{}: {line}", failure.why),
-                });
+                }));
             }
             sleep(LOCK_RETRY_DELAY).await;
         }
@@ -81,14 +82,14 @@ impl PackageJob {
 
     /// Returns a file for `APT_CONFIG` that keeps apt from removing packages in an edited command,
     /// unless that is allowed.
-    pub(crate) fn apt_config(&self, state_dir: &Path) -> Result<Option<String>, String> {
+    pub(crate) fn apt_config(&self, state_dir: &Path) -> Result<Option<String>, UpdateError> {
         if self.allows_removals {
             return Ok(None);
         }
         let file = state_dir.join("apt.conf");
-        let path = file.display().to_string();
+
         fs::write(&file, "APT::Get::Remove \"false\";\n")
-            .map_err(|error| format!("{path}: {error}"))?;
-        Ok(Some(path))
+            .map_err(|error| error_at(&file, error))?;
+        Ok(Some(file.display().to_string()))
     }
 }

@@ -15,7 +15,7 @@ use peerage_guest::vm::{MigrationState, VmContext, VmId, VmRequest};
 use peerage_inventory::{Source, is_container_uuid};
 use serde::{Deserialize, Serialize};
 
-use super::allowlist::{Allowlist, FILE};
+use super::allowlist::{Allowlist, AllowlistError, FILE};
 pub use crate::allowlist::vm_policy::{
     AllowedBackups, AllowedContainers, AllowedFailover, AllowedVms, VmPolicy,
 };
@@ -71,7 +71,7 @@ pub struct WorkerInput {
 /// # Errors
 /// The allowlist does not permit the request, or cannot be read.
 pub fn read_policy(allowlist_path: &Path, request: &VmRequest) -> Result<VmPolicy, GuestError> {
-    Allowlist::read(allowlist_path).map_err(GuestError::NotAllowed)?.into_vm_policy(request)
+    Allowlist::read(allowlist_path)?.into_vm_policy(request)
 }
 
 /// Reads the devices that root has named, for a process that knows only its state directory.
@@ -90,13 +90,13 @@ pub fn read_failover(state_dir: &Path) -> Result<Option<AllowedFailover>, GuestE
     Ok(read_allowlist_of(state_dir)?.failover)
 }
 
-fn read_allowlist_of(state_dir: &Path) -> Result<Allowlist, GuestError> {
+fn read_allowlist_of(state_dir: &Path) -> Result<Allowlist, AllowlistError> {
     let allowlist_path = if state_dir == Path::new(STATE_DIR) {
         FILE.into()
     } else {
         state_dir.with_file_name("helper.toml")
     };
-    Allowlist::read(&allowlist_path).map_err(GuestError::NotAllowed)
+    Allowlist::read(&allowlist_path)
 }
 
 /// Returns the directory with the specs of this host's VMs.

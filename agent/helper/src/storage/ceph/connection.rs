@@ -1,13 +1,15 @@
 //! The connections, which are the files `ID.ceph` among the records of the storages.
 
 use std::collections::BTreeMap;
-use std::fs;
+
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::is_ceph_fsid;
 
 use super::client::CephClient;
+use crate::files::error_at;
 use crate::storage::mount::{STATE_DIR, write_or_remove};
 
 const EXTENSION: &str = ".ceph";
@@ -54,14 +56,14 @@ impl CephConnection {
     }
 
     /// Stores it, unless it is unchanged.
-    pub(super) fn store(&self) -> Result<(), String> {
+    pub(super) fn store(&self) -> io::Result<()> {
         if Self::of_storage(&self.storage).as_ref() == Some(self) {
             return Ok(());
         }
         let path = self.path();
-        let failed = |error| format!("{}: {error}", path.display());
-        fs::create_dir_all(STATE_DIR).map_err(failed)?;
-        Replacement::new(&path).mode(0o600).write(self.to_config().as_bytes()).map_err(failed)
+        fs::create_dir_all(STATE_DIR)
+            .and_then(|()| Replacement::new(&path).mode(0o600).write(self.to_config().as_bytes()))
+            .map_err(|error| error_at(&path, error))
     }
 
     /// Removes the connection of a storage that no longer has a key.
@@ -95,7 +97,7 @@ impl CephConnection {
 }
 
 /// Removes the connections of all storages except `retained`.
-pub(crate) async fn forget_except<T>(retained: &BTreeMap<String, T>) -> Result<(), String> {
+pub(crate) async fn forget_except<T>(retained: &BTreeMap<String, T>) -> io::Result<()> {
     for id in recorded_ids().iter().filter(|id| !retained.contains_key(*id)) {
         write_or_remove(record_path(id), None, 0o600).await?;
     }

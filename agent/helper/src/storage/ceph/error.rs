@@ -34,8 +34,8 @@ pub struct CephError {
 }
 
 impl CephError {
-    pub(super) fn other(message: impl Into<String>) -> Self {
-        Self { kind: CephErrorKind::Other, message: message.into() }
+    pub(super) fn other(message: impl ToString) -> Self {
+        Self { kind: CephErrorKind::Other, message: message.to_string() }
     }
 
     /// Classifies a failure. `rados` and `ceph` have the number of most errors only in their text.

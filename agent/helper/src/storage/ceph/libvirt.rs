@@ -4,9 +4,9 @@
 //! The configuration is written last, and ends with a digest of the key. So it shows whether the
 //! secret is current, without a call to libvirt.
 
-use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
+use std::{fs, io};
 
 use data_encoding::HEXLOWER;
 use peerage_base::atomic_file::Replacement;
@@ -14,7 +14,9 @@ use peerage_guest::vm::{CEPH_CONFIG_DIR, CephLogin, VmId};
 use sha2::{Digest as _, Sha256};
 
 use super::CephConnection;
-use crate::program::run_with;
+use crate::files::error_at;
+use crate::program::{ProgramError, run_with};
+use crate::storage::StorageError;
 
 const VIRSH: [&str; 4] = ["virsh", "--quiet", "--connect", "qemu:///system"];
 
@@ -33,7 +35,7 @@ impl CephConnection {
     ///
     /// # Errors
     /// libvirt refuses the secret, or the configuration cannot be written.
-    pub fn register_with_libvirt(&self) -> Result<(), String> {
+    pub fn register_with_libvirt(&self) -> Result<(), StorageError> {
         let path = self.login().config_path();
         let digest = HEXLOWER.encode(&Sha256::digest(&self.key)[..8]);
         let config = format!(
@@ -53,11 +55,11 @@ impl CephConnection {
         );
         virsh(&["secret-define", "/dev/stdin"], &xml)?;
         virsh(&["secret-set-value", uuid.as_str(), "--file", "/dev/stdin"], &self.key)?;
-        write_config(&path, &config)
+        Ok(write_config(&path, &config)?)
     }
 
     /// Passes new monitors or a new key on to libvirt, if a domain has ever used this connection.
-    pub(super) fn update_libvirt(&self) -> Result<(), String> {
+    pub(super) fn update_libvirt(&self) -> Result<(), StorageError> {
         if Path::new(&self.login().config_path()).exists() {
             self.register_with_libvirt()?;
         }
@@ -71,7 +73,7 @@ pub(crate) fn has_unused_secrets() -> bool {
 }
 
 /// Removes those keys. Their configurations stay, so that a storage that returns brings its key back.
-pub(crate) fn remove_unused_secrets() -> Result<(), String> {
+pub(crate) fn remove_unused_secrets() -> Result<(), StorageError> {
     for (path, config) in unused_configs() {
         let Some(login) = CephLogin::from_config_path(&path) else { continue };
         let uuid = secret_uuid(&login);
@@ -109,14 +111,14 @@ fn has_secret(uuid: &VmId) -> bool {
     Path::new(&format!("{SECRETS_DIR}/{uuid}.xml")).exists()
 }
 
-fn virsh(arguments: &[&str], input: &str) -> Result<(), String> {
+fn virsh(arguments: &[&str], input: &str) -> Result<(), ProgramError> {
     run_with(&[&VIRSH, arguments].concat(), input, &[]).map(drop)
 }
 
-fn write_config(path: &str, config: &str) -> Result<(), String> {
-    let failed = |error| format!("{path}: {error}");
-    fs::DirBuilder::new().recursive(true).mode(0o755).create(CEPH_CONFIG_DIR).map_err(failed)?;
+fn write_config(path: &str, config: &str) -> io::Result<()> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o755).create(CEPH_CONFIG_DIR);
     // A probe and several workers may write at once.
     let temporary = format!("{path}.{}", std::process::id());
-    Replacement::new(path).temp_path(temporary).mode(0o644).write(config.as_bytes()).map_err(failed)
+    let file = Replacement::new(path).temp_path(temporary).mode(0o644);
+    created.and_then(|()| file.write(config.as_bytes())).map_err(|error| error_at(path, error))
 }

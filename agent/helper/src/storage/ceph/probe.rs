@@ -1,6 +1,6 @@
 //! The periodic probe of an `rbd` storage. It also keeps the storage's connection current.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 
 use data_encoding::BASE64;
 use peerage_guest::vm::is_ceph_fsid;
@@ -11,6 +11,7 @@ use tempfile::NamedTempFile;
 use super::client::CephClient;
 use super::error::{CephError, CephErrorKind};
 use super::{CephConnection, CephPool, Urgency};
+use crate::storage::StorageError;
 use crate::storage::pool_status::PoolStatus;
 
 /// Returns the status of a storage. With its `id`, also stores its connection.
@@ -18,11 +19,11 @@ pub(crate) fn probe(
     id: Option<&str>,
     volume: &Volume,
     data_pool: Option<&str>,
-) -> Result<PoolStatus, String> {
-    volume.check()?;
+) -> Result<PoolStatus, StorageError> {
+    volume.check().map_err(StorageError::Invalid)?;
     Urgency::Check.apply();
     let Volume::Rbd { pool, monhost, username, keyring } = volume else {
-        return Err("the helper does not support this storage type".to_owned());
+        return Err(StorageError::Invalid("the helper does not support this storage type".into()));
     };
     let key = keyring.as_deref().map(ceph_key);
     let key_file = key.map(write_key).transpose()?;
@@ -37,13 +38,17 @@ pub(crate) fn probe(
     let monitor_map: Value =
         client.query(&["ceph", "mon", "dump"]).map_err(|error| {
             match username.strip_prefix("client.") {
-                Some(name) => format!("`username` must be without `client.`: set it to {name}"),
-                None if key.is_none() && error.kind == CephErrorKind::NoMonitors => {
+            Some(name) => StorageError::Invalid(format!(
+                "`username` must be without `client.`: set it to {name}"
+            )),
+            None if key.is_none() && error.kind == CephErrorKind::NoMonitors => {
+                StorageError::Unreachable(
                     "Ceph is unreachable, or needs a key: check `monhost`, and set `keyring=@FILE`"
-                        .into()
-                }
-                None => describe(error),
+                        .into(),
+                )
             }
+            None => describe(error),
+        }
         })?;
     if let Some(id) = id {
         match key {
@@ -74,32 +79,32 @@ pub(crate) fn probe(
     Ok(PoolStatus { usage, problems, provisioned })
 }
 
-fn describe(error: CephError) -> String {
-    match error.kind {
+fn describe(error: CephError) -> StorageError {
+    let message = match error.kind {
         CephErrorKind::NoMonitors => {
             "Ceph is unreachable, or rejects the key: check `monhost`, `username` and `keyring`"
-                .to_owned()
         }
         CephErrorKind::TimedOut => {
             "the pool is unreachable, although its monitors answer: see `ceph health detail`"
-                .to_owned()
         }
-        _ => error.message,
-    }
+        _ => return StorageError::Unusable(error.message),
+    };
+    StorageError::Unreachable(message.to_owned())
 }
 
-fn write_key(key: &str) -> Result<NamedTempFile, String> {
+fn write_key(key: &str) -> Result<NamedTempFile, StorageError> {
     // The key also goes into a configuration, where any other text could set options.
     if key.is_empty() || BASE64.decode(key.as_bytes()).is_err() {
-        return Err(
+        return Err(StorageError::Invalid(
             "`keyring` has no Ceph key: set `keyring=@FILE` to a file from `ceph auth get USER`"
                 .into(),
-        );
+        ));
     }
-    let failed = |error| format!("the storage's key cannot be written to /run: {error}");
-    let mut file = NamedTempFile::new_in("/run").map_err(failed)?;
-    file.write_all(key.as_bytes()).map_err(failed)?;
-    Ok(file)
+    let written = NamedTempFile::new_in("/run")
+        .and_then(|mut file| file.write_all(key.as_bytes()).map(|()| file));
+    written.map_err(|error| {
+        io::Error::other(format!("the storage's key cannot be written to /run: {error}")).into()
+    })
 }
 
 fn store_connection(
@@ -108,11 +113,11 @@ fn store_connection(
     user: &str,
     key: &str,
     monitor_map: &Value,
-) -> Result<(), String> {
+) -> Result<(), StorageError> {
     let monitors = if monhost.is_empty() { list_monitors(monitor_map) } else { monhost.join(",") };
     let fsid = monitor_map["fsid"].as_str().filter(|fsid| is_ceph_fsid(fsid));
     let Some(fsid) = fsid.filter(|_| !monitors.is_empty()) else {
-        return Err("the output of `ceph mon dump` cannot be read".to_owned());
+        return Err(StorageError::Unusable("the output of `ceph mon dump` cannot be read".into()));
     };
     let connection = CephConnection {
         storage: id.to_owned(),
