@@ -125,7 +125,6 @@ impl DnsChange {
     /// # Errors
     /// One of them is invalid.
     pub fn check(&self) -> Result<(), CertRequestError> {
-        let is_label = |label: &str| is_token(label) && !label.starts_with('-');
         for name in [&self.domain, &self.fqdn] {
             if name.len() > DOMAIN_BYTES_MAX || !name.split('.').all(is_label) {
                 return Err(CertRequestError::Domain);
@@ -135,8 +134,8 @@ impl DnsChange {
             let what = "the token and the value of an ACME challenge";
             return Err(CertRequestError::Token { what });
         }
-        let is_invalid = |value: &String| value.len() > VARIABLE_BYTES_MAX || value.contains('\0');
-        if self.environment.values().any(is_invalid) {
+        let mut values = self.environment.values();
+        if values.any(|value| value.len() > VARIABLE_BYTES_MAX || value.contains('\0')) {
             return Err(CertRequestError::Variable);
         }
         Ok(())
@@ -160,6 +159,10 @@ pub fn check_webroot_file(token: &str, text: Option<&str>) -> Result<(), CertReq
     }
     let what = "the token of an ACME challenge and both parts of its response";
     Err(CertRequestError::Token { what })
+}
+
+fn is_label(label: &str) -> bool {
+    is_token(label) && !label.starts_with('-')
 }
 
 fn is_token(text: &str) -> bool {

@@ -63,72 +63,79 @@ impl HostConfigKind {
         roster: &Roster,
         written_by_v0_1: &BTreeSet<String>,
     ) -> Option<Vec<Text>> {
-        let text = |name: &str, text: String| Text { name: name.to_owned(), text };
-        let only = documents.get(self.section());
-        let with =
-            |switch: &str| only.filter(|fields| fields.get(switch) == Some(&Value::Bool(true)));
-        Some(match self {
-            Self::KnownHosts => Vec::from_iter(
-                with(self.name()).map(|fields| text("ssh", render_known_hosts(fields, roster))),
-            ),
-            Self::Nftables => {
-                // If the option is off, return `None` to leave the nftables sets in place. The
-                // host's rules refer to them, so removing them would lock out the members or stop
-                // the rules from loading.
-                with(self.name())?;
-                ["filter", "peerage"]
-                    .map(|table| text(table, render_nftables(table, roster)))
-                    .into()
+        let fields = documents.get(self.section());
+        let is_switched_on =
+            fields.and_then(|fields| fields.get(self.name())) == Some(&Value::Bool(true));
+        let texts = match (self, fields) {
+            (Self::Hosts, Some(fields)) => vec![Text::new("hosts", render_hosts(fields, roster))],
+            (Self::KnownHosts, Some(fields)) if is_switched_on => {
+                vec![Text::new("ssh", render_known_hosts(fields, roster))]
             }
-            Self::Hosts => {
-                only.map(|fields| text("hosts", render_hosts(fields, roster))).into_iter().collect()
-            }
-            Self::Time => only.map_or(Vec::new(), |fields| {
-                vec![
-                    text("timesyncd", render_timesyncd(fields, written_by_v0_1.contains("time"))),
-                    text("chrony", render_chrony(fields)),
-                ]
-            }),
-            Self::Trust => documents
-                .iter()
-                .filter_map(|(path, fields)| {
-                    let id = path.strip_prefix("trust/")?;
-                    let pem = fields.get("certificates")?.as_str()?;
-                    Some(match written_by_v0_1.contains(path) {
-                        true => vec![text(&format!("{id}.crt"), pem.to_owned())],
-                        false => render_certificates(id, pem),
-                    })
-                })
-                .flatten()
-                .collect(),
-        })
+            (Self::Nftables, _) if is_switched_on => ["filter", "peerage"]
+                .map(|table| Text::new(table, render_nftables(table, roster)))
+                .into(),
+            // The nftables sets stay in place. The host's rules refer to them, so removing them would
+            // lock out the members or stop the rules from loading.
+            (Self::Nftables, _) => return None,
+            (Self::Time, Some(fields)) => vec![
+                Text::new("timesyncd", render_timesyncd(fields, written_by_v0_1.contains("time"))),
+                Text::new("chrony", render_chrony(fields)),
+            ],
+            (Self::Trust, _) => render_trust(documents, written_by_v0_1),
+            (Self::Hosts | Self::KnownHosts | Self::Time, _) => Vec::new(),
+        };
+        Some(texts)
     }
 }
 
 impl Text {
+    fn new(name: &str, text: String) -> Self {
+        Self { name: name.to_owned(), text }
+    }
+
     /// Returns the name without the hash of a certificate, so that all certificates of a document
     /// under `trust/` have the name `ID.crt`.
     pub fn document_name(&self) -> String {
-        let is_hash =
-            |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         match self.name.strip_suffix(".crt").and_then(|stem| stem.rsplit_once('.')) {
-            Some((id, hash)) if is_hash(hash) => format!("{id}.crt"),
+            Some((id, hash))
+                if hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
+            {
+                format!("{id}.crt")
+            }
             _ => self.name.clone(),
         }
     }
+}
+
+fn render_trust(
+    documents: &BTreeMap<String, Fields>,
+    written_by_v0_1: &BTreeSet<String>,
+) -> Vec<Text> {
+    let mut texts = Vec::new();
+    for (path, fields) in documents {
+        let Some(id) = path.strip_prefix("trust/") else { continue };
+        let Some(pem) = fields.get("certificates").and_then(Value::as_str) else { continue };
+        if written_by_v0_1.contains(path) {
+            texts.push(Text::new(&format!("{id}.crt"), pem.to_owned()));
+        } else {
+            texts.extend(render_certificates(id, pem));
+        }
+    }
+    texts
 }
 
 /// Renders one file for each certificate, named by its content. `openssl rehash` skips a file with
 /// several certificates, and `update-ca-certificates` runs it only when a name is new.
 fn render_certificates(id: &str, pem: &str) -> Vec<Text> {
     const END: &str = "-----END CERTIFICATE-----";
-    let blocks = pem.split_inclusive(END).filter(|block| block.ends_with(END));
-    let blocks = blocks.filter_map(|block| Some(&block[block.rfind("-----BEGIN")?..]));
-    let file = |block: &str| {
-        let text: String = block.lines().flat_map(|line| [line.trim(), "\n"]).collect();
-        Text { name: format!("{id}.{:016x}.crt", peerage_certs_proto::digest(&text)), text }
-    };
-    blocks.map(file).collect()
+    let mut files = Vec::new();
+    for block in pem.split_inclusive(END).filter(|block| block.ends_with(END)) {
+        let Some(begin) = block.rfind("-----BEGIN") else { continue };
+        let text: String = block[begin..].lines().flat_map(|line| [line.trim(), "\n"]).collect();
+        let name = format!("{id}.{:016x}.crt", peerage_certs_proto::digest(&text));
+        files.push(Text { name, text });
+    }
+    files
 }
 
 /// Renders lines for `/etc/hosts` (hosts(5)): each member with its preferred addresses, and the
@@ -140,8 +147,8 @@ fn render_hosts(fields: &Fields, roster: &Roster) -> String {
             let Some(names) = host_names(member, fields).map(|names| names.join(" ")) else {
                 continue;
             };
-            let ips = || member.addresses.iter().filter_map(|address| Some(address.ip()?.ip()));
-            let best = [ips().find(IpAddr::is_ipv4), ips().find(IpAddr::is_ipv6)];
+            let ips = member.addresses.iter().filter_map(|address| Some(address.ip()?.ip()));
+            let best = [ips.clone().find(IpAddr::is_ipv4), ips.clone().find(IpAddr::is_ipv6)];
             lines.extend(best.into_iter().flatten().map(|ip| (names.clone(), ip)));
         }
     }
@@ -156,10 +163,10 @@ fn render_hosts(fields: &Fields, roster: &Roster) -> String {
 /// Renders lines for `ssh_known_hosts` (sshd(8)). Addresses are omitted, since any member can claim
 /// another's.
 fn render_known_hosts(fields: &Fields, roster: &Roster) -> String {
-    let line = |member: &Member| {
+    let lines = roster.current().filter_map(|member| {
         Some(format!("{} {}\n", host_names(member, fields)?.join(","), member.host_key?))
-    };
-    roster.current().filter_map(line).collect::<BTreeSet<_>>().into_iter().collect()
+    });
+    BTreeSet::from_iter(lines).into_iter().collect()
 }
 
 /// Returns a member's host names, FQDN first, or `None` if its name is not a valid host name.
@@ -217,11 +224,13 @@ fn render_timesyncd(fields: &Fields, as_v0_1: bool) -> String {
 
 /// Renders a sources file for chrony (chrony.conf(5)).
 fn render_chrony(fields: &Fields) -> String {
-    let lines = |list, more| {
-        let line = move |server| format!("server {server} iburst{more}\n");
-        valid_ntp_servers(fields, list).into_iter().map(line)
-    };
-    lines("servers", " prefer").chain(lines("fallback", "")).collect()
+    let mut sources = String::new();
+    for (list, more) in [("servers", " prefer"), ("fallback", "")] {
+        for server in valid_ntp_servers(fields, list) {
+            sources += &format!("server {server} iburst{more}\n");
+        }
+    }
+    sources
 }
 
 #[cfg(test)]
