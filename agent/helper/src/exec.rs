@@ -76,7 +76,7 @@ pub(super) async fn run_command(
     let checked_file = options.file.map(Path::to_string_lossy).unwrap_or_default();
     let argv: Vec<_> =
         command.run.iter().map(|word| word.replace(FILE_PLACEHOLDER, &checked_file)).collect();
-    let failed = |why: &dyn std::fmt::Display| format!("the command {name} {why}");
+
     let runner = command_runner(&argv, options.environment, command.timeout())
         .input(options.input.as_bytes());
     let (printed, last) = watch::channel(String::new());
@@ -89,33 +89,42 @@ pub(super) async fn run_command(
             let logged_as = (!options.is_quiet).then(|| name.to_owned());
             let keeps_all = options.reports_all_output;
             let mut is_rest = false;
-            let on_line = move |line: &[u8]| {
+            let streaming = runner.stream_lines(LINE_MAX, move |line| {
                 let is_split = line.len() as u64 == LINE_MAX && !line.ends_with(b"\n");
                 let is_part = std::mem::replace(&mut is_rest, is_split) || is_split;
                 record_line(line, is_part, logged_as.as_deref(), &printed, keeps_all);
-            };
-            runner.stream_lines(LINE_MAX, on_line).await
+            });
+            streaming.await
         }
     };
-    let outcome = match ended {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(failed(&format_args!("failed ({status})"))),
+
+    let failure = match &ended {
+        Ok(status) if status.success() => None,
+        Ok(status) => Some(format!("failed ({status})")),
         Err(RunError::Spawn(error)) => {
-            return Err(failed(&format_args!("cannot be started ({}): {error}", argv[0])).into());
+            let why = format!("cannot be started ({}): {error}", argv[0]);
+            return Err(failure_message(name, &why).into());
         }
         Err(RunError::TimedOut(timeout)) => {
-            Err(failed(&format_args!("took longer than {} s, and was ended", timeout.as_secs())))
+            Some(format!("took longer than {} s, and was ended", timeout.as_secs()))
         }
-        Err(error) => Err(failed(&format_args!("cannot be waited for: {error}"))),
+        Err(error) => Some(format!("cannot be waited for: {error}")),
     };
-    let last = last.borrow().clone();
-    let outcome = outcome.map_err(|message| CommandError { message, output: last.clone() });
+    let output = last.borrow().clone();
+    let outcome = match failure {
+        None => Ok(output),
+        Some(why) => Err(CommandError { message: failure_message(name, &why), output }),
+    };
     match &outcome {
         _ if options.is_quiet => {}
-        Ok(()) => info!("the command {name} is done"),
+        Ok(_) => info!("the command {name} is done"),
         Err(why) => warn!("{why}"),
     }
-    outcome.map(|()| last)
+    outcome
+}
+
+fn failure_message(name: &str, why: &str) -> String {
+    format!("the command {name} {why}")
 }
 
 /// Returns a runner for a command in its own process group, with a clean environment.

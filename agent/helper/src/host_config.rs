@@ -125,8 +125,9 @@ pub(super) fn remove_if_exists(file: &Path) -> io::Result<bool> {
 /// Returns `old` with our block replaced by `block`, or removed if `block` is empty.
 fn replace_managed_block(old: &[u8], block: &str) -> io::Result<Vec<u8>> {
     let lines: Vec<&[u8]> = old.split_inclusive(|byte| *byte == b'\n').collect();
-    let find = |marker: &str| lines.iter().position(|line| line.trim_ascii() == marker.as_bytes());
-    let (before, after) = match (find(BEGIN), find(END)) {
+    let [begin, end] = [BEGIN, END]
+        .map(|marker| lines.iter().position(|line| line.trim_ascii() == marker.as_bytes()));
+    let (before, after) = match (begin, end) {
         (Some(begin), Some(end)) if begin < end => (&lines[..begin], &lines[end + 1..]),
         (None, None) => (&lines[..], &lines[lines.len()..]),
         // Without both markers it is unknown which lines are ours.

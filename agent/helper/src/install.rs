@@ -144,8 +144,10 @@ async fn replace_and_check(
 
 /// Rejects a path with characters that are unsafe in a command line or in the log.
 pub(super) fn check_path_characters(path: &Path) -> Result<(), RequestError> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
-    if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
+    let is_plain = path.to_str().is_some_and(|path| {
+        path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+@:".contains(c))
+    });
+    if !is_plain {
         let path = path.display();
         return Err(RequestError::Invalid(format!(
             "{path} may only contain letters, digits and . _ - + @ :"

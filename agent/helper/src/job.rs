@@ -20,6 +20,7 @@ use peerage_rollout_proto::updates::JobStatus;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::info;
 
 use super::allowlist::FILE;
 use super::exec::{Command, LINE_MAX, command_runner};
@@ -113,6 +114,7 @@ pub(super) async fn start(
     }
     process.arg(JOB).arg(state_dir).stdin(Stdio::null()).process_group(0);
     let mut child = process.spawn()?;
+    info!("started the job {id:?} of a rollout");
     let started = async {
         while last_job(state_dir).is_none_or(|last| last.id != id) {
             if let Some(status) = child.try_wait()?.filter(|status| !status.success()) {
@@ -141,12 +143,12 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
     let (status, mut changes) = watch::channel(JobStatus::new(spec.id.clone()));
     let file =
         Replacement::new(state_dir.join(STATUS)).mode(0o666).durability(Durability::Volatile);
-    let save = || file.write(&serde_json::to_vec(&*status.borrow())?);
-    save()?;
+
+    save_status(&file, &status)?;
     let saving = async {
         while changes.changed().await.is_ok() {
             // The command is not interrupted for the sake of its progress.
-            let _ = save();
+            let _ = save_status(&file, &status);
             sleep(SAVE_INTERVAL).await;
         }
     };
@@ -159,7 +161,11 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
     });
     let result = result.map_err(|error| error.to_string());
     status.send_modify(|status| status.result = Some(result));
-    save()
+    save_status(&file, &status)
+}
+
+fn save_status(file: &Replacement<'_>, status: &watch::Sender<JobStatus>) -> io::Result<()> {
+    file.write(&serde_json::to_vec(&*status.borrow())?)
 }
 
 async fn run(

@@ -15,7 +15,7 @@ use peerage_base::process::Runner;
 
 use super::program::{ProgramError, capture, clean_command, run_within};
 use super::updates::{PackageJob, PackageManager, RunFailure};
-use crate::allowlist::vm_policy::has_container_engine;
+use crate::allowlist::vm_policy::{has_any, has_container_engine};
 
 /// Long enough for a slow mirror. A package manager that is killed leaves packages unconfigured.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
@@ -102,7 +102,7 @@ pub fn missing(root: &Path) -> Result<Vec<&'static str>, InstallError> {
     let manager = PackageManager::detect(root);
     let mut names = Vec::new();
     for package in &PACKAGES {
-        if !package.files.iter().any(|file| root.join(file).exists()) {
+        if !has_any(root, package.files) {
             let is_dnf = manager == Some(PackageManager::Dnf);
             names.push(if is_dnf { package.dnf } else { package.apt });
         }
@@ -116,9 +116,8 @@ pub fn missing(root: &Path) -> Result<Vec<&'static str>, InstallError> {
 /// Returns the package that the size of a container's disk depends on, if the host at `root` lacks it
 /// and could use it. RHEL has no Btrfs, and a container has no loop devices.
 pub fn missing_btrfs_tools(root: &Path) -> Option<&'static str> {
-    let has_tools = ["sbin", "usr/sbin", "usr/bin"]
-        .iter()
-        .any(|dir| root.join(dir).join("mkfs.btrfs").exists());
+    let has_tools =
+        has_any(root, &["sbin/mkfs.btrfs", "usr/sbin/mkfs.btrfs", "usr/bin/mkfs.btrfs"]);
     let has_package = PackageManager::detect(root) == Some(PackageManager::Apt)
         || root.join("etc/fedora-release").exists();
     (has_package && !has_tools && root.join("dev/loop-control").exists()).then_some("btrfs-progs")
@@ -161,7 +160,7 @@ pub fn unconfigured() -> Vec<&'static str> {
 
 /// Returns whether libvirt has its socket on the host at `root`.
 pub fn is_libvirt_started(root: &Path) -> bool {
-    LIBVIRT_SOCKETS.iter().any(|socket| root.join(socket).exists())
+    has_any(root, &LIBVIRT_SOCKETS)
 }
 
 /// Returns the socket unit of Incus or LXD on the host at `root`, if one is installed and neither listens.

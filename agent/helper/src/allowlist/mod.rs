@@ -203,6 +203,11 @@ impl Allowlist {
         self.sections.get(name)
     }
 
+    /// Returns the `[storage]` table, if it allows this type.
+    pub(super) fn storage_of_type(&self, type_name: &str) -> Option<&AllowedStorage> {
+        self.storage.as_ref().filter(|storage| storage.allows_type(type_name))
+    }
+
     /// Looks up an allowlisted command.
     ///
     /// # Errors

@@ -141,13 +141,12 @@ fn deserialize_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteSiz
 
 /// Returns what root must install on the host at `root` before it can run VMs.
 pub(crate) fn missing_packages(root: &Path) -> Option<&'static str> {
-    let has_any = |paths: &[&str]| paths.iter().any(|path| root.join(path).exists());
-    let can_run = has_any(&["usr/sbin/libvirtd", "usr/sbin/virtqemud"])
-        && has_any(&["usr/bin/qemu-system-x86_64", "usr/libexec/qemu-kvm"])
-        && has_any(&["usr/bin/qemu-img"]);
-    let can_run_windows =
-        has_any(&["usr/share/OVMF", "usr/share/edk2"]) && has_any(&["usr/bin/swtpm_setup"]);
-    let uses_dnf = has_any(&["usr/bin/dnf"]);
+    let can_run = has_any(root, &["usr/sbin/libvirtd", "usr/sbin/virtqemud"])
+        && has_any(root, &["usr/bin/qemu-system-x86_64", "usr/libexec/qemu-kvm"])
+        && has_any(root, &["usr/bin/qemu-img"]);
+    let can_run_windows = has_any(root, &["usr/share/OVMF", "usr/share/edk2"])
+        && has_any(root, &["usr/bin/swtpm_setup"]);
+    let uses_dnf = has_any(root, &["usr/bin/dnf"]);
 
     if !can_run && uses_dnf {
         Some(
@@ -168,6 +167,10 @@ pub(crate) fn missing_packages(root: &Path) -> Option<&'static str> {
 
 /// Returns whether the host at `root` has Incus or LXD.
 pub(crate) fn has_container_engine(root: &Path) -> bool {
-    let programs = ["usr/bin/incus", "usr/bin/lxd", "usr/sbin/lxd", "snap/bin/lxd"];
-    programs.iter().any(|path| root.join(path).exists())
+    has_any(root, &["usr/bin/incus", "usr/bin/lxd", "usr/sbin/lxd", "snap/bin/lxd"])
+}
+
+/// Returns whether one of these paths exists on the host at `root`.
+pub(crate) fn has_any(root: &Path, paths: &[&str]) -> bool {
+    paths.iter().any(|path| root.join(path).exists())
 }

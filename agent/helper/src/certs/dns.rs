@@ -144,30 +144,36 @@ impl DnsHook {
     /// Builds the command line. Returns `None` if the hook has no command for this change.
     fn command_line(&self, change: &DnsChange, scratch: &Path) -> Option<Vec<String>> {
         let DnsChange { fqdn, token, value, is_added, .. } = change;
-        let verb = |add: &'static str, remove: &'static str| if *is_added { add } else { remove };
-        let owned = |argv: &[&str]| argv.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
-        let with = |arguments: &[&str]| [self.run.clone(), owned(arguments)].concat();
-        Some(match self.style {
-            HookStyle::Peerage => with(&[verb("add", "remove"), fqdn, value]),
-            HookStyle::Lego => with(&[verb("present", "cleanup"), &format!("{fqdn}."), value]),
-            HookStyle::Certbot if *is_added => self.run.clone(),
-            HookStyle::Certbot => self.cleanup.clone()?,
-            HookStyle::Dehydrated => with(&[
-                verb("deploy_challenge", "clean_challenge"),
-                challenge_domain(change),
-                token,
-                value,
-            ]),
-            HookStyle::ModMd => with(&[verb("setup", "teardown"), challenge_domain(change), value]),
-            HookStyle::AcmeSh => {
-                let library = self.library.as_deref().unwrap_or_default();
-                // acme.sh's installer prefers bash too, and some providers need it.
-                let shell = if Path::new("/bin/bash").exists() { "/bin/bash" } else { "/bin/sh" };
-                let stub =
-                    owned(&[shell, "-c", DNSAPI, "dnsapi", &scratch.to_string_lossy(), library]);
-                [stub, with(&[verb("add", "rm"), fqdn, value])].concat()
+        let [add, remove] = match self.style {
+            HookStyle::Certbot if *is_added => return Some(self.run.clone()),
+            HookStyle::Certbot => return self.cleanup.clone(),
+            HookStyle::Peerage => ["add", "remove"],
+            HookStyle::Lego => ["present", "cleanup"],
+            HookStyle::Dehydrated => ["deploy_challenge", "clean_challenge"],
+            HookStyle::ModMd => ["setup", "teardown"],
+            HookStyle::AcmeSh => ["add", "rm"],
+        };
+
+        let mut argv = Vec::new();
+        if self.style == HookStyle::AcmeSh {
+            let library = self.library.as_deref().unwrap_or_default();
+            // acme.sh's installer prefers bash too, and some providers need it.
+            let shell = if Path::new("/bin/bash").exists() { "/bin/bash" } else { "/bin/sh" };
+            let scratch = scratch.to_string_lossy();
+            argv.extend([shell, "-c", DNSAPI, "dnsapi", &scratch, library].map(str::to_owned));
+        }
+        argv.extend_from_slice(&self.run);
+        argv.push(if *is_added { add } else { remove }.to_owned());
+        match self.style {
+            HookStyle::Lego => argv.push(format!("{fqdn}.")),
+            HookStyle::Dehydrated => {
+                argv.extend([challenge_domain(change).to_owned(), token.clone()])
             }
-        })
+            HookStyle::ModMd => argv.push(challenge_domain(change).to_owned()),
+            _ => argv.push(fqdn.clone()),
+        }
+        argv.push(value.clone());
+        Some(argv)
     }
 
     fn hook_environment<'c>(&self, change: &'c DnsChange) -> Vec<(&'c str, &'c str)> {

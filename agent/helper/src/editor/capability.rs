@@ -8,7 +8,7 @@ use peerage_rollout_proto::updates::{REBOOT, SHUTDOWN};
 use peerage_settings::Section;
 use toml::{Table, Value};
 
-use crate::allowlist::vm_policy::{has_container_engine, missing_packages};
+use crate::allowlist::vm_policy::{has_any, has_container_engine, missing_packages};
 use crate::updates::{DefaultCommand, PackageManager};
 
 /// The storage types that a `[storage]` table without `types` allows.
@@ -135,8 +135,6 @@ impl Capability {
 
     /// Returns the default entries for the host whose file system is at `root`.
     pub(crate) fn default_entries(self, root: &Path) -> Vec<(&'static str, Value)> {
-        let has = |path: &str| root.join(path).exists();
-        let list = |words: &[&str]| Value::from(words.to_vec());
         match self {
             Self::Storage => vec![
                 ("folders", list(&["/mnt"])),
@@ -158,18 +156,20 @@ impl Capability {
                 vec![("storages", list(&["*"])), ("networks", list(&["*"])), ("bridges", list(&[]))]
             }
             Self::Updates => {
-                let script = |manager: PackageManager| {
-                    DefaultCommand::ALL.map(|command| {
-                        (command.name(), list(&["sh", "-c", &manager.script(command)]))
-                    })
-                };
-                let power = [(REBOOT, "reboot"), (SHUTDOWN, "poweroff")];
-                let power = power.map(|(name, action)| (name, list(&["systemctl", action])));
-                PackageManager::detect(root).into_iter().flat_map(script).chain(power).collect()
+                let mut entries = Vec::new();
+                if let Some(manager) = PackageManager::detect(root) {
+                    for command in DefaultCommand::ALL {
+                        entries
+                            .push((command.name(), list(&["sh", "-c", &manager.script(command)])));
+                    }
+                }
+                entries.push((REBOOT, list(&["systemctl", "reboot"])));
+                entries.push((SHUTDOWN, list(&["systemctl", "poweroff"])));
+                entries
             }
             Self::Hosts => vec![("block", "/etc/hosts".into())],
             // A removed package leaves its files in /etc, so look for the program.
-            Self::Time if has("usr/sbin/chronyd") || has("usr/bin/chronyd") => vec![
+            Self::Time if has_any(root, &["usr/sbin/chronyd", "usr/bin/chronyd"]) => vec![
                 ("file", "/etc/chrony/sources.d/peerage.sources".into()),
                 ("form", "chrony".into()),
                 ("run", list(&["chronyc", "reload", "sources"])),
@@ -178,7 +178,7 @@ impl Capability {
                 ("file", "/etc/systemd/timesyncd.conf.d/peerage.conf".into()),
                 ("run", list(&["systemctl", "restart", "systemd-timesyncd"])),
             ],
-            Self::Trust if has("etc/pki/ca-trust/source/anchors") => vec![
+            Self::Trust if root.join("etc/pki/ca-trust/source/anchors").exists() => vec![
                 ("folder", "/etc/pki/ca-trust/source/anchors".into()),
                 ("run", list(&["update-ca-trust"])),
             ],
@@ -216,36 +216,36 @@ impl Capability {
         if self == Self::Storage && found.is_some() {
             table.entry("types").or_insert_with(|| LEGACY_STORAGE_TYPES.to_vec().into());
         }
-        let lacks_any = |key: &str, all: Vec<&str>| {
-            all.iter().any(|word| !words(table.get(key)).contains(word))
-        };
+
         let (allowed, limited) = match self {
             Self::Guests => (
                 ["list", "power"].iter().any(|key| !words(table.get(*key)).is_empty()),
-                lacks_any("power", engines()),
+                lacks_any(table.get("power"), &engines()),
             ),
-            Self::Consoles => {
-                (!words(table.get("engines")).is_empty(), lacks_any("engines", engines()))
-            }
+            Self::Consoles => (
+                !words(table.get("engines")).is_empty(),
+                lacks_any(table.get("engines"), &engines()),
+            ),
             Self::Storage => (
                 found.is_some(),
-                lacks_any("types", storage_types())
+                lacks_any(table.get("types"), &storage_types())
                     || table.get("libvirt") != Some(&Value::Boolean(true)),
             ),
             _ => (found.is_some(), false),
         };
-        let describe = |(key, value): (&String, &Value)| match value {
+
+        let details = table.iter().map(|(key, value)| match value {
             _ if self == Self::Updates => key.clone(),
             Value::Array(_) | Value::String(_) => {
                 format!("{key}: {}", words(Some(value)).join(" "))
             }
             _ => format!("{key}: {value}"),
-        };
+        });
         CapabilityStatus {
             name: self.name(),
             allowed,
             limited: allowed && limited,
-            details: Vec::from_iter(table.iter().map(describe)).join("; "),
+            details: Vec::from_iter(details).join("; "),
             types: words(table.get("types")).into_iter().map(str::to_owned).collect(),
         }
     }
@@ -263,6 +263,14 @@ fn words(value: Option<&Value>) -> Vec<&str> {
         Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).collect(),
         _ => value.and_then(Value::as_str).into_iter().collect(),
     }
+}
+
+fn list(words: &[&str]) -> Value {
+    words.to_vec().into()
+}
+
+fn lacks_any(value: Option<&Value>, all: &[&str]) -> bool {
+    all.iter().any(|word| !words(value).contains(word))
 }
 
 fn storage_types() -> Vec<&'static str> {

@@ -42,6 +42,13 @@ impl EditedFile {
         self.text.parse().is_ok_and(|parsed| capability.table_in(&parsed).is_some())
     }
 
+    /// Returns all but the capability's table, or `None` if the text is invalid.
+    fn other_tables(&self, capability: Capability) -> Option<Table> {
+        let mut parsed: Table = self.text.parse().ok()?;
+        remove_table(&mut parsed, capability.table_key());
+        Some(parsed)
+    }
+
     /// Replaces the text, provided that it is valid TOML, has the capability's table if
     /// `is_present`, and means the same in every other table.
     fn replace_text(
@@ -50,14 +57,9 @@ impl EditedFile {
         capability: Capability,
         is_present: bool,
     ) -> Result<(), AllowlistError> {
-        let others = |text: &str| {
-            let mut parsed: Table = text.parse().ok()?;
-            remove_table(&mut parsed, capability.table_key());
-            Some(parsed)
-        };
         let edited = Self { text, ..self.clone() };
-        if others(&edited.text) != others(&self.text) || edited.has_table(capability) != is_present
-        {
+        let changes_others = edited.other_tables(capability) != self.other_tables(capability);
+        if changes_others || edited.has_table(capability) != is_present {
             let table = capability.table_key().join(".");
             return Err(AllowlistError::Layout { file: edited.path, table });
         }

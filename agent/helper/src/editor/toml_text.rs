@@ -48,12 +48,16 @@ fn dotted_key(table: &Table) -> Vec<String> {
     [vec![key.clone()], inner].concat()
 }
 
+fn is_within(key: &[String], table: &[&str]) -> bool {
+    key.get(..table.len()).is_some_and(|start| start == table)
+}
+
 /// Puts `marker`, which starts a comment, before each line that defines a part of `table`. Lines
 /// that already have the marker become ordinary comments.
 pub(super) fn comment_out(text: &str, table: &[&str], marker: &str) -> String {
     let mut edited = String::new();
     for Statement { text, key, .. } in split_statements(text) {
-        if key.get(..table.len()).is_some_and(|start| start == table) {
+        if is_within(&key, table) {
             edited.extend(text.split_inclusive('\n').flat_map(|line| [marker, line]));
         } else if let Some(rest) = text.strip_prefix(marker) {
             edited.extend(["# ", rest]);
@@ -67,17 +71,15 @@ pub(super) fn comment_out(text: &str, table: &[&str], marker: &str) -> String {
 /// Removes the lines that define a part of `table`, and keeps all comments.
 pub(super) fn remove_table(text: &str, table: &[&str]) -> String {
     let mut statements = split_statements(text);
-    let is_part = |statement: &Statement<'_>| {
-        statement.key.get(..table.len()).is_some_and(|start| start == table)
-    };
+
     // `add_entries` puts a blank line before a new table.
-    if let Some(first) = statements.iter().position(is_part)
+    if let Some(first) = statements.iter().position(|statement| is_within(&statement.key, table))
         && first > 0
         && statements[first - 1].text.trim().is_empty()
     {
         statements.remove(first - 1);
     }
-    statements.retain(|statement| !is_part(statement));
+    statements.retain(|statement| !is_within(&statement.key, table));
     statements.iter().map(|statement| statement.text).collect()
 }
 

@@ -33,26 +33,19 @@ pub(super) struct Attributes {
 impl Attributes {
     /// Returns the attributes that a request names. Fails if this host has no such user or group.
     pub(super) fn requested_for(file: &NewFile) -> io::Result<Self> {
-        let resolve = |what: &str, name: &str, found: Option<u32>| {
-            // The largest id means "do not change" to `chown`.
-            let id = found.or_else(|| name.parse().ok().filter(|id| *id != u32::MAX));
-            id.ok_or_else(|| io::Error::other(format!("this node has no {what} {name}")))
-        };
         let uid = match &file.owner {
             None => geteuid().as_raw(),
-            Some(name) => resolve(
-                "user",
-                name,
-                User::from_name(name).ok().flatten().map(|user| user.uid.as_raw()),
-            )?,
+            Some(name) => {
+                let user = User::from_name(name).ok().flatten();
+                resolve_id("user", name, user.map(|user| user.uid.as_raw()))?
+            }
         };
         let gid = match &file.group {
             None => getegid().as_raw(),
-            Some(name) => resolve(
-                "group",
-                name,
-                Group::from_name(name).ok().flatten().map(|group| group.gid.as_raw()),
-            )?,
+            Some(name) => {
+                let group = Group::from_name(name).ok().flatten();
+                resolve_id("group", name, group.map(|group| group.gid.as_raw()))?
+            }
         };
         Ok(Self { uid, gid, mode: file.mode, extended: Vec::new() })
     }
@@ -111,4 +104,11 @@ impl Attributes {
         // The mode comes last, because setting an ACL changes it.
         file.set_permissions(Permissions::from_mode(self.mode))
     }
+}
+
+/// Returns the ID that was `found` for the name of a user or group, or else the name as a number.
+fn resolve_id(what: &str, name: &str, found: Option<u32>) -> io::Result<u32> {
+    // The largest id means "do not change" to `chown`.
+    let id = found.or_else(|| name.parse().ok().filter(|id| *id != u32::MAX));
+    id.ok_or_else(|| io::Error::other(format!("this node has no {what} {name}")))
 }

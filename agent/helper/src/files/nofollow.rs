@@ -130,12 +130,11 @@ pub fn unlink_if_exists(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<
 /// server can deny to root.
 fn open_component(parent: impl AsFd, name: &Path, create_missing: bool) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let found = || openat(&parent, name, flags, Mode::empty());
-    match found() {
+    match openat(&parent, name, flags, Mode::empty()) {
         // Accept `EEXIST`, because another host could be creating the same directory on a network
         // share.
         Err(Errno::NOENT) if create_missing => match mkdirat(&parent, name, MODE) {
-            Ok(()) | Err(Errno::EXIST) => Ok(found()?),
+            Ok(()) | Err(Errno::EXIST) => Ok(openat(&parent, name, flags, Mode::empty())?),
             Err(error) => Err(error.into()),
         },
         Err(Errno::NOENT) => Err(io::Error::new(

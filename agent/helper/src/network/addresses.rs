@@ -18,20 +18,21 @@ fn link_local(link: &Link) -> Option<Cidr> {
 pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) {
     for entry @ (name, address) in &pass.state.addresses.clone() {
         let link = plan.links.iter().find(|link| link.name == *name);
-        let is_wanted =
-            |link: &Link| link.addresses.contains(address) || link_local(link) == Some(*address);
-        if link.is_some_and(is_wanted) || pass.kept.contains(name.as_str()) {
+        let is_wanted = link.is_some_and(|link| {
+            link.addresses.contains(address) || link_local(link) == Some(*address)
+        });
+        if is_wanted || pass.kept.contains(name.as_str()) {
             continue;
         }
-        let has_it = |pass: &Pass<'_>| {
-            pass.host.owned(name).is_some_and(|device| device.has_address(address))
-        };
-        if let Some(link) = link.filter(|_| has_it(pass)) {
+
+        if let Some(link) = link
+            && pass.host.has_address(name, address)
+        {
             // It may have gone with its primary address.
             let _ = pass.change(&link.document, &format!("ip address delete {address} dev {name}"));
             let _ = pass.refresh(name);
         }
-        if !has_it(pass) {
+        if !pass.host.has_address(name, address) {
             pass.state.addresses.remove(entry);
         }
     }
@@ -73,67 +74,68 @@ pub(super) fn add_missing(link: &Link, pass: &mut Pass<'_>) {
 }
 
 pub(super) fn reconcile_routes(plan: &Plan, pass: &mut Pass<'_>) {
-    for link @ Link { name, document, .. } in &plan.links {
-        let Some(device) = pass.host.owned(name).filter(|device| device.is_up()) else { continue };
-        let default_metric = ROUTE_METRIC + device.ifindex;
-        let own = pass
-            .host
-            .routes
-            .iter()
-            .filter(|route| route.dev == name.as_str() && route.is_in_main_table);
-        let own = Vec::from_iter(own.cloned());
-        let with_metric = |metric| own.iter().filter(move |route: &&Route| route.metric == metric);
-
-        let gateways =
-            Vec::from_iter(with_metric(default_metric).filter_map(|route| route.gateway));
-        let via = |gateway| format!("default via {gateway} dev {name} metric {default_metric}");
-        for gateway in gateways.iter().filter(|gateway| !link.gateways.contains(gateway)) {
-            let _ = pass.change(document, &format!("ip route delete {}", via(gateway)));
-        }
-        for gateway in link.gateways.iter().filter(|gateway| !gateways.contains(gateway)) {
-            let added =
-                pass.change(document, &format!("ip route replace {} proto static", via(gateway)));
-            pass.report(document, added);
-        }
-
-        let to = |network| format!("{network} dev {name} metric {ROUTE_METRIC}");
-        let is_stale =
-            |route: &&Route| link.routes.iter().all(|planned| planned.network != route.network);
-        for route in with_metric(ROUTE_METRIC).filter(is_stale) {
-            let _ = pass.change(document, &format!("ip route delete {}", to(route.network)));
-        }
-        for route in &link.routes {
-            if !with_metric(ROUTE_METRIC).any(|existing| {
-                existing.network == route.network && existing.source == route.source
-            }) {
-                let source =
-                    route.source.map(|source| format!(" src {source}")).unwrap_or_default();
-                let line = format!("ip route replace {} proto static{source}", to(route.network));
-                let added = pass.change(&route.document, &line);
-                pass.report(&route.document, added);
-            }
-        }
-
-        // The kernel adds the route to an address's network only together with the address.
-        let needs_route = |address: &&Cidr| {
-            !matches!(link.kind, LinkKind::Macvlan { .. })
-                && **address != Cidr::host(address.address())
+    for link in &plan.links {
+        let Some(device) = pass.host.owned(&link.name).filter(|device| device.is_up()) else {
+            continue;
         };
-        for address in link.addresses.iter().filter(needs_route) {
-            let has_address =
-                pass.host.owned(name).is_some_and(|device| device.has_address(address));
-            if has_address && own.iter().all(|route| route.network != address.network()) {
-                let document = link.document_of(address);
-                let network = address.network();
-                let added = pass.change(
-                    document,
-                    &format!(
-                        "ip route append {network} dev {name} proto kernel src {}",
-                        address.address()
-                    ),
-                );
-                pass.report(document, added);
-            }
+        let default_metric = ROUTE_METRIC + device.ifindex;
+        let routes = pass.host.routes_on(link.name.as_str());
+        let existing = Vec::from_iter(routes.filter(|route| route.is_in_main_table).cloned());
+
+        reconcile_default_routes(link, &existing, default_metric, pass);
+        reconcile_static_routes(link, &existing, pass);
+        restore_prefix_routes(link, &existing, pass);
+    }
+}
+
+fn reconcile_default_routes(link: &Link, existing: &[Route], metric: u32, pass: &mut Pass<'_>) {
+    let Link { name, document, .. } = link;
+    let ours = existing.iter().filter(|route| route.metric == metric);
+    let gateways = Vec::from_iter(ours.filter_map(|route| route.gateway));
+    let target = format!("dev {name} metric {metric}");
+
+    for gateway in gateways.iter().filter(|gateway| !link.gateways.contains(gateway)) {
+        let _ = pass.change(document, &format!("ip route delete default via {gateway} {target}"));
+    }
+    for gateway in link.gateways.iter().filter(|gateway| !gateways.contains(gateway)) {
+        let line = format!("ip route replace default via {gateway} {target} proto static");
+        pass.change_or_report(document, &line);
+    }
+}
+
+fn reconcile_static_routes(link: &Link, existing: &[Route], pass: &mut Pass<'_>) {
+    let ours = Vec::from_iter(existing.iter().filter(|route| route.metric == ROUTE_METRIC));
+    let target = format!("dev {} metric {ROUTE_METRIC}", link.name);
+
+    for Route { network, .. } in &ours {
+        if link.routes.iter().all(|planned| planned.network != *network) {
+            let _ = pass.change(&link.document, &format!("ip route delete {network} {target}"));
+        }
+    }
+    for planned in &link.routes {
+        let network = planned.network;
+        if !ours.iter().any(|route| route.network == network && route.source == planned.source) {
+            let source = planned.source.map(|source| format!(" src {source}")).unwrap_or_default();
+            let line = format!("ip route replace {network} {target} proto static{source}");
+            pass.change_or_report(&planned.document, &line);
+        }
+    }
+}
+
+/// Adds the missing routes to the networks of a device's addresses. The kernel adds one only together
+/// with the address.
+fn restore_prefix_routes(link: &Link, existing: &[Route], pass: &mut Pass<'_>) {
+    if matches!(link.kind, LinkKind::Macvlan { .. }) {
+        return;
+    }
+    let name = &link.name;
+    for address in &link.addresses {
+        let network = address.network();
+        let source = address.address();
+        let needs_route = *address != Cidr::host(source) && pass.host.has_address(name, address);
+        if needs_route && existing.iter().all(|route| route.network != network) {
+            let line = format!("ip route append {network} dev {name} proto kernel src {source}");
+            pass.change_or_report(link.document_of(address), &line);
         }
     }
 }

@@ -10,21 +10,24 @@ use crate::program::run_with;
 
 /// Deletes peerage's devices that the plan lacks, or that cannot be changed to match it.
 pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
-    let planned =
-        |device: &Device| plan.links.iter().find(|link| link.name.as_str() == device.ifname);
-    let is_stale = |device: &&Device| {
-        device.is_owned() && !planned(device).is_some_and(|link| can_keep(device, link, &pass.host))
-    };
-    let mut stale = Vec::from_iter(pass.host.devices.values().filter(is_stale).cloned());
-    stale.retain(|device| !pass.kept.contains(&device.ifname));
+    let mut stale = Vec::new();
+    for device in pass.host.devices.values().filter(|device| device.is_owned()) {
+        let matches_plan =
+            device.link_in(plan).is_some_and(|link| can_keep(device, link, &pass.host));
+        if !matches_plan && !pass.kept.contains(&device.ifname) {
+            stale.push(device.clone());
+        }
+    }
     if stale.is_empty() {
         return Ok(());
     }
+
+    // The record comes first, because the kernel forgets the ports with their bridge.
     guest_ports::record(&stale, pass)?;
     // Newest first, because deleting a device also deletes those that are built on it.
     stale.sort_by_key(|device| u32::MAX - device.ifindex);
     for device in &stale {
-        let document = planned(device).map_or(NO_DOCUMENT, |link| &link.document);
+        let document = device.link_in(plan).map_or(NO_DOCUMENT, |link| &link.document);
         if pass.needs(document, &format!("ip link delete dev {}", device.ifname)) {
             let deleted = run_with(&["ip", "link", "delete", "dev", &device.ifname], "", &[]);
             if document != NO_DOCUMENT {

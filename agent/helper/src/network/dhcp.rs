@@ -1,7 +1,7 @@
 //! Runs one dnsmasq for each bridge that has DHCP ranges.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use std::{env, fs, io, thread};
 
@@ -26,10 +26,12 @@ pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), NetworkE
         served.insert(config);
     }
     let files = fs::read_dir(pass.state_dir)?.flatten();
-    let is_unused = |path: &PathBuf| {
-        path.extension().is_some_and(|extension| extension == CONFIG) && !served.contains(path)
-    };
-    for config in files.map(|entry| entry.path()).filter(is_unused) {
+    for config in files.map(|entry| entry.path()) {
+        if config.extension().is_none_or(|extension| extension != CONFIG)
+            || served.contains(&config)
+        {
+            continue;
+        }
         if !pass.needs(NO_DOCUMENT, "kill dnsmasq") {
             break;
         }

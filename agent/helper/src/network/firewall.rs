@@ -30,11 +30,10 @@ pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) {
 /// Makes an nftables table match, and reports a failure. Returns whether it loaded the table.
 pub(super) fn load_table(table: &NftTable<'_>, pass: &mut Pass<'_>) -> Result<bool, ()> {
     let name = table.name;
-    let observe =
-        || digest(&table.script, &run(&format!("nft list table {name}")).unwrap_or_default());
+
     let is_current = match (table.documents.is_empty(), pass.state.rules.get(name)) {
         (true, loaded) => loaded.is_none(),
-        (false, loaded) => loaded.is_some_and(|loaded| *loaded == observe()),
+        (false, loaded) => loaded.is_some_and(|loaded| *loaded == observe_table(table)),
     };
     if is_current || !needs_all(&table.documents, &format!("nft add table {name}"), pass) {
         return Ok(false);
@@ -43,10 +42,20 @@ pub(super) fn load_table(table: &NftTable<'_>, pass: &mut Pass<'_>) -> Result<bo
     pass.report_all(&table.documents, &loaded);
     match (&loaded, table.documents.is_empty()) {
         (_, true) => pass.state.rules.remove(name),
-        (Ok(()), false) => pass.state.rules.insert(name.to_owned(), observe()),
+        (Ok(()), false) => pass.state.rules.insert(name.to_owned(), observe_table(table)),
         (Err(_), false) => None,
     };
     loaded.map(|()| true).map_err(drop)
+}
+
+fn observe_table(table: &NftTable<'_>) -> String {
+    let listing = run(&format!("nft list table {}", table.name)).unwrap_or_default();
+    digest(&table.script, &listing)
+}
+
+fn chain_digest(rules: &[String], listing: &str) -> String {
+    let own_lines = String::from_iter(listing.lines().filter(|line| line.contains(CHAIN)));
+    digest(&rules.join("\n"), &own_lines)
 }
 
 fn needs_all(documents: &[&str], change: &str, pass: &mut Pass<'_>) -> bool {
@@ -68,17 +77,19 @@ fn forget_untranslated_flows(plan: &Plan) {
         subnets.map(|subnet| subnet.gateway.network()).filter(|_| is_installed("conntrack"))
     {
         let flows = run(&format!("conntrack --dump --orig-src {network}")).unwrap_or_default();
-        // A line has the original direction, then that of the reply.
-        let untranslated_source = |line: &str| {
-            let source = line.split(' ').find_map(|word| word.strip_prefix("src="))?;
-            let reply_to = line.rsplit(' ').find_map(|word| word.strip_prefix("dst="))?;
-            source.parse::<IpAddr>().ok().filter(|_| source == reply_to)
-        };
+
         for guest in BTreeSet::from_iter(flows.lines().filter_map(untranslated_source)) {
             // It fails if the flows have ended meanwhile.
             let _ = run(&format!("conntrack --delete --orig-src {guest} --reply-dst {guest}"));
         }
     }
+}
+
+/// Returns the source of a flow without NAT. A line has the original direction, then the reply.
+fn untranslated_source(line: &str) -> Option<IpAddr> {
+    let source = line.split(' ').find_map(|word| word.strip_prefix("src="))?;
+    let reply_to = line.rsplit(' ').find_map(|word| word.strip_prefix("dst="))?;
+    source.parse().ok().filter(|_| source == reply_to)
 }
 
 fn reconcile_iptables(
@@ -88,18 +99,18 @@ fn reconcile_iptables(
     plan: &Plan,
     pass: &mut Pass<'_>,
 ) {
-    let has_line = |line: &str| listing.lines().any(|listed| listed == line);
+    let lines = Vec::from_iter(listing.lines());
     // At boot this runs before Docker has created its chains.
-    if has_line("-N DOCKER-USER")
+    if lines.contains(&"-N DOCKER-USER")
         || !is_ipv6 && is_installed("dockerd")
-        || has_line(&format!("-N {CHAIN}"))
+        || lines.contains(&format!("-N {CHAIN}").as_str())
     {
         let links = plan.links.iter().filter(|link| link.is_of_vnet || link.is_guest_only);
         let documents = Vec::from_iter(links.map(|link| link.document.as_str()));
         let outcome =
             allow_forwarding(program, &forward_rules(plan, is_ipv6), listing, &documents, pass);
         pass.report_all(documents, &outcome);
-    } else if has_line("-P FORWARD DROP") {
+    } else if lines.contains(&"-P FORWARD DROP") {
         report_drop_policy(program, is_ipv6, listing, plan, pass);
     }
 }
@@ -147,15 +158,10 @@ fn allow_forwarding(
     pass: &mut Pass<'_>,
 ) -> Result<(), ProgramError> {
     let jump = format!("FORWARD -j {CHAIN}");
-    let observe = |listing: &str| {
-        digest(
-            &rules.join("\n"),
-            &String::from_iter(listing.lines().filter(|line| line.contains(CHAIN))),
-        )
-    };
+
     let is_current = match rules.is_empty() {
         true => !listing.contains(CHAIN),
-        false => pass.state.rules.get(program) == Some(&observe(listing)),
+        false => pass.state.rules.get(program) == Some(&chain_digest(rules, listing)),
     };
     if is_current || !needs_all(documents, &format!("{program} --append {CHAIN}"), pass) {
         return Ok(());
@@ -170,8 +176,8 @@ fn allow_forwarding(
         (false, true) => {}
     }
     run_with(&[&format!("{program}-restore"), "--wait", "--noflush"], &(script + "COMMIT\n"), &[])?;
-    pass.state
-        .rules
-        .insert(program.to_owned(), observe(&run(&format!("{program} --wait --list-rules"))?));
+
+    let listing = run(&format!("{program} --wait --list-rules"))?;
+    pass.state.rules.insert(program.to_owned(), chain_digest(rules, &listing));
     Ok(())
 }

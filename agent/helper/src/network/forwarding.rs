@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use peerage_network::{Link, Plan, guard_table};
+use peerage_network::{Plan, guard_table};
 
 use super::error::NetworkError;
 use super::firewall::load_table;
@@ -63,28 +63,28 @@ fn reconcile_interfaces(
     let is_same_boot = pass.state.boot_id == boot_id;
     let is_router = is_on(IPV4_FORWARDING);
     let known = pass.state.forwarding.clone();
-    // At boot, an uplink is known before it has an address.
-    let is_routed = |device: &&Device| {
-        let has_route = pass
-            .host
-            .routes
-            .iter()
-            .any(|route| route.dev == device.ifname && route.network.address().is_ipv4());
-        let is_for_guests = |link: &Link| link.is_guest_only && link.name.as_str() == device.ifname;
-        (has_route || known.contains(&device.ifname))
-            && !device.is_of_vnet()
-            && !device.has_flag("LOOPBACK")
-            && !plan.links.iter().any(is_for_guests)
-    };
-    let routed = Vec::from_iter(pass.host.devices.values().filter(is_routed));
-    let is_ours = |name: &String| !is_on(&key_of(name)) || is_same_boot && known.contains(name);
-    let ours = Vec::from_iter(
-        routed.iter().copied().filter(|device| !is_router && is_ours(&device.ifname)),
-    );
-    let names = BTreeSet::from_iter(ours.iter().map(|device| device.ifname.clone()));
-    let indexes = |devices: &[&Device]| Vec::from_iter(devices.iter().map(|device| device.ifindex));
-    let bridges = Vec::from_iter(ours.iter().copied().filter(|device| device.kind() == "bridge"));
-    let guard = guard_table(documents, &indexes(&ours), &indexes(&bridges), &indexes(&routed));
+
+    let mut routed = Vec::new();
+    let mut ours = Vec::new();
+    let mut bridges = Vec::new();
+    let mut names = BTreeSet::new();
+    for (name, device) in pass.host.devices.iter().filter(|(_, device)| !is_exempt(device, plan)) {
+        // At boot, an uplink is known before it has an address.
+        let is_known = known.contains(name);
+        if !is_known && !pass.host.routes_on(name).any(|route| route.network.address().is_ipv4()) {
+            continue;
+        }
+        routed.push(device.ifindex);
+        if !is_router && (!is_on(&key_of(name)) || is_same_boot && is_known) {
+            ours.push(device.ifindex);
+            names.insert(name.clone());
+            if device.kind() == "bridge" {
+                bridges.push(device.ifindex);
+            }
+        }
+    }
+    let guard = guard_table(documents, &ours, &bridges, &routed);
+
     let Some(document) = documents.first() else {
         for name in names.intersection(&known) {
             pass.set_sysctl(NO_DOCUMENT, &key_of(name), "0")?;
@@ -96,7 +96,17 @@ fn reconcile_interfaces(
     if load_table(&guard, pass).is_err() {
         return Ok(());
     }
-    (pass.state.forwarding, pass.state.boot_id) = (names.clone(), boot_id);
+
+    // The state comes first, because only it shows that peerage has turned forwarding on.
+    pass.state.forwarding = names.clone();
+    pass.state.boot_id = boot_id;
     pass.save_state()?;
     names.iter().try_for_each(|name| pass.set_sysctl(document, &key_of(name), "1"))
+}
+
+/// Returns whether a device is the loopback, or only for guests.
+fn is_exempt(device: &Device, plan: &Plan) -> bool {
+    device.is_of_vnet()
+        || device.has_flag("LOOPBACK")
+        || plan.links.iter().any(|link| link.is_guest_only && link.name.as_str() == device.ifname)
 }

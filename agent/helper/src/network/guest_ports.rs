@@ -26,20 +26,19 @@ struct Detached {
 
 /// Records the guests' ports on the devices that are about to be deleted.
 pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> io::Result<()> {
-    let is_ours =
-        |port: &Device| pass.state.ports.iter().any(|(_, name)| name.as_str() == port.ifname);
-    let ports = pass.host.foreign().filter(|port| !is_ours(port)).filter_map(|port| {
-        let bridge = stale.iter().find(|device| {
-            device.kind() == "bridge" && port.master.as_ref() == Some(&device.ifname)
-        })?;
-        Some(Detached {
-            bridge: bridge.ifname.clone(),
-            name: port.ifname.clone(),
-            ifindex: port.ifindex,
-            vlan: bridge.filters_vlans().then(|| access_vlan(&port.ifname)).flatten(),
-        })
-    });
-    let mut detached = Vec::from_iter(ports);
+    let mut detached = Vec::new();
+    for port in pass.host.foreign() {
+        let is_ours = pass.state.ports.iter().any(|(_, name)| name.as_str() == port.ifname);
+        let master = stale.iter().find(|device| port.master.as_ref() == Some(&device.ifname));
+        if !is_ours && let Some(bridge) = master.filter(|master| master.kind() == "bridge") {
+            detached.push(Detached {
+                bridge: bridge.ifname.clone(),
+                name: port.ifname.clone(),
+                ifindex: port.ifindex,
+                vlan: if bridge.filters_vlans() { access_vlan(&port.ifname) } else { None },
+            });
+        }
+    }
     if detached.is_empty() || pass.mode == Mode::Compare {
         return Ok(());
     }
@@ -82,13 +81,17 @@ pub(super) fn reattach(pass: &mut Pass<'_>) -> io::Result<()> {
 
 /// An access port is down meanwhile, so that it is never in the default VLAN.
 fn attach(name: &str, bridge: &str, vlan: Option<u64>) -> Result<String, ProgramError> {
-    let set =
-        |words: &[&str]| run_with(&[&["ip", "link", "set", "dev", name], words].concat(), "", &[]);
-    let Some(vlan) = vlan.map(|vlan| vlan.to_string()) else { return set(&["master", bridge]) };
-    set(&["down", "master", bridge])?;
+    let Some(vlan) = vlan.map(|vlan| vlan.to_string()) else {
+        return set_link(name, &["master", bridge]);
+    };
+    set_link(name, &["down", "master", bridge])?;
     run_with(&["bridge", "vlan", "del", "dev", name, "vid", "1"], "", &[])?;
     run_with(&["bridge", "vlan", "add", "dev", name, "vid", &vlan, "pvid", "untagged"], "", &[])?;
-    set(&["up"])
+    set_link(name, &["up"])
+}
+
+fn set_link(name: &str, words: &[&str]) -> Result<String, ProgramError> {
+    run_with(&[&["ip", "link", "set", "dev", name], words].concat(), "", &[])
 }
 
 fn load(state_dir: &Path) -> Vec<Detached> {

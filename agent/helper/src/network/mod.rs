@@ -54,12 +54,12 @@ pub(super) fn reconcile(
 ) -> Result<NetworkReport, NetworkError> {
     let NetworkRequest { plan, members, action } = request;
     let lock = lock(state_dir)?;
-    let run = |mode| run_pass(plan, members, state_dir, mode);
+
     let applied = match action {
-        NetworkAction::Apply => Some(run(Mode::Change)?.report),
+        NetworkAction::Apply => Some(run_pass(plan, members, state_dir, Mode::Change)?.report),
         _ => None,
     };
-    let mut pass = run(Mode::Compare)?;
+    let mut pass = run_pass(plan, members, state_dir, Mode::Compare)?;
     let saved = pass.saved.clone();
     let restorable = safety::restorable_part(plan, &pass);
     pass.report.is_saved = restorable == saved;

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
-use peerage_network::{Cidr, HOST_GROUP, LinkName, Plan, VNET_GROUP};
+use peerage_network::{Cidr, Element, HOST_GROUP, Link, LinkName, Plan, VNET_GROUP};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -43,6 +43,37 @@ impl Host {
         self.devices.get(name.as_str()).filter(|device| device.is_owned())
     }
 
+    pub(super) fn is_owned(&self, name: &str) -> bool {
+        self.devices.get(name).is_some_and(Device::is_owned)
+    }
+
+    pub(super) fn is_of_vnet(&self, name: &str) -> bool {
+        self.devices.get(name).is_some_and(Device::is_of_vnet)
+    }
+
+    /// Returns whether peerage's device of this name has the address.
+    pub(super) fn has_address(&self, name: &LinkName, address: &Cidr) -> bool {
+        self.owned(name).is_some_and(|device| device.has_address(address))
+    }
+
+    /// Returns whether an element of `link` is in effect.
+    pub(super) fn has(&self, element: &Element, link: &Link) -> bool {
+        let Some(device) = self.owned(&link.name) else { return false };
+        let mut routes = self.routes_on(&device.ifname);
+        match element {
+            Element::Port(_, port) => {
+                self.get(port).is_ok_and(|port| port.master.as_ref() == Some(&device.ifname))
+            }
+            Element::Network(_, network) => {
+                device.cidrs().any(|cidr| cidr.network() == *network)
+                    || routes.any(|route| route.network == *network)
+            }
+            Element::DefaultRoute(_, gateway) => {
+                routes.any(|route| route.gateway == Some(*gateway))
+            }
+        }
+    }
+
     /// Returns the devices that peerage did not create.
     pub(super) fn foreign(&self) -> impl Iterator<Item = &Device> {
         self.devices.values().filter(|device| !device.is_owned())
@@ -62,6 +93,18 @@ impl Host {
             .iter()
             .filter(|route| route.is_in_main_table && route.network.contains(address));
         matching.min_by_key(|route| (u8::MAX - route.network.prefix_len(), route.metric))
+    }
+
+    pub(super) fn routes_on(&self, device: &str) -> impl Iterator<Item = &Route> {
+        self.routes.iter().filter(move |route| route.dev == device)
+    }
+
+    /// Returns whether it is a default route of the main table that no lower metric overrides.
+    pub(super) fn is_best_default(&self, route: &Route) -> bool {
+        let is_overridden = self.routes.iter().any(|other| {
+            other.is_in_main_table && other.network == route.network && other.metric < route.metric
+        });
+        route.is_default() && route.is_in_main_table && !is_overridden
     }
 
     /// Returns the plan without the devices and gateways that the host does not have.
@@ -112,6 +155,11 @@ impl Device {
         self.group.parse() == Ok(VNET_GROUP)
     }
 
+    /// Returns the plan's entry with its name.
+    pub(super) fn link_in<'p>(&self, plan: &'p Plan) -> Option<&'p Link> {
+        plan.links.iter().find(|link| link.name.as_str() == self.ifname)
+    }
+
     pub(super) fn has_flag(&self, flag: &str) -> bool {
         self.flags.iter().any(|name| name == flag)
     }
@@ -135,10 +183,9 @@ impl Device {
 
     /// Returns its addresses, except for the link-local IPv6 ones that the kernel assigns.
     pub(super) fn configured_addresses(&self) -> impl Iterator<Item = (IpAddr, &Address)> {
-        let is_automatic = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
         self.addr_info
             .iter()
-            .filter_map(move |info| Some((info.local.filter(|ip| !is_automatic(ip))?, info)))
+            .filter_map(|info| Some((info.local.filter(|ip| !is_link_local(*ip))?, info)))
     }
 
     /// Returns its configured addresses with their prefixes.
@@ -166,7 +213,7 @@ pub(super) struct Route {
 impl Route {
     /// Returns whether it is the route to `fe80::/64`, which every device has.
     pub(super) fn is_link_local(&self) -> bool {
-        matches!(self.network.address(), IpAddr::V6(ip) if ip.is_unicast_link_local())
+        is_link_local(self.network.address())
     }
 
     /// Returns whether it leads to everything else. VPNs cover the address space with two halves, or
@@ -174,6 +221,10 @@ impl Route {
     pub(super) fn is_default(&self) -> bool {
         self.network.prefix_len() <= if self.network.address().is_ipv6() { 4 } else { 1 }
     }
+}
+
+fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
 /// A route or one of its next hops, as `ip route show` prints it.
@@ -234,11 +285,11 @@ pub(super) fn fdb(name: &LinkName) -> Result<Vec<FdbEntry>, NetworkError> {
 pub(super) fn vlans(name: &LinkName) -> Result<Vec<(u64, u64)>, NetworkError> {
     let ports: Vec<Value> = query(&format!("bridge -json -compressvlans vlan show dev {name}"))?;
     let listed = ports.iter().filter_map(|port| port["vlans"].as_array()).flatten();
-    let range = |entry: &Value| {
+    let ranges = listed.filter_map(|entry| {
         let first = entry["vlan"].as_u64()?;
         Some((first, entry["vlanEnd"].as_u64().unwrap_or(first)))
-    };
-    Ok(listed.filter_map(range).collect())
+    });
+    Ok(ranges.collect())
 }
 
 /// Returns the VLAN of a port's untagged frames, unless that is the default one.

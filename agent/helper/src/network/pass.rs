@@ -81,6 +81,12 @@ impl<'d> Pass<'d> {
         run(line).map(drop)
     }
 
+    /// Like [`change`](Self::change), but a failure becomes the document's problem.
+    pub(super) fn change_or_report(&mut self, document: &str, line: &str) {
+        let changed = self.change(document, line);
+        self.report(document, changed);
+    }
+
     /// Changes a property of a device.
     pub(super) fn set(
         &mut self,

@@ -107,8 +107,12 @@ pub(super) fn add_vlans(
     pass: &mut Pass<'_>,
 ) -> Result<(), NetworkError> {
     let present = observe::vlans(name)?;
-    let is_present = |vlan| present.iter().any(|(first, last)| (*first..=*last).contains(&vlan));
-    for (first, last) in ranges.iter().filter(|(first, last)| !(*first..=*last).all(is_present)) {
+    for (first, last) in ranges {
+        if (*first..=*last)
+            .all(|vlan| present.iter().any(|(from, to)| (*from..=*to).contains(&vlan)))
+        {
+            continue;
+        }
         let range = if first == last { first.to_string() } else { format!("{first}-{last}") };
         pass.change(document, &format!("bridge vlan add dev {name} vid {range} {flags}"))?;
     }
@@ -119,9 +123,10 @@ pub(super) fn add_vlans(
 pub(super) fn check_carrier(link: &Link, pass: &mut Pass<'_>) {
     let is_cabled = !link.is_of_vnet || matches!(link.kind, LinkKind::Vlan { .. });
     let lower = Vec::from_iter(link.lower_devices().filter(|_| is_cabled && link.autostart));
-    let is_dead =
-        |name: &&LinkName| pass.host.get(name).is_ok_and(|device| device.has_flag("NO-CARRIER"));
-    if let Some(name) = lower.first().filter(|_| lower.iter().all(is_dead)) {
+    let is_dead = lower
+        .iter()
+        .all(|name| pass.host.get(name).is_ok_and(|device| device.has_flag("NO-CARRIER")));
+    if is_dead && let Some(name) = lower.first() {
         let why = format!("{name} has no carrier: check its cable and the switch");
         pass.report.no_carrier.insert(link.document.clone(), why);
     }

@@ -61,12 +61,7 @@ pub(super) fn send(probes: &[Probe], plan: &Plan, pass: &Pass<'_>) -> Vec<ProbeO
     if !senders.is_empty() && exchange(&mut senders).is_err() {
         return vec![ProbeOutcome::Skipped; probes.len()];
     }
-    let outcome = |sender: Sender<'_>| match sender.answered_in {
-        Some(..FULL_SIZE_ATTEMPTS) => ProbeOutcome::Answered,
-        Some(_) => ProbeOutcome::TooLarge { mtu: sender.mtu, route_mtu: None },
-        None => ProbeOutcome::Lost,
-    };
-    prepared.into_iter().map(|probe| probe.map_or_else(|outcome| outcome, outcome)).collect()
+    prepared.into_iter().map(|probe| probe.map_or_else(|known| known, Sender::outcome)).collect()
 }
 
 /// Returns the outcome instead if it is known without sending.
@@ -155,6 +150,14 @@ fn receive(
 }
 
 impl Sender<'_> {
+    fn outcome(self) -> ProbeOutcome {
+        match self.answered_in {
+            Some(..FULL_SIZE_ATTEMPTS) => ProbeOutcome::Answered,
+            Some(_) => ProbeOutcome::TooLarge { mtu: self.mtu, route_mtu: None },
+            None => ProbeOutcome::Lost,
+        }
+    }
+
     fn send(&self, attempt: usize) -> io::Result<()> {
         let socket = UdpSocket::bind((self.source, 0))?;
         if self.source.is_ipv4() {

@@ -52,6 +52,11 @@ impl State {
         Self { ports: ports.collect(), addresses: addresses.collect(), rules, ..Self::default() }
     }
 
+    /// Returns whether peerage has added this address to the device.
+    pub(super) fn has_added(&self, device: &str, address: &Cidr) -> bool {
+        self.addresses.iter().any(|(name, added)| name.as_str() == device && added == address)
+    }
+
     pub(super) fn save(&self, state_dir: &Path) -> io::Result<()> {
         write_json(&state_dir.join(STATE_FILE), self)
     }

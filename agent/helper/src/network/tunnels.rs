@@ -30,12 +30,12 @@ pub(super) fn local_address(link: &Link, host: &Host) -> Option<IpAddr> {
     );
     let (first, _) = sources.first()?;
     let routed = BTreeSet::from_iter(peers.iter().filter_map(|peer| Some(route_to(*peer)?.source)));
-    let is_expected = |address: &IpAddr| sources.iter().any(|(source, _)| source == address);
-    let on_same_device = routed.iter().filter(|route| !is_expected(route)).find_map(|address| {
+    let expected = BTreeSet::from_iter(sources.iter().map(|(source, _)| *source));
+    let on_same_device = routed.difference(&expected).find_map(|address| {
         let device = host.holder_of(*address)?.ifindex;
         sources.iter().find(|(_, index)| *index == device).map(|(source, _)| *source)
     });
-    on_same_device.or((!routed.is_empty() && !routed.iter().any(is_expected)).then_some(*first))
+    on_same_device.or((!routed.is_empty() && routed.is_disjoint(&expected)).then_some(*first))
 }
 
 /// Returns the MTU of a legacy tunnel: what the routes to its peers allow.

@@ -12,6 +12,7 @@ use peerage_rollout_proto::updates::{UPGRADE, UpdateReport};
 use peerage_storage::{Layout, Storage, Volume};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
+use tracing::{info, warn};
 
 use super::pool_records::reconcile_pool;
 use super::{HelperServer, has_hung_up, respond};
@@ -38,17 +39,15 @@ impl HelperServer {
         stream: &mut UnixStream,
     ) -> Result<HostResponse, RequestError> {
         let allowlist = self.read_allowlist().await?;
-        let storage_of = |type_name: &str| {
-            allowlist.storage.as_ref().filter(|storage| storage.allows_type(type_name))
-        };
+
         match request {
-            HostRequest::CheckStorageType(name) if storage_of(&name).is_some() => {
+            HostRequest::CheckStorageType(name) if allowlist.storage_of_type(&name).is_some() => {
                 Ok(HostResponse::Allowed)
             }
             HostRequest::CheckAllowlist { storage_type, place, commands, has_secrets } => {
                 match (storage_type, place) {
                     (Some(type_name), place) => {
-                        let rules = storage_of(&type_name).ok_or_else(|| {
+                        let rules = allowlist.storage_of_type(&type_name).ok_or_else(|| {
                             AllowlistError::NotAllowed(format!(
                                 "this node does not allow {type_name} storage: as root, run \
                                  `peerage helper allow storage`"
@@ -64,14 +63,10 @@ impl HelperServer {
             }
             HostRequest::ListCapabilities => {
                 let editor = AllowlistEditor::open(&self.allowlist_path)?;
-                Ok(HostResponse::Capabilities(
-                    Capability::ALL
-                        .into_iter()
-                        .map(|capability| {
-                            (capability.name().to_owned(), editor.status(capability).allowed)
-                        })
-                        .collect(),
-                ))
+                let allowed = Capability::ALL.map(|capability| {
+                    (capability.name().to_owned(), editor.status(capability).allowed)
+                });
+                Ok(HostResponse::Capabilities(allowed.into()))
             }
             // The agent wrote these lines itself, so this needs no entry in the allowlist.
             HostRequest::ReadAgentLog(query) => {
@@ -114,7 +109,7 @@ impl HelperServer {
                 HostTask::ReconcileNetwork { request, state_dir }.run().await
             }
             HostRequest::ActivateDirectory { id, storage, libvirt } => {
-                let Some(allowed) = storage_of(storage.type_name()) else {
+                let Some(allowed) = allowlist.storage_of_type(storage.type_name()) else {
                     return Ok(HostResponse::NotAllowed);
                 };
                 let layout = allowed.checked_layout(&id, &storage).await?;
@@ -125,7 +120,7 @@ impl HelperServer {
                 offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
             }
             HostRequest::ActivateVolume { id, volume, libvirt, is_active }
-                if storage_of(volume.type_name()).is_some() =>
+                if allowlist.storage_of_type(volume.type_name()).is_some() =>
             {
                 check_storage_id(&id)?;
                 let _lock = self.lock_storage(&format!("storage/{id}"), stream).await?;
@@ -145,7 +140,9 @@ impl HelperServer {
                 self.record_for_boot(&id, Some(&volume)).await?;
                 offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
             }
-            HostRequest::ActivateRbd { id, volume, data_pool } if storage_of("rbd").is_some() => {
+            HostRequest::ActivateRbd { id, volume, data_pool }
+                if allowlist.storage_of_type("rbd").is_some() =>
+            {
                 check_storage_id(&id)?;
                 let _lock = self.lock_storage(&format!("storage/{id}"), stream).await?;
                 self.record_for_boot(&id, None).await?;
@@ -177,7 +174,7 @@ impl HelperServer {
         let response = set_up_storage(id, layout, storage).await?;
         // A full system disk must not take a storage on another disk out of service.
         if !is_declared && let Err(why) = seen_mounts::remember(&directory).await {
-            tracing::warn!("cannot record the mount of storage/{id}: {why}");
+            warn!("cannot record the mount of storage/{id}: {why}");
         }
         Ok(response)
     }
@@ -244,9 +241,7 @@ impl HelperServer {
         stream: &mut UnixStream,
     ) -> Result<HostResponse, RequestError> {
         let type_name = upload.storage.type_name();
-        let Some(allowed) =
-            allowlist.storage.as_ref().filter(|storage| storage.allows_type(type_name))
-        else {
+        let Some(allowed) = allowlist.storage_of_type(type_name) else {
             return Ok(HostResponse::NotAllowed);
         };
         let layout = allowed.checked_layout(&upload.id, &upload.storage).await?;
@@ -257,6 +252,7 @@ impl HelperServer {
             timeout(BACKUP_TIMEOUT, backups::store(upload, age_min_s, layout, stream)).await;
         let path =
             stored.map_err(|_| RequestError::TimedOut("the storage does not answer".into()))??;
+        info!("stored the backup {path}");
         Ok(HostResponse::Stored(path))
     }
 

@@ -80,7 +80,11 @@ pub fn serve(options: Options) -> anyhow::Result<()> {
     // Whoever starts the helper, other programs must be able to enter the directories that it creates.
     umask(Mode::from_raw_mode(0o022));
     let (listener, idle) = match &options.socket {
-        Some(socket) => (bind_socket(socket)?, None),
+        Some(socket) => {
+            let listener = bind_socket(socket)
+                .with_context(|| format!("cannot listen on {}", socket.display()))?;
+            (listener, None)
+        }
         None => (systemd_listener()?, Some(IDLE_TIMEOUT)),
     };
     listener.set_nonblocking(true)?;
@@ -129,11 +133,10 @@ fn systemd_listener() -> anyhow::Result<Listener> {
 }
 
 /// Binds a socket and gives it the same owner as its directory.
-fn bind_socket(socket: &Path) -> anyhow::Result<Listener> {
-    let listens = || format!("cannot listen on {}", socket.display());
+fn bind_socket(socket: &Path) -> io::Result<Listener> {
     match fs::remove_file(socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(error).with_context(listens);
+            return Err(error);
         }
         _ => {}
     }
@@ -142,10 +145,10 @@ fn bind_socket(socket: &Path) -> anyhow::Result<Listener> {
     let mask = umask(Mode::from_raw_mode(0o177));
     let listener = Listener::bind(socket);
     umask(mask);
-    let listener = listener.with_context(listens)?;
+    let listener = listener?;
     let folder = socket.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let owner = fs::metadata(folder.unwrap_or(Path::new("."))).with_context(listens)?;
-    lchown(socket, Some(owner.uid()), Some(owner.gid())).with_context(listens)?;
+    let owner = fs::metadata(folder.unwrap_or(Path::new(".")))?;
+    lchown(socket, Some(owner.uid()), Some(owner.gid()))?;
     Ok(listener)
 }
 

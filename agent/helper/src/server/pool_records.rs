@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use crate::error::RequestError;
 use crate::program::is_installed;
 use crate::storage::libvirt_pool::Pool;
-use crate::storage::mount::{STATE_DIR, write_or_remove};
+use crate::storage::mount::{STATE_DIR, recorded_ids, write_or_remove};
 use crate::unconfined::HostTask;
+
+use tracing::info;
 
 const EXTENSION: &str = ".pool";
 
@@ -18,6 +20,7 @@ pub(super) async fn reconcile_pool(id: &str, wanted: Option<Pool>) -> Result<(),
     if let Some(pool) = recorded.filter(|pool| Some(pool) != wanted.as_ref()) {
         if is_installed("virsh") {
             run_task(id, HostTask::UndefinePool { id: id.to_owned(), pool }).await?;
+            info!("removed the libvirt pool of storage/{id}");
         }
         write_or_remove(record_path(id), None, 0o600).await?;
     }
@@ -34,11 +37,8 @@ pub(super) async fn remove_pools_except<T>(
     retained: &BTreeMap<String, T>,
 ) -> Result<(), RequestError> {
     let mut outcome = Ok(());
-    for entry in Vec::from_iter(std::fs::read_dir(STATE_DIR).into_iter().flatten().flatten()) {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if let Some(id) = name.strip_suffix(EXTENSION).filter(|id| !retained.contains_key(*id)) {
-            outcome = outcome.and(reconcile_pool(id, None).await);
-        }
+    for id in recorded_ids(EXTENSION).iter().filter(|id| !retained.contains_key(*id)) {
+        outcome = outcome.and(reconcile_pool(id, None).await);
     }
     outcome
 }

@@ -82,17 +82,18 @@ async fn write_and_prune(
     let mut file = tokio::fs::File::from_std(spawn_blocking(create).await??);
     let written = copy_and_sync(source, &mut file, bytes).await;
 
-    let finish = move || {
+    let finished = spawn_blocking(move || {
         let replacement = replacement(&directory, &name, &partial);
         if let Err(error) = written {
             // If the temporary file stays, a later backup prunes it.
             let _ = replacement.discard();
             return Err(error);
         }
+        // Pruning comes last, so that a crash never leaves fewer backups than before.
         replacement.commit()?;
         prune(&directory, &name, keep, age_min_s)
-    };
-    spawn_blocking(finish).await?
+    });
+    finished.await?
 }
 
 /// Copies exactly `bytes` bytes to `file`, and flushes them to the disk.
@@ -117,15 +118,14 @@ fn replacement<'a>(directory: &'a OwnedFd, name: &str, partial: &str) -> Replace
 /// Deletes the expired backups of the cluster that `new` belongs to, and what interrupted writes
 /// left behind. `new` stays even if a wrong clock made it look old.
 fn prune(directory: &OwnedFd, new: &str, keep: u32, age_min_s: u64) -> io::Result<()> {
-    let is_ours = |name: &str| name != new && cluster_of_file(name) == cluster_of_file(new);
     let mut older = Vec::new();
     for entry in Dir::read_from(directory)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        let is_abandoned =
-            final_name_of_partial(&name).is_some_and(|backup| is_ours(backup) && backup < new);
+        let is_abandoned = final_name_of_partial(&name)
+            .is_some_and(|backup| is_sibling(backup, new) && backup < new);
         if is_abandoned {
             unlink_if_exists(directory, name)?;
-        } else if is_ours(&name) {
+        } else if is_sibling(&name, new) {
             older.push(name);
         }
     }
@@ -134,6 +134,11 @@ fn prune(directory: &OwnedFd, new: &str, keep: u32, age_min_s: u64) -> io::Resul
         unlink_if_exists(directory, name)?;
     }
     Ok(())
+}
+
+/// Returns whether `name` is another backup of the same cluster as `new`.
+fn is_sibling(name: &str, new: &str) -> bool {
+    name != new && cluster_of_file(name) == cluster_of_file(new)
 }
 
 /// Returns `NAME` for a temporary file that is called `.NAME.RANDOM.partial`.

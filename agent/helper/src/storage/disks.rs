@@ -37,30 +37,31 @@ pub fn physical_disks() -> Vec<String> {
     let names = entries
         .filter(|entry| entry.path().join("device").exists())
         .filter_map(|entry| entry.file_name().into_string().ok());
-    // Optical and floppy drives, and the hidden paths of a multipath NVMe disk such as `nvme0c0n1`.
-    let is_ignored = |name: &String| {
-        name.starts_with("sr")
-            || name.starts_with("fd")
-            || (name.starts_with("nvme") && name.contains('c'))
-    };
+
     let mut names = Vec::from_iter(names.filter(|name| !is_ignored(name)));
     names.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
     names
 }
 
+/// Matches optical and floppy drives, and the hidden paths of a multipath NVMe disk (`nvme0c0n1`).
+fn is_ignored(name: &str) -> bool {
+    name.starts_with("sr")
+        || name.starts_with("fd")
+        || (name.starts_with("nvme") && name.contains('c'))
+}
+
 /// Returns the state of each imported ZFS pool. Unlike `zpool`, this works while one is suspended.
 pub fn pool_states() -> BTreeMap<String, String> {
-    let state = |entry: fs::DirEntry| {
-        let state = fs::read_to_string(entry.path().join("state")).ok()?;
-        Some((entry.file_name().into_string().ok()?, state.trim().to_owned()))
-    };
-    let pools = fs::read_dir("/proc/spl/kstat/zfs").into_iter().flatten().flatten();
-    // The others are being imported or exported.
-    let is_imported = |(name, state): &(String, String)| {
-        name.starts_with(|character: char| character.is_ascii_alphabetic())
-            && state != "TRANSITIONING"
-    };
-    pools.filter_map(state).filter(is_imported).collect()
+    let mut states = BTreeMap::new();
+    for entry in fs::read_dir("/proc/spl/kstat/zfs").into_iter().flatten().flatten() {
+        let Ok(state) = fs::read_to_string(entry.path().join("state")) else { continue };
+        let Ok(name) = entry.file_name().into_string() else { continue };
+        // The others are being imported or exported.
+        if name.starts_with(|c: char| c.is_ascii_alphabetic()) && state.trim() != "TRANSITIONING" {
+            states.insert(name, state.trim().to_owned());
+        }
+    }
+    states
 }
 
 /// Checks all disks and imported pools. It only reads.

@@ -52,12 +52,12 @@ pub fn read_usage(mount: Mount) -> io::Result<Option<FileSystem>> {
     if stats.f_blocks == 0 || !fs::metadata(&mount.path)?.is_dir() {
         return Ok(None);
     }
-    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+    let used_blocks = stats.f_blocks.saturating_sub(stats.f_bfree);
     Ok(Some(FileSystem {
         mount: mount.path,
-        used: bytes(stats.f_blocks.saturating_sub(stats.f_bfree)),
-        total: bytes(stats.f_blocks),
-        available: bytes(stats.f_bavail),
+        used: used_blocks.saturating_mul(stats.f_frsize),
+        total: stats.f_blocks.saturating_mul(stats.f_frsize),
+        available: stats.f_bavail.saturating_mul(stats.f_frsize),
         type_name: mount.type_name,
         device: mount.device,
         inodes: inode_usage(stats.f_files, stats.f_ffree),
@@ -71,21 +71,24 @@ fn inode_usage(total: u64, free: u64) -> Option<(u64, u64)> {
 
 /// Measures the file systems that only root can reach.
 pub(crate) async fn measure_hidden() -> Vec<FileSystem> {
-    let read = |mount: Mount| if is_hidden(&mount) { read_usage(mount) } else { Ok(None) };
     let mut hidden = Vec::new();
     for mount in local_mounts(&read_mountinfo()) {
-        hidden.extend(with_mount(mount, read).await.unwrap_or_default());
+        let usage =
+            with_mount(mount, |mount| if is_hidden(&mount) { read_usage(mount) } else { Ok(None) });
+        hidden.extend(usage.await.unwrap_or_default());
     }
     hidden
 }
 
 fn is_hidden(mount: &Mount) -> bool {
     let path = Path::new(&mount.path);
-    let is_private = |path: &Path| {
-        path.metadata().is_ok_and(|metadata| metadata.permissions().mode() & 0o001 == 0)
-    };
+
     HIDDEN_DIRECTORIES.iter().any(|directory| path.starts_with(directory))
         || mount.type_name != "tmpfs" && path.ancestors().skip(1).any(is_private)
+}
+
+fn is_private(path: &Path) -> bool {
+    path.metadata().is_ok_and(|metadata| metadata.permissions().mode() & 0o001 == 0)
 }
 
 #[cfg(test)]

@@ -192,15 +192,17 @@ pub(crate) async fn set_up_storage(
 }
 
 fn judge(report: ProbeReport, path: &str, storage: &Storage) -> Result<HostResponse, StorageError> {
-    let limited = |why: &str| Ok(HostResponse::Limited(report.usage, why.to_owned()));
     match (report.is_read_only, storage.needs_writes()) {
         (true, true) => Err(StorageError::Unusable(format!(
             "{path} is read-only: look for disk errors with `dmesg`; if it is meant to be, limit the storage's content to ISO images and templates, or add ro to a share's options"
         ))),
-        (true, false) if !storage.is_read_only() => limited("it is read-only"),
-        (false, true) if report.is_write_denied => {
-            limited("its server does not let root write to it")
+        (true, false) if !storage.is_read_only() => {
+            Ok(HostResponse::Limited(report.usage, "it is read-only".to_owned()))
         }
+        (false, true) if report.is_write_denied => Ok(HostResponse::Limited(
+            report.usage,
+            "its server does not let root write to it".to_owned(),
+        )),
         _ => Ok(HostResponse::Active(report.usage)),
     }
 }
@@ -304,26 +306,30 @@ impl ManagedMount {
                 None => None,
             };
         }
-        let read = move |unit: String| {
-            let text = fs::read_to_string(Path::new(UNIT_DIR).join(&unit)).ok()?;
-            let (id, path) = MountUnit::storage_of(&text)?;
-            let is_here =
-                |at: &Option<String>| at.as_ref().is_none_or(|at| Path::new(at) == Path::new(path));
-            (!retained.get(id).is_some_and(is_here)).then(|| Self {
-                id: id.into(),
-                path: path.into(),
-                unit,
-            })
-        };
+
         run_blocking(UNIT_DIR, move |units| {
             let entries = match fs::read_dir(units) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
                 entries => entries?,
             };
             let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-            Ok(names.filter(|name| name.ends_with(".mount")).filter_map(read).collect())
+            let mounts = names.filter(|name| name.ends_with(".mount")).filter_map(Self::read);
+            Ok(mounts.filter(|mount| !mount.is_among(&retained)).collect())
         })
         .await
+    }
+
+    /// Reads a unit's file. Returns `None` if peerage does not manage it.
+    fn read(unit: String) -> Option<Self> {
+        let text = fs::read_to_string(Path::new(UNIT_DIR).join(&unit)).ok()?;
+        let (id, path) = MountUnit::storage_of(&text)?;
+        Some(Self { id: id.into(), path: path.into(), unit })
+    }
+
+    /// Returns whether its storage is listed, with this mount point or with none.
+    fn is_among(&self, storages: &BTreeMap<String, Option<String>>) -> bool {
+        let Some(mount_point) = storages.get(&self.id) else { return false };
+        mount_point.as_ref().is_none_or(|at| Path::new(at) == Path::new(&self.path))
     }
 
     /// Unmounts the storage unless it is in use, then removes its unit, credentials and empty mount
@@ -417,6 +423,13 @@ fn set_immutable(folder: &OwnedFd, is_on: bool) {
 /// storage that was recreated elsewhere briefly has two mounts.
 pub(crate) fn state_file_path(folder: &str, extension: &str) -> PathBuf {
     Path::new(STATE_DIR).join(format!("{}.{extension}", folder.trim_matches('/').replace('/', "+")))
+}
+
+/// Returns the IDs of the storages that have a record with this extension, in any order.
+pub(crate) fn recorded_ids(extension: &str) -> Vec<String> {
+    let entries = fs::read_dir(STATE_DIR).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter_map(|name| Some(name.strip_suffix(extension)?.to_owned())).collect()
 }
 
 /// Writes `text` to a file, or removes the file if it is `None`. Returns whether anything changed.

@@ -91,26 +91,23 @@ fn check_storage(
     StorageProbe { path, creates: create_missing, mount_point, folders, type_name }: StorageProbe,
 ) -> io::Result<ProbeReport> {
     // The mount table has no symlinks. The last component is a storage's own, and is not followed.
-    let resolve = |at: String| Some(resolve_parent(Path::new(&at)).ok()?.to_str()?.to_owned());
-    let mount_point = mount_point.map(|at| resolve(at.clone()).unwrap_or(at));
-    let must_be_mounted = || match &mount_point {
-        Some(at) if !is_mounted(at)? => Err(io::Error::other(format!(
-            "nothing is mounted at {at}, so nothing is written to that directory"
-        ))),
-        _ => Ok(()),
-    };
-    must_be_mounted()?;
+    let mount_point = mount_point.map(|at| {
+        let resolved = resolve_parent(Path::new(&at)).ok();
+        resolved.and_then(|path| path.into_os_string().into_string().ok()).unwrap_or(at)
+    });
+    check_mounted(mount_point.as_deref())?;
     let storage = resolve_storage_dir(Path::new(&path), create_missing)?;
     // Check again now that the directory is open. The open descriptor keeps the storage from being
     // unmounted after this check.
-    must_be_mounted()?;
+    check_mounted(mount_point.as_deref())?;
+
     // `fstatfs` always reaches the server; it is not served from a cache.
     let statistics = fstatfs(&storage)?;
     // The field is signed on some architectures.
     if type_name == "btrfs" && statistics.f_type as u32 != BTRFS_SUPER_MAGIC {
         return Err(io::Error::other("it is not on Btrfs: mount one there, or use the type dir"));
     }
-    let write_error = |dir: &OwnedFd| accessat(dir, ".", Access::WRITE_OK, AtFlags::empty()).err();
+
     let is_read_only = write_error(&storage) == Some(Errno::ROFS)
         || is_read_only_after_errors(&read_mount_table()?, &path);
     let mut is_write_denied = !folders.is_empty();
@@ -128,12 +125,27 @@ fn check_storage(
         })?;
         is_write_denied &= matches!(write_error(&made), Some(Errno::ACCESS | Errno::ROFS));
     }
-    let bytes = |blocks: u64| blocks.saturating_mul(statistics.f_frsize as u64);
-    let used = bytes(statistics.f_blocks.saturating_sub(statistics.f_bfree));
+
+    let block_bytes = statistics.f_frsize as u64;
+    let used = statistics.f_blocks.saturating_sub(statistics.f_bfree).saturating_mul(block_bytes);
     // As in df(1), space that cannot be written does not count: reserved blocks, and on Btrfs what
     // is allocated to metadata.
-    let usage = Usage::new(used.saturating_add(bytes(statistics.f_bavail)), used);
+    let available = statistics.f_bavail.saturating_mul(block_bytes);
+    let usage = Usage::new(used.saturating_add(available), used);
     Ok(ProbeReport { usage, is_read_only, is_write_denied })
+}
+
+fn check_mounted(mount_point: Option<&str>) -> io::Result<()> {
+    match mount_point {
+        Some(at) if !is_mounted(at)? => Err(io::Error::other(format!(
+            "nothing is mounted at {at}, so nothing is written to that directory"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn write_error(directory: &OwnedFd) -> Option<Errno> {
+    accessat(directory, ".", Access::WRITE_OK, AtFlags::empty()).err()
 }
 
 pub(crate) fn read_mount_table() -> io::Result<String> {

@@ -45,19 +45,17 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
             let pool = format!("{vgname}/{thinpool}");
             let remedy = "create it with `lvcreate --type thin-pool`";
             let kind = run(&format!("lvs {LVM_REPORT} segtype {pool}"));
-            if kind.map_err(|why| StorageError::Unreachable(format!("{why}; {remedy}")))?.trim()
-                != "thin-pool"
-            {
+            let kind = kind.map_err(|why| StorageError::Unreachable(format!("{why}; {remedy}")))?;
+            if kind.trim() != "thin-pool" {
                 return Err(StorageError::Unusable(format!("{pool} is not a thin pool: {remedy}")));
             }
-            let report = || run(&format!("lvs --separator | {LVM_REPORT} {THIN_COLUMNS} {vgname}"));
-            let status = thin_pool_status(&report()?, thinpool);
-            if status.is_some() {
-                status
-            } else {
+            let report_line = format!("lvs --separator | {LVM_REPORT} {THIN_COLUMNS} {vgname}");
+            let mut status = thin_pool_status(&run(&report_line)?, thinpool);
+            if status.is_none() {
                 run(&format!("lvchange --activate y {pool}"))?;
-                thin_pool_status(&report()?, thinpool)
+                status = thin_pool_status(&run(&report_line)?, thinpool);
             }
+            status
         }
         Volume::Zfspool { pool } => import_and_probe_dataset(pool)?,
         Volume::Iscsi { portal, target } => Some(PoolStatus::of(log_in(portal, target)?)),
@@ -78,11 +76,9 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
             variables
                 .extend(fingerprint.as_deref().map(|fingerprint| ("PBS_FINGERPRINT", fingerprint)));
             let remedy = "check the server, `username`, `password` and `fingerprint`";
-            Usage::from_pbs_status(
-                &run_with(&argv, "", &variables)
-                    .map_err(|why| StorageError::Unreachable(format!("{why}; {remedy}")))?,
-            )
-            .map(PoolStatus::of)
+            let report = run_with(&argv, "", &variables)
+                .map_err(|why| StorageError::Unreachable(format!("{why}; {remedy}")))?;
+            Usage::from_pbs_status(&report).map(PoolStatus::of)
         }
     };
     status.ok_or_else(|| {
@@ -96,7 +92,9 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
 fn volume_group_report(vgname: &str) -> Result<String, StorageError> {
     require_installed("vgs")?;
     run(&format!("vgs {LVM_REPORT} vg_size,vg_free {vgname}")).map_err(|why| {
-        StorageError::Unreachable(format!("{why}; attach its disks or create it with `vgcreate`, or leave this node out of `nodes`"))
+        StorageError::Unreachable(format!(
+            "{why}; attach its disks or create it with `vgcreate`, or leave this node out of `nodes`"
+        ))
     })
 }
 
@@ -106,13 +104,12 @@ fn import_and_probe_dataset(dataset: &str) -> Result<Option<PoolStatus>, Storage
     if read_zfs_state(dataset).is_none() {
         // Without `-f`, a pool that another host uses is refused. Without `-N`, the pool would
         // choose where root mounts it.
-        run(&format!("zpool import -N -d /dev/disk/by-id -o cachefile=none {pool}")).map_err(
-            |why| {
-                StorageError::Unreachable(format!(
-                    "{why}; attach its disks, or leave this node out of `nodes`"
-                ))
-            },
-        )?;
+        let line = format!("zpool import -N -d /dev/disk/by-id -o cachefile=none {pool}");
+        run(&line).map_err(|why| {
+            StorageError::Unreachable(format!(
+                "{why}; attach its disks, or leave this node out of `nodes`"
+            ))
+        })?;
     }
     check_zfs_pool(dataset)?;
 
@@ -144,8 +141,9 @@ fn log_in(portal: &str, target: &str) -> Result<Usage, StorageError> {
         // The LUNs appear after the login. If this fails, the next check counts them.
         let _ = run("udevadm settle --timeout=10");
     }
-    let is_up = |session: &PathBuf| read_line(&session.join("state")) == "LOGGED_IN";
-    let session = sessions_of(target).into_iter().find(is_up);
+
+    let mut sessions = sessions_of(target).into_iter();
+    let session = sessions.find(|session| read_line(&session.join("state")) == "LOGGED_IN");
     let session = session.ok_or_else(|| {
         StorageError::Unreachable(format!("its session is down: check that {portal} is up"))
     })?;
@@ -157,9 +155,9 @@ fn log_in(portal: &str, target: &str) -> Result<Usage, StorageError> {
 }
 
 fn connect_to_portal(portal: &str) -> io::Result<()> {
-    let with_default_port = |_| (portal.trim_matches(['[', ']']), ISCSI_PORT).to_socket_addrs();
+    let host = portal.trim_matches(['[', ']']);
     let mut outcome = Err(io::ErrorKind::NotFound.into());
-    for address in portal.to_socket_addrs().or_else(with_default_port)? {
+    for address in portal.to_socket_addrs().or_else(|_| (host, ISCSI_PORT).to_socket_addrs())? {
         outcome =
             outcome.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map(drop));
     }

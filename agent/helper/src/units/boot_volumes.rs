@@ -14,7 +14,7 @@ use peerage_storage::{GUEST_UNITS, Volume};
 use tokio::sync::Mutex;
 
 use crate::allowlist::{Allowlist, AllowlistError, FILE};
-use crate::storage::mount::{STATE_DIR, UNIT_DIR, run_systemctl, write_or_remove};
+use crate::storage::mount::{STATE_DIR, UNIT_DIR, recorded_ids, run_systemctl, write_or_remove};
 use crate::storage::{StorageError, volume};
 
 /// The first argument with which the unit activates the storages.
@@ -48,7 +48,7 @@ pub(crate) async fn record(id: &str, volume: Option<&Volume>) -> Result<(), Stor
 
 /// Removes the records of all storages except `retained`.
 pub(crate) async fn forget_except<T>(retained: &BTreeMap<String, T>) -> Result<(), StorageError> {
-    for id in recorded_ids().iter().filter(|id| !retained.contains_key(*id)) {
+    for id in recorded_ids(EXTENSION).iter().filter(|id| !retained.contains_key(*id)) {
         record(id, None).await?;
     }
     Ok(())
@@ -57,7 +57,7 @@ pub(crate) async fn forget_except<T>(retained: &BTreeMap<String, T>) -> Result<(
 async fn reconcile_unit() -> Result<(), StorageError> {
     let file = Path::new(UNIT_DIR).join(UNIT);
     let link = Path::new(UNIT_DIR).join("multi-user.target.wants").join(UNIT);
-    if recorded_ids().is_empty() {
+    if recorded_ids(EXTENSION).is_empty() {
         if link.is_symlink() {
             run_systemctl(&["disable", "--quiet", "--no-reload", UNIT]).await?;
         }
@@ -89,11 +89,17 @@ async fn reconcile_unit() -> Result<(), StorageError> {
 /// The allowlist cannot be read.
 pub fn restore_storage_main() -> Result<(), AllowlistError> {
     let Some(allowed) = Allowlist::read(Path::new(FILE))?.storage else { return Ok(()) };
-    let read = |id: String| {
-        Some((serde_json::from_slice::<Volume>(&fs::read(record_path(&id)).ok()?).ok()?, id))
-    };
-    let mut volumes = Vec::from_iter(recorded_ids().into_iter().filter_map(read));
-    volumes.retain(|(volume, _)| allowed.allows_type(volume.type_name()));
+
+    let mut volumes = Vec::new();
+    for id in recorded_ids(EXTENSION) {
+        if let Ok(record) = fs::read(record_path(&id))
+            && let Ok(volume) = serde_json::from_slice::<Volume>(&record)
+            && allowed.allows_type(volume.type_name())
+        {
+            volumes.push((volume, id));
+        }
+    }
+
     // A volume group or a pool can be on a LUN.
     let (targets, others) =
         volumes.into_iter().partition(|(volume, _)| volume.type_name() == "iscsi");
@@ -132,13 +138,6 @@ pub fn recorded_volume_groups(root: &Path) -> Vec<String> {
         }
     }
     groups
-}
-
-fn recorded_ids() -> Vec<String> {
-    let entries = fs::read_dir(STATE_DIR).into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(EXTENSION)?.to_owned()))
-        .collect()
 }
 
 fn record_path(id: &str) -> PathBuf {

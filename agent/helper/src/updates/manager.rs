@@ -62,11 +62,10 @@ impl DefaultCommand {
 impl PackageManager {
     /// Returns the package manager of the host whose file system is at `root`.
     pub(crate) fn detect(root: &Path) -> Option<Self> {
-        let has = |path: &str| root.join(path).metadata().is_ok_and(|metadata| metadata.len() > 0);
-        if has("usr/bin/apt-get") && has("var/lib/dpkg/status") {
+        if has_contents(root, "usr/bin/apt-get") && has_contents(root, "var/lib/dpkg/status") {
             return Some(Self::Apt);
         }
-        has("usr/bin/dnf").then_some(Self::Dnf)
+        has_contents(root, "usr/bin/dnf").then_some(Self::Dnf)
     }
 
     /// Returns a default command as a shell script. Hosts have this text in their allowlists, and it
@@ -121,8 +120,8 @@ impl PackageManager {
         match self {
             // The lists themselves carry the server's time stamps.
             Self::Apt => {
-                let is_list = |path: &PathBuf| path.to_string_lossy().contains("_Packages");
-                entries("/var/lib/apt/lists").find(is_list)?;
+                entries("/var/lib/apt/lists")
+                    .find(|path| path.to_string_lossy().contains("_Packages"))?;
                 newest_ms(["/var/lib/apt/lists", "/var/lib/apt/periodic/update-success-stamp"])
             }
             Self::Dnf => {
@@ -186,12 +185,15 @@ impl PackageManager {
     }
 }
 
+fn has_contents(root: &Path, path: &str) -> bool {
+    root.join(path).metadata().is_ok_and(|metadata| metadata.len() > 0)
+}
+
 /// Returns the line that names the cause of a failure. Notes and summaries follow it.
 pub(super) fn error_line(output: &str) -> &str {
-    let is_error = |line: &&str| {
-        ["E: ", "Error: ", "Failed to "].iter().any(|prefix| line.starts_with(prefix))
-    };
-    output.lines().find(is_error).or(output.lines().last()).unwrap_or_default()
+    let prefixes = ["E: ", "Error: ", "Failed to "];
+    let error = output.lines().find(|line| prefixes.iter().any(|prefix| line.starts_with(prefix)));
+    error.or(output.lines().last()).unwrap_or_default()
 }
 
 /// Returns whether a command has failed only because another program holds one of apt's locks. dnf

@@ -6,7 +6,7 @@ mod refresh_record;
 mod upgrade;
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
@@ -94,7 +94,10 @@ pub(super) async fn add_packages(
         None => Err(UpdateError::NoLists),
     };
     match listed {
-        Ok(found) => (report.packages, report.removals) = (found.packages, found.removals),
+        Ok(found) => {
+            report.packages = found.packages;
+            report.removals = found.removals;
+        }
         Err(why) => report.error = Some(why.to_string()),
     }
     if let Some(why) = record.error {
@@ -112,10 +115,10 @@ async fn list_with_cache(
     let file = state_dir.join("packages.json");
     let now_ms = to_ms(SystemTime::now());
     let cache = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Cache>(&bytes).ok());
-    let is_fresh = |cache: &Cache| {
-        cache.changed_ms == changed_ms && cache.listed_ms.abs_diff(now_ms) < CACHE_MS
-    };
-    if let Some(cache) = cache.filter(is_fresh) {
+    if let Some(cache) = cache
+        && cache.changed_ms == changed_ms
+        && cache.listed_ms.abs_diff(now_ms) < CACHE_MS
+    {
         return Ok(cache.transaction);
     }
     let cache = Cache {
@@ -135,18 +138,16 @@ async fn list_with_cache(
 fn is_reboot_required(root: &Path) -> bool {
     let stat = fs::read_to_string(root.join("proc/stat")).unwrap_or_default();
     let booted_s = stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<i64>().ok());
-    let is_new_kernel = |path: PathBuf| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        name.starts_with("vmlinuz-")
-            && path
-                .metadata()
-                .ok()
-                .zip(booted_s)
-                .is_some_and(|(metadata, booted_s)| metadata.ctime() > booted_s)
-    };
+
     let is_container = root.join("run/systemd/container").exists();
     root.join("run/reboot-required").exists()
-        || !is_container && entries(root.join("boot")).any(is_new_kernel)
+        || !is_container && entries(root.join("boot")).any(|path| is_new_kernel(&path, booted_s))
+}
+
+fn is_new_kernel(path: &Path, booted_s: Option<i64>) -> bool {
+    let Some(booted_s) = booted_s else { return false };
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with("vmlinuz-") && path.metadata().is_ok_and(|file| file.ctime() > booted_s)
 }
 
 #[cfg(test)]

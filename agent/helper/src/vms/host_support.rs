@@ -50,14 +50,14 @@ fn check_booleans(root: &Path) -> Vec<Finding> {
         booleans.extend(selinux::missing_boolean(root, type_name));
     }
 
-    let to_finding = |boolean| {
+    let findings = booleans.into_iter().map(|boolean| {
         Finding::warning(
             "selinux",
             format!("VMs cannot use a share of this host while SELinux has {boolean} off"),
             format!("as root, run `setsebool -P {boolean} on`"),
         )
-    };
-    booleans.into_iter().map(to_finding).collect()
+    });
+    findings.collect()
 }
 
 /// Returns `None` if libvirt is not installed, or does not print its version.

@@ -10,7 +10,7 @@ use peerage_guest::vm::is_ceph_fsid;
 
 use super::client::CephClient;
 use crate::files::error_at;
-use crate::storage::mount::{STATE_DIR, write_or_remove};
+use crate::storage::mount::{STATE_DIR, recorded_ids, write_or_remove};
 
 const EXTENSION: &str = ".ceph";
 
@@ -41,7 +41,7 @@ impl CephConnection {
     }
 
     pub(super) fn all() -> Vec<Self> {
-        recorded_ids().iter().filter_map(|id| Self::of_storage(id)).collect()
+        sorted_ids().iter().filter_map(|id| Self::of_storage(id)).collect()
     }
 
     /// Returns the path of its configuration.
@@ -85,30 +85,27 @@ impl CephConnection {
     fn parse(id: &str, config: &str) -> Option<Self> {
         let options: BTreeMap<&str, &str> =
             config.lines().filter_map(|line| line.split_once(" = ")).collect();
-        let option = |name| options.get(name).map(|value| (*value).to_owned());
+
         Some(Self {
             storage: id.to_owned(),
-            fsid: option("fsid").filter(|fsid| is_ceph_fsid(fsid))?,
-            user: option("peerage_user")?,
-            monitors: option("mon_host")?,
-            key: option("key")?,
+            fsid: options.get("fsid").filter(|fsid| is_ceph_fsid(fsid))?.to_string(),
+            user: options.get("peerage_user")?.to_string(),
+            monitors: options.get("mon_host")?.to_string(),
+            key: options.get("key")?.to_string(),
         })
     }
 }
 
 /// Removes the connections of all storages except `retained`.
 pub(crate) async fn forget_except<T>(retained: &BTreeMap<String, T>) -> io::Result<()> {
-    for id in recorded_ids().iter().filter(|id| !retained.contains_key(*id)) {
+    for id in sorted_ids().iter().filter(|id| !retained.contains_key(*id)) {
         write_or_remove(record_path(id), None, 0o600).await?;
     }
     Ok(())
 }
 
-fn recorded_ids() -> Vec<String> {
-    let entries = fs::read_dir(STATE_DIR).into_iter().flatten().flatten();
-    let mut ids: Vec<String> = entries
-        .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(EXTENSION)?.to_owned()))
-        .collect();
+fn sorted_ids() -> Vec<String> {
+    let mut ids = recorded_ids(EXTENSION);
     ids.sort();
     ids
 }

@@ -41,31 +41,35 @@ impl CephError {
     /// Classifies a failure. `rados` and `ceph` have the number of most errors only in their text.
     pub fn from_output(program: &str, code: Option<i32>, stderr: &str) -> Self {
         let printed = Vec::from_iter(stderr.split_whitespace()).join(" ");
-        let has = |errno: Errno| {
-            let number = errno.raw_os_error();
-            code == Some(number) || printed.contains(&format!("({number})"))
-        };
+
         let connection_failures =
             ["failed to fetch mon config", "couldn't connect", "connecting to"];
         let kind = if connection_failures.iter().any(|text| printed.contains(text)) {
             CephErrorKind::NoMonitors
-        } else if has(Errno::TIMEDOUT) || printed.contains("timed out") {
+        } else if has_errno(code, &printed, Errno::TIMEDOUT) || printed.contains("timed out") {
             CephErrorKind::TimedOut
         } else if printed.contains("error opening pool") {
             CephErrorKind::Other
-        } else if has(Errno::NOENT) || printed.starts_with("No such key") {
+        } else if has_errno(code, &printed, Errno::NOENT) || printed.starts_with("No such key") {
             CephErrorKind::NotFound
-        } else if has(Errno::EXIST) {
+        } else if has_errno(code, &printed, Errno::EXIST) {
             CephErrorKind::Exists
-        } else if has(Errno::BUSY) {
+        } else if has_errno(code, &printed, Errno::BUSY) {
             CephErrorKind::Busy
-        } else if has(Errno::ACCESS) || printed.contains("(1) Operation not permitted") {
+        } else if has_errno(code, &printed, Errno::ACCESS)
+            || printed.contains("(1) Operation not permitted")
+        {
             CephErrorKind::Denied
         } else {
             CephErrorKind::Other
         };
         Self { kind, message: format!("{program}: {printed:.MESSAGE_CHARS_MAX$}") }
     }
+}
+
+fn has_errno(code: Option<i32>, printed: &str, errno: Errno) -> bool {
+    let number = errno.raw_os_error();
+    code == Some(number) || printed.contains(&format!("({number})"))
 }
 
 #[cfg(test)]

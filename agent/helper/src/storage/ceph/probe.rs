@@ -132,14 +132,12 @@ fn store_connection(
 
 /// Returns the addresses of all monitors, as a value of `mon_host`.
 fn list_monitors(monitor_map: &Value) -> String {
-    let is_plain =
-        |text: &&str| text.chars().all(|c| c.is_ascii_alphanumeric() || ".:[]".contains(c));
     let mut monitors = Vec::new();
     for monitor in monitor_map["mons"].as_array().into_iter().flatten() {
         let mut addresses = Vec::new();
         for entry in monitor["public_addrs"]["addrvec"].as_array().into_iter().flatten() {
-            if let Some(protocol) = entry["type"].as_str().filter(is_plain)
-                && let Some(address) = entry["addr"].as_str().filter(is_plain)
+            if let Some(protocol) = entry["type"].as_str().filter(|text| is_plain(text))
+                && let Some(address) = entry["addr"].as_str().filter(|text| is_plain(text))
             {
                 addresses.push(format!("{protocol}:{address}"));
             }
@@ -147,4 +145,8 @@ fn list_monitors(monitor_map: &Value) -> String {
         monitors.push(format!("[{}]", addresses.join(",")));
     }
     monitors.join(",")
+}
+
+fn is_plain(text: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_alphanumeric() || ".:[]".contains(c))
 }

@@ -43,39 +43,45 @@ impl CephPool {
 
     /// `pools` has the pool of the metadata, and then that of the data. The error names a missing one.
     fn parse<'p>(df: &Value, health: &Value, pools: [&'p str; 2]) -> Result<Self, &'p str> {
-        let find =
-            |name: &'p str| items(&df["pools"]).find(|entry| entry["name"] == name).ok_or(name);
-        let entries = [find(pools[0])?, find(pools[1])?];
+        let [metadata, data] =
+            pools.map(|name| items(&df["pools"]).find(|entry| entry["name"] == name).ok_or(name));
+        let entries = [metadata?, data?];
         let usage = parse_usage(&entries[1]["stats"]).ok_or(pools[1])?;
 
         let checks = &health["checks"];
-        let names_pool = |check: &str| {
-            let quoted = pools.map(|pool| format!("'{pool}'"));
-            details(&checks[check]).any(|text| quoted.iter().any(|pool| text.contains(pool)))
-        };
-        let names_group = |check: &str| {
-            let prefixes = entries.map(|entry| format!("pg {}.", entry["id"]));
-            details(&checks[check]).count() >= DETAILS_MAX
-                || details(&checks[check])
-                    .any(|text| prefixes.iter().any(|own| text.starts_with(own)))
-        };
 
-        let is_full = names_pool("POOL_FULL");
+        let is_full = names_pool(&checks["POOL_FULL"], pools);
         let mut problems = Vec::new();
         if is_full {
             problems.push(format!("{} or its quota", full_problem()));
-        } else if names_pool("POOL_NEARFULL") || names_pool("POOL_NEAR_FULL") {
+        } else if names_pool(&checks["POOL_NEARFULL"], pools)
+            || names_pool(&checks["POOL_NEAR_FULL"], pools)
+        {
             problems
                 .push("the pool is nearly full: free some space, or extend the pool".to_owned());
         }
-        if names_group("PG_AVAILABILITY") {
+        if names_group(&checks["PG_AVAILABILITY"], entries) {
             problems.push("a part of the pool is unreachable: see `ceph health detail`".to_owned());
         }
-        if names_group("PG_DEGRADED") || names_group("PG_DAMAGED") {
+        if names_group(&checks["PG_DEGRADED"], entries)
+            || names_group(&checks["PG_DAMAGED"], entries)
+        {
             problems.push("the pool is degraded: see `ceph health detail`".to_owned());
         }
         Ok(Self { usage, is_full, problems })
     }
+}
+
+fn names_pool(check: &Value, pools: [&str; 2]) -> bool {
+    let quoted = pools.map(|pool| format!("'{pool}'"));
+    details(check).any(|text| quoted.iter().any(|pool| text.contains(pool)))
+}
+
+/// Returns whether a check names a placement group of these pools, or may have left one out.
+fn names_group(check: &Value, pools: [&Value; 2]) -> bool {
+    let prefixes = pools.map(|pool| format!("pg {}.", pool["id"]));
+    details(check).count() >= DETAILS_MAX
+        || details(check).any(|text| prefixes.iter().any(|own| text.starts_with(own)))
 }
 
 fn parse_usage(stats: &Value) -> Option<Usage> {
