@@ -96,12 +96,18 @@ impl CertContext {
                 .map_err(|_| format!("{mode} is not a valid file mode"))?;
             let serial = leaf.serial.clone();
             let files = CertFiles { folder, serial, key, chain, mode, owner, group, adopt };
-            is_new |= self.helper.request(&Request::Deploy(files)).await?;
+            is_new |= self
+                .helper
+                .request(&Request::Deploy(files))
+                .await
+                .map_err(|error| error.to_string())?;
         }
         if let Some(command) = reload.filter(|_| is_new) {
             let input = format!("{}\n", case.slot.name);
             let run = Request::Run { command, input, has_secrets: false, loads: None };
-            mask_secrets(&self.membership, self.helper.run(&run).await).await?;
+            mask_secrets(&self.membership, self.helper.run(&run).await)
+                .await
+                .map_err(|error| error.to_string())?;
         }
         let Some(port) = check else { return Ok(()) };
         let at: Address = port.parse().map_err(|error| format!("{port}: {error}"))?;

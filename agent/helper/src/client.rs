@@ -1,5 +1,6 @@
 //! The agent's client for the privileged helper.
 
+pub(crate) mod error;
 mod guest_requests;
 pub(crate) mod vm_worker;
 
@@ -23,6 +24,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use self::error::HelperError;
 use super::allowlist::{FILE, TIMEOUT_SECONDS_MAX};
 
 /// Timeout for a response. Commands have their own, shorter timeouts.
@@ -78,30 +80,26 @@ impl HelperClient {
         self.socket.ends_with(Self::DEMO_SOCKET_NAME)
     }
 
-    /// Returns the message for when the helper is not listening. Outside the demo, that is `remedy`.
-    fn explain_absence(&self, remedy: impl Into<String>) -> String {
-        if self.is_demo() { DEMO_MESSAGE.to_owned() } else { remedy.into() }
+    /// Returns the error for a helper that is not listening. Outside the demo, it says `remedy`.
+    fn explain_absence(&self, remedy: impl Into<String>) -> HelperError {
+        HelperError::NotRunning(if self.is_demo() {
+            DEMO_MESSAGE.to_owned()
+        } else {
+            remedy.into()
+        })
     }
 
     /// Sends a request and returns whether anything changed.
     ///
     /// # Errors
     /// A message that says why the request failed. It may have been partly executed.
-    pub async fn request(&self, request: &Request) -> Result<bool, String> {
-        self.request_outcome(request).await?
-    }
-
-    /// Like [`request`](Self::request), but returns the helper's refusal as the inner error.
-    ///
-    /// # Errors
-    /// If the helper did not respond, so the outcome is unknown.
-    pub async fn request_outcome(&self, request: &Request) -> Result<Result<bool, String>, String> {
-        Ok(match self.call(request).await? {
+    pub async fn request(&self, request: &Request) -> Result<bool, HelperError> {
+        match self.call(request).await? {
             None => Err(self.explain_absence(NOT_RUNNING_MESSAGE)),
-            Some(HelperResponse::Failed(why)) => Err(why),
-            Some(HelperResponse::CommandFailed(error)) => Err(error.to_string()),
+            Some(HelperResponse::Failed(why)) => Err(HelperError::Failed(why)),
+            Some(HelperResponse::CommandFailed(error)) => Err(HelperError::Command(error)),
             Some(answer) => Ok(answer == HelperResponse::Done { changed: true }),
-        })
+        }
     }
 
     /// Sends a [`Request::Run`].
@@ -124,13 +122,13 @@ impl HelperClient {
     pub async fn request_files(
         &self,
         request: &FilesRequest,
-    ) -> Result<Result<FilesOutcome, String>, String> {
+    ) -> Result<Result<FilesOutcome, HelperError>, HelperError> {
         let exchange = async {
             let stream = self.connect_and_send(request).await?;
             let mut line = Vec::new();
             BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
             Ok(match serde_json::from_slice(&line) {
-                Ok(HelperResponse::Failed(why)) => Err(why),
+                Ok(HelperResponse::Failed(why)) => Err(HelperError::Failed(why)),
                 _ => Ok(serde_json::from_slice(&line)?),
             })
         };
@@ -143,7 +141,7 @@ impl HelperClient {
     ///
     /// # Errors
     /// A message that says why the request failed. It may have been partly executed.
-    pub async fn request_host(&self, request: &HostRequest) -> Result<HostResponse, String> {
+    pub async fn request_host(&self, request: &HostRequest) -> Result<HostResponse, HelperError> {
         let capability = match request {
             HostRequest::ReconcileNetwork(_) => "network",
             HostRequest::CheckDisksWithCounters => "disks",
@@ -155,7 +153,7 @@ impl HelperClient {
         };
         match self.exchange_host(request).await? {
             None => Err(self.explain_absence(helper_absent_message(capability))),
-            Some(HostResponse::Failed(why)) => Err(why),
+            Some(HostResponse::Failed(why)) => Err(HelperError::Failed(why)),
             Some(response) => Ok(response),
         }
     }
@@ -170,7 +168,7 @@ impl HelperClient {
         upload: BackupUpload,
         age_min_s: u64,
         file: File,
-    ) -> Result<String, String> {
+    ) -> Result<String, HelperError> {
         let exchange = async {
             let stream =
                 self.connect_and_send(&HostRequest::StoreBackupKeeping(upload, age_min_s)).await?;
@@ -191,11 +189,11 @@ impl HelperClient {
         };
         match with_response_timeout(exchange).await? {
             Some(HostResponse::Stored(path)) => Ok(path),
-            Some(HostResponse::Failed(why)) => Err(why),
-            Some(_) => Err(
+            Some(HostResponse::Failed(why)) => Err(HelperError::Failed(why)),
+            Some(_) => Err(HelperError::NotAllowed(
                 "this node does not allow the storage: as root, run `peerage helper allow storage`"
                     .to_owned(),
-            ),
+            )),
             None => Err(self.explain_absence(helper_absent_message("storage"))),
         }
     }
@@ -204,10 +202,10 @@ impl HelperClient {
     ///
     /// # Errors
     /// The helper cannot read its allowlist.
-    pub async fn list_capabilities(&self) -> Result<Option<BTreeMap<String, bool>>, String> {
+    pub async fn list_capabilities(&self) -> Result<Option<BTreeMap<String, bool>>, HelperError> {
         match self.exchange_host(&HostRequest::ListCapabilities).await? {
             Some(HostResponse::Capabilities(capabilities)) => Ok(Some(capabilities)),
-            Some(HostResponse::Failed(why)) => Err(why),
+            Some(HostResponse::Failed(why)) => Err(HelperError::Failed(why)),
             _ => Ok(None),
         }
     }
@@ -220,7 +218,7 @@ impl HelperClient {
         &self,
         capability: Option<&str>,
         check: &HostRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), HelperError> {
         let Some(capabilities) = self.list_capabilities().await? else {
             return Err(self.explain_absence(match capability {
                 Some(name) => helper_absent_message(name),
@@ -228,14 +226,17 @@ impl HelperClient {
             }));
         };
         if let Some(name) = capability.filter(|name| capabilities.get(*name) != Some(&true)) {
-            return Err(format!(
+            return Err(HelperError::NotAllowed(format!(
                 "the helper of this node does not allow {name}: as root, run `peerage helper allow {name}`"
-            ));
+            )));
         }
         self.request_host(check).await.map(drop)
     }
 
-    async fn exchange_host(&self, request: &HostRequest) -> Result<Option<HostResponse>, String> {
+    async fn exchange_host(
+        &self,
+        request: &HostRequest,
+    ) -> Result<Option<HostResponse>, HelperError> {
         let exchange = async {
             let stream = self.connect_and_send(request).await?;
             let mut line = Vec::new();
@@ -249,7 +250,7 @@ impl HelperClient {
     ///
     /// # Errors
     /// If the helper does not run, or cannot read the allowlist.
-    pub async fn is_allowed(&self, check: &HostRequest) -> Result<bool, String> {
+    pub async fn is_allowed(&self, check: &HostRequest) -> Result<bool, HelperError> {
         Ok(self.request_host(check).await? == HostResponse::Allowed)
     }
 
@@ -262,19 +263,21 @@ impl HelperClient {
         &self,
         request: &Request,
         table: &str,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, HelperError> {
         let name = table.strip_prefix("follow.").unwrap_or(table);
         let has_command = ["hosts", "storage", "time", "trust"].contains(&name);
         let off = format!("it is disabled on this node: as root, add [{table}] to {FILE}");
         match self.call(request).await? {
-            None if has_command => Ok(Some(self.explain_absence(helper_absent_message(name)))),
-            None => Ok(Some(self.explain_absence(NOT_RUNNING_MESSAGE))),
+            None if has_command => {
+                Ok(Some(self.explain_absence(helper_absent_message(name)).to_string()))
+            }
+            None => Ok(Some(self.explain_absence(NOT_RUNNING_MESSAGE).to_string())),
             Some(HelperResponse::Off) if has_command => {
                 Ok(Some(format!("{off}, which `peerage helper allow {name}` adds")))
             }
             Some(HelperResponse::Off) => Ok(Some(off)),
-            Some(HelperResponse::Failed(why)) => Err(why),
-            Some(HelperResponse::CommandFailed(error)) => Err(error.to_string()),
+            Some(HelperResponse::Failed(why)) => Err(HelperError::Failed(why)),
+            Some(HelperResponse::CommandFailed(error)) => Err(HelperError::Command(error)),
             Some(HelperResponse::Done { .. }) => Ok(None),
         }
     }
@@ -283,15 +286,12 @@ impl HelperClient {
     ///
     /// # Errors
     /// If the allowlist does not permit it, or the port is in use. The message says what to do.
-    pub async fn listen(&self) -> Result<TcpListener, String> {
+    pub async fn listen(&self) -> Result<TcpListener, HelperError> {
         let reply = self.call_with_fd(&Request::Listen).await?;
         match reply.ok_or_else(|| self.explain_absence(NOT_RUNNING_MESSAGE))? {
-            (HelperResponse::Failed(why), _) => Err(why),
+            (HelperResponse::Failed(why), _) => Err(HelperError::Failed(why)),
             (_, Some(socket)) => Ok(socket.into()),
-            (_, None) => {
-                Err("the helper's socket was not received: the agent may have too many open files"
-                    .to_owned())
-            }
+            (_, None) => Err(HelperError::SocketNotReceived),
         }
     }
 
@@ -304,18 +304,16 @@ impl HelperClient {
         &self,
         source: Source,
         configured_path: Option<PathBuf>,
-    ) -> Result<EngineReports, String> {
+    ) -> Result<EngineReports, HelperError> {
         let stream = self
             .connect_and_send(&Request::Guests { source, place: configured_path })
             .await
             .map_err(|_| self.explain_absence(not_running_message(source, "list")))?;
         let mut reports = EngineReports(BufReader::new(stream));
         match reports.read_line().await {
-            Some(HelperResponse::Failed(why)) => Err(why),
+            Some(HelperResponse::Failed(why)) => Err(HelperError::Failed(why)),
             Some(_) => Ok(reports),
-            None => {
-                Err("the privileged helper, which queries this engine, does not respond".to_owned())
-            }
+            None => Err(HelperError::SubscriptionUnconfirmed),
         }
     }
 
@@ -330,12 +328,12 @@ impl HelperClient {
         [FILE.into(), self.socket.clone()]
     }
 
-    async fn call(&self, request: &Request) -> Result<Option<HelperResponse>, String> {
+    async fn call(&self, request: &Request) -> Result<Option<HelperResponse>, HelperError> {
         Ok(self.call_with_fd(request).await?.map(|(answer, _)| answer))
     }
 
     /// Sends a request with a timeout. Returns `None` if the helper is not listening.
-    async fn call_with_fd(&self, request: &Request) -> Result<Option<HelperReply>, String> {
+    async fn call_with_fd(&self, request: &Request) -> Result<Option<HelperReply>, HelperError> {
         with_response_timeout(self.send_and_receive(request)).await
     }
 
@@ -359,16 +357,13 @@ impl HelperClient {
 /// Awaits an exchange with the helper. Returns `None` if the helper is not listening.
 async fn with_response_timeout<T>(
     exchange: impl Future<Output = io::Result<T>>,
-) -> Result<Option<T>, String> {
-    let helper = "the privileged helper (peerage helper)";
+) -> Result<Option<T>, HelperError> {
     match timeout(RESPONSE_TIMEOUT, exchange).await {
         Ok(Ok(answer)) => Ok(Some(answer)),
         Ok(Err(error)) if is_helper_absent(&error) => Ok(None),
-        Ok(Err(error)) if is_interrupted(&error) => Err(format!(
-            "{helper} did not send a complete answer: see `journalctl -u peerage-hands`"
-        )),
-        Ok(Err(error)) => Err(format!("{helper} ended: {error}")),
-        Err(_) => Err(format!("{helper} does not answer")),
+        Ok(Err(error)) if is_interrupted(&error) => Err(HelperError::Interrupted),
+        Ok(Err(error)) => Err(HelperError::Io(error)),
+        Err(_) => Err(HelperError::TimedOut),
     }
 }
 

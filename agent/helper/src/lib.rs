@@ -34,6 +34,7 @@ mod updates;
 pub mod vms;
 
 pub use allowlist::{AllowlistError, FILE};
+pub use client::error::HelperError;
 pub use client::vm_worker::{VmEvents, VmInput};
 pub use client::{EngineReports, HelperClient};
 pub use console::{CONSOLE, console_main};

@@ -15,7 +15,7 @@ use crate::membership::Membership;
 pub async fn mask_secrets<T>(
     membership: &Membership,
     result: Result<T, CommandError>,
-) -> Result<T, String> {
+) -> Result<T, CommandError> {
     let mut error = match result {
         Ok(value) => return Ok(value),
         Err(error) => error,
@@ -26,7 +26,7 @@ pub async fn mask_secrets<T>(
             Err(_) => String::new(),
         };
     }
-    Err(error.to_string())
+    Err(error)
 }
 
 fn decrypt_all(replica: &Replica) -> Vec<String> {

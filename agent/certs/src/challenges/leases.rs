@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use peerage_certs_proto::challenge::{NAMES_MAX, key_authorization};
 use peerage_certs_proto::{Method, Plugin};
-use peerage_helper::HelperClient;
+use peerage_helper::{HelperClient, HelperError};
 use peerage_helper_proto::Request;
 use peerage_types::id::NodeId;
 use tokio::net::TcpListener;
@@ -267,8 +267,8 @@ impl LeaseTable {
 }
 
 async fn with_helper_timeout<T>(
-    request: impl Future<Output = Result<T, String>>,
+    request: impl Future<Output = Result<T, HelperError>>,
 ) -> Result<T, String> {
     let silent = "its privileged helper does not answer: see `systemctl status peerage-hands`";
-    timeout(HELPER_TIMEOUT, request).await.map_err(|_| silent)?
+    timeout(HELPER_TIMEOUT, request).await.map_err(|_| silent)?.map_err(|error| error.to_string())
 }

@@ -212,9 +212,14 @@ impl TxtRecords {
                     environment: environment.clone(),
                 });
                 let Some((provider, egress)) = built_in else {
-                    return helper.request(&request).await.map(drop);
+                    return helper
+                        .request(&request)
+                        .await
+                        .map(drop)
+                        .map_err(|error| error.to_string());
                 };
-                if helper.request_if_enabled(&request, &format!("dns.{hook}")).await?.is_none() {
+                let disabled = helper.request_if_enabled(&request, &format!("dns.{hook}")).await;
+                if disabled.map_err(|error| error.to_string())?.is_none() {
                     return Ok(());
                 }
                 let change = if is_added { TxtChange::Add } else { TxtChange::Remove };

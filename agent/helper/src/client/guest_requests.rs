@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::{HelperClient, helper_absent_message, with_response_timeout};
+use super::{HelperClient, HelperError, helper_absent_message, with_response_timeout};
 use crate::guest_protocol::{ConsoleTarget, GuestRequest, OutputHandler, OutputLine};
 
 /// How long the helper may take to start a process.
@@ -71,11 +71,9 @@ impl HelperClient {
         let response = timeout(START_TIMEOUT, self.exchange_guest(request, capability, None)).await;
         let ((), socket) = response
             .map_err(|_| GuestError::failed("the privileged helper does not respond"))??;
-        let socket = net::UnixStream::from(socket.ok_or_else(|| {
-            GuestError::failed(
-                "the helper's socket was not received: the agent may have too many open files",
-            )
-        })?);
+        let socket = net::UnixStream::from(
+            socket.ok_or_else(|| GuestError::failed(HelperError::SocketNotReceived))?,
+        );
         socket
             .set_nonblocking(true)
             .and_then(|()| UnixStream::from_std(socket))
@@ -123,9 +121,10 @@ impl HelperClient {
             let result = serde_json::from_slice::<Result<T, GuestError>>(&line)?;
             Ok(result.map(|value| (value, socket)))
         };
-        let response = with_response_timeout(exchange).await.map_err(GuestError::Failed)?;
+        let response = with_response_timeout(exchange).await.map_err(GuestError::failed)?;
         response.unwrap_or_else(|| {
-            Err(GuestError::NotAllowed(self.explain_absence(helper_absent_message(capability))))
+            let absence = self.explain_absence(helper_absent_message(capability));
+            Err(GuestError::NotAllowed(absence.to_string()))
         })
     }
 }

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use peerage_helper_proto::{DnsChange, Request};
 
 use super::{TestHelper, assert_refused};
+use crate::HelperError;
 
 const HOOK: &str = "[dns.own]\nvariables = ['KEY']\nrun = ['sh', '~/hook']\n";
 
@@ -154,7 +155,7 @@ fn dns_change() -> DnsChange {
 }
 
 impl TestHelper {
-    async fn request_dns_change(&self, change: DnsChange) -> Result<bool, String> {
+    async fn request_dns_change(&self, change: DnsChange) -> Result<bool, HelperError> {
         self.client.request(&Request::Dns(change)).await
     }
 

@@ -18,7 +18,7 @@ async fn helper_that_stops_during_a_request_is_explained() {
             }
         });
 
-        let error = HelperClient::at(socket).list_capabilities().await.unwrap_err();
+        let error = HelperClient::at(socket).list_capabilities().await.unwrap_err().to_string();
         assert!(error.contains("did not send a complete answer"), "{error}");
     }
 }

@@ -236,7 +236,7 @@ async fn ask_helper(helper: Option<&HelperClient>) -> Result<DiskCheck, CheckOut
     let why = match response.await {
         Ok(Ok(HostResponse::DiskCheck(check))) => return Ok(check),
         Ok(Ok(_)) => return Err(CheckOutcome::NotAllowed),
-        Ok(Err(why)) => why,
+        Ok(Err(error)) => error.to_string(),
         Err(_) => "it did not finish in time".to_owned(),
     };
     match timeout(KERNEL_TIMEOUT, helper.list_capabilities()).await {

@@ -42,7 +42,7 @@ impl Serve<CheckAllowlist> for Agent {
         let own = own.ok().map(|result| AllowlistVerdict {
             node: self.node.name(),
             id: self.node.id().to_string(),
-            refusal: result.err(),
+            refusal: result.err().map(|error| error.to_string()),
         });
         // A member speaks only for itself.
         let others = others

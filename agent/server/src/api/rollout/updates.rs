@@ -114,7 +114,12 @@ impl Agent {
             .await
         {
             Ok(HostResponse::Updates(report)) => report,
-            response => return NodeUpdates { message: response.err(), ..updates },
+            response => {
+                return NodeUpdates {
+                    message: response.err().map(|error| error.to_string()),
+                    ..updates
+                };
+            }
         };
         let is_known = report.error.is_none() && !skip_packages;
         // Only apt has an environment setting that blocks removals in a custom command.
