@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::context::ApplyContext;
+use super::error::ApplyError;
 use super::file_group::RenderPermit;
 use super::hook::Hook;
 use super::network::{NETWORK, NetworkConsumer};
@@ -122,11 +123,10 @@ impl ConsumerKind {
             Self::Storage(storage) => storage.activate(consumer_path, context).await,
             Self::Network(network) => network.apply(context).await,
             Self::Sweep => storage::unmount_removed_storages(context).await,
-            Self::Metrics(_) => context
-                .sender
-                .send_metrics(consumer_path)
-                .await
-                .map(|()| ConsumerStatus::Done(None)),
+            Self::Metrics(_) => {
+                context.sender.send_metrics(consumer_path).await.map_err(ApplyError::Delivery)?;
+                Ok(ConsumerStatus::Done(None))
+            }
         };
         Ok(result?)
     }
@@ -374,7 +374,7 @@ impl Consumer {
             let group_retry = group.retry.notified();
             let result = mask_secrets(&context.membership, result).await;
             // Retries and periodic checks are only recorded if their result differs.
-            let error = result.as_ref().err().cloned();
+            let error = result.as_ref().err().map(ToString::to_string);
             let is_news = (is_due && error.is_none()) || error != last_error;
             last_error = error;
             match task {
@@ -393,7 +393,7 @@ impl Consumer {
                 }
                 Err(why) => {
                     self.due.store(true, Relaxed);
-                    self.set_status(ConsumerStatus::Failed(why.into()), context);
+                    self.set_status(ConsumerStatus::Failed(why.to_string().into()), context);
                     // Retry before the backoff ends if the settings change, since that could fix
                     // the failure.
                     tokio::select! {

@@ -12,9 +12,11 @@ use std::time::Duration;
 
 use peerage_api::settings::apply_status::Use;
 use peerage_base::task::spawn;
+use peerage_cluster::roster::Roster;
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_node::node::Node;
 use peerage_settings::effective_fields_for_node;
+use peerage_types::id::NodeId;
 use rustix::net::{SocketAddrUnix, getpeername};
 use serde_json::Value;
 use tokio::io::{AsyncWriteExt, Interest};
@@ -23,6 +25,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::error::DocumentError;
 use super::queue::query_replica;
 use super::snapshot::DocumentSnapshot;
 
@@ -39,33 +42,50 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// transient units keep getting new names.
 const UNITS_MAX: usize = 1024;
 
-/// The systemd units that have requested a credential since the agent started. Each entry holds the
-/// version of the secret that the unit got, or the reason why it is still waiting. Cheap to clone;
+/// Why a unit cannot have its secret now.
+#[derive(Debug, thiserror::Error)]
+enum CredentialError {
+    #[error("this node is not in a cluster")]
+    Standalone,
+    #[error("the agent is shutting down")]
+    Stopping,
+    #[error("it does not apply to this node")]
+    OtherNode,
+    #[error("the credential is restricted to other units")]
+    OtherUnit,
+    #[error("it has no value")]
+    NoValue,
+    #[error(transparent)]
+    Document(#[from] DocumentError),
+}
+
+/// The version of the secret that a unit got, or the reason why it is still waiting.
+type UnitStatus = Result<Stamp, String>;
+
+/// The systemd units that have requested a credential since the agent started. Cheap to clone;
 /// clones share state.
 #[derive(Debug, Clone, Default)]
-pub(super) struct CredentialUnits(
-    watch::Sender<BTreeMap<CredentialRequest, Result<Stamp, String>>>,
-);
+pub(super) struct CredentialUnits(watch::Sender<BTreeMap<CredentialRequest, UnitStatus>>);
 
 impl CredentialUnits {
     /// Returns the status of the units that requested the document at `path`, whose current stamp
     /// is `stamp`.
     pub(super) fn unit_statuses(&self, path: &Path, stamp: Option<Stamp>) -> Vec<Use> {
-        let used = |(request, outcome): (&CredentialRequest, &Result<Stamp, String>)| Use {
-            by: "systemd".to_owned(),
-            at: request.unit.clone(),
-            stamp: outcome.as_ref().ok().map(Stamp::to_string),
-            why: match outcome {
-                Ok(delivered) if Some(*delivered) == stamp => None,
-                Ok(_) => Some("the unit keeps the previous value until it is restarted".to_owned()),
-                Err(why) => Some(format!("the unit is waiting for the credential: {why}")),
-            },
-        };
-        self.0
-            .borrow()
-            .iter()
-            .filter(|(request, _)| request.document_path() == path.as_str())
-            .map(used)
+        let units = self.0.borrow();
+        let requests = units.iter().filter(|(request, _)| request.document_path() == path.as_str());
+        requests
+            .map(|(request, outcome)| Use {
+                by: "systemd".to_owned(),
+                at: request.unit.clone(),
+                stamp: outcome.as_ref().ok().map(Stamp::to_string),
+                why: match outcome {
+                    Ok(delivered) if Some(*delivered) == stamp => None,
+                    Ok(_) => {
+                        Some("the unit keeps the previous value until it is restarted".to_owned())
+                    }
+                    Err(why) => Some(format!("the unit is waiting for the credential: {why}")),
+                },
+            })
             .collect()
     }
 
@@ -84,7 +104,7 @@ impl CredentialUnits {
         self.0.subscribe()
     }
 
-    fn record_outcome(&self, request: &CredentialRequest, outcome: Result<Stamp, String>) {
+    fn record_outcome(&self, request: &CredentialRequest, outcome: UnitStatus) {
         self.0.send_modify(|units| {
             if units.len() >= UNITS_MAX {
                 units.retain(|_, outcome| outcome.is_err());
@@ -142,7 +162,7 @@ async fn handle_connection(mut stream: UnixStream, node: Arc<Node>, units: Crede
     let CredentialRequest { unit, name } = &request;
     let mut last_logged = None;
     loop {
-        match request.look_up_secret(&node).await {
+        match request.look_up_secret(&node).await.map_err(|error| error.to_string()) {
             Ok((secret, stamp)) => {
                 units.record_outcome(&request, Ok(stamp));
                 info!("{unit} gets {CREDENTIALS}{name}");
@@ -188,29 +208,40 @@ impl CredentialRequest {
 
     /// Returns the secret and the stamp of its document, or the reason why the unit cannot have it
     /// now.
-    async fn look_up_secret(&self, node: &Node) -> Result<(String, Stamp), String> {
-        let membership = node.membership().ok_or("this node is not in a cluster")?;
-        let path = Path::setting(&self.document_path()).map_err(|error| error.to_string())?;
+    async fn look_up_secret(&self, node: &Node) -> Result<(String, Stamp), CredentialError> {
+        let membership = node.membership().ok_or(CredentialError::Standalone)?;
+        let path = Path::setting(&self.document_path()).map_err(DocumentError::Name)?;
         let roster = membership.roster();
         let me = membership.me;
         let unit = self.unit.clone();
-        let look = move |replica: &Replica| {
-            let document = replica.document(&path).filter(|document| document.exists());
-            let document = document.ok_or("there is no such document")?;
-            let fields = effective_fields_for_node(&path, document, &roster, &me)
-                .ok_or("it does not apply to this node")?;
-            let units = fields.get("units").and_then(Value::as_array);
-            if units.is_some_and(|units| !units.iter().any(|named| named.as_str() == Some(&unit))) {
-                return Err("the credential is restricted to other units".to_owned());
-            }
-            let snapshot = DocumentSnapshot::from_replica(replica, &path, &roster, true)?
-                .ok_or("it has no value")?;
-            let fields = snapshot.decrypted_fields.unwrap_or(snapshot.public_fields);
-            let value = fields.get("value").and_then(Value::as_str);
-            Ok((value.ok_or("it has no value")?.to_owned(), snapshot.stamp))
-        };
-        query_replica(&membership, look).await.ok_or("the agent is shutting down")?
+        let secret = query_replica(&membership, move |replica| {
+            read_secret(replica, &path, &roster, &me, &unit)
+        });
+        secret.await.ok_or(CredentialError::Stopping)?
     }
+}
+
+fn read_secret(
+    replica: &Replica,
+    path: &Path,
+    roster: &Roster,
+    me: &NodeId,
+    unit: &str,
+) -> Result<(String, Stamp), CredentialError> {
+    let document = replica.document(path).filter(|document| document.exists());
+    let document = document.ok_or(DocumentError::Missing)?;
+    let fields =
+        effective_fields_for_node(path, document, roster, me).ok_or(CredentialError::OtherNode)?;
+    let units = fields.get("units").and_then(Value::as_array);
+    if units.is_some_and(|units| !units.iter().any(|named| named.as_str() == Some(unit))) {
+        return Err(CredentialError::OtherUnit);
+    }
+
+    let snapshot = DocumentSnapshot::from_replica(replica, path, roster, true)?
+        .ok_or(CredentialError::NoValue)?;
+    let fields = snapshot.decrypted_fields.unwrap_or(snapshot.public_fields);
+    let value = fields.get("value").and_then(Value::as_str);
+    Ok((value.ok_or(CredentialError::NoValue)?.to_owned(), snapshot.stamp))
 }
 
 #[cfg(test)]

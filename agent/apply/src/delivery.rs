@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::slice;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use peerage_api::ApiError;
 use peerage_api::settings::apply_status::TestTarget;
 use peerage_crdt::{Path, Replica};
 use peerage_egress::{DeliveryError, Egress, RefusedRecipient, compose};
@@ -39,7 +40,8 @@ const BATCH_TIME_MAX: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A callback that collects this node's metrics.
-pub type MetricsSource = Arc<dyn Fn() -> BoxFuture<'static, Result<Report, String>> + Send + Sync>;
+pub type MetricsSource =
+    Arc<dyn Fn() -> BoxFuture<'static, Result<Report, ApiError>> + Send + Sync>;
 
 /// Sends notifications and metrics to the targets of one cluster. Cheap to clone.
 #[derive(Clone)]
@@ -85,37 +87,43 @@ impl DeliveryResult {
 
 impl TargetSender {
     /// Sends this node's current metrics, unless the server has asked for a pause.
-    pub(super) async fn send_metrics(&self, to: &Path) -> Result<(), String> {
-        let pauses = || self.metrics_paused_until.lock().unwrap_or_else(PoisonError::into_inner);
-        pauses().retain(|_, (until, _)| *until > Instant::now());
-        if let Some((_, why)) = pauses().get(to) {
-            return Err(format!("{why}, and asked to retry later"));
+    pub(super) async fn send_metrics(&self, to: &Path) -> Result<(), DeliveryError> {
+        self.lock_pauses().retain(|_, (until, _)| *until > Instant::now());
+        if let Some((_, why)) = self.lock_pauses().get(to) {
+            return Err(format!("{why}, and asked to retry later").into());
         }
         let target: metrics::Target = read_decrypted(&self.membership, to).await?;
-        let payload = target.payload(&(self.metrics_source)().await?);
+        let payload =
+            target.payload(&(self.metrics_source)().await.map_err(|error| error.message)?);
         let host = &target.server;
         with_timeout(target.timeout(), async {
             match &payload {
                 Payload::Datagrams(packets) => {
-                    self.egress.send_packets(host, target.port, packets).await
+                    self.egress.send_packets(host, target.port, packets).await?
                 }
-                Payload::Stream(text) => self.egress.send_text(host, target.port, text).await,
-                Payload::Request(request) => {
-                    self.egress.deliver_request(request).await.map_err(|error| {
-                        if let (FailureKind::RetryAfter(_), Some(pause)) =
-                            (error.kind, Pause::after("", error.kind, 0))
-                        {
-                            pauses().insert(
-                                to.clone(),
-                                (Instant::now() + pause.duration(), error.why.clone()),
-                            );
-                        }
-                        error.why
-                    })
-                }
+                Payload::Stream(text) => self.egress.send_text(host, target.port, text).await?,
+                Payload::Request(request) => self
+                    .egress
+                    .deliver_request(request)
+                    .await
+                    .inspect_err(|error| self.pause_if_asked(to, error))?,
             }
+            Ok(())
         })
         .await
+    }
+
+    fn pause_if_asked(&self, server: &Path, error: &DeliveryError) {
+        if let FailureKind::RetryAfter(_) = error.kind
+            && let Some(pause) = Pause::after("", error.kind, 0)
+        {
+            let until = Instant::now() + pause.duration();
+            self.lock_pauses().insert(server.clone(), (until, error.why.clone()));
+        }
+    }
+
+    fn lock_pauses(&self) -> MutexGuard<'_, BTreeMap<Path, (Instant, String)>> {
+        self.metrics_paused_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn test_message(&self, target: &Path, who: &str, at_ms: u64) -> NotificationMessage {
@@ -134,7 +142,7 @@ impl TargetSender {
     }
 
     /// Opens a connection to the server of a target that this node may send to, and closes it again.
-    pub(super) async fn connect_to_target(&self, to: &Path) -> Result<(), String> {
+    pub(super) async fn connect_to_target(&self, to: &Path) -> Result<(), DeliveryError> {
         // A document that cannot be read has a status of its own.
         let Ok(fields) = read_decrypted::<BTreeMap<String, Value>>(&self.membership, to).await
         else {
@@ -151,11 +159,15 @@ impl TargetSender {
                 (_, Ok(Target::Gotify(gotify))) => gotify.request(&message),
                 (_, Ok(Target::Webhook(webhook))) => webhook.request(&message)?,
                 (_, Ok(Target::Smtp(smtp))) => {
-                    return self.egress.connect_tcp(&smtp.server, smtp.port()).await.map(drop);
+                    return Ok(self
+                        .egress
+                        .connect_tcp(&smtp.server, smtp.port())
+                        .await
+                        .map(drop)?);
                 }
                 _ => return Ok(()),
             };
-            self.egress.connect_for(&request).await
+            Ok(self.egress.connect_for(&request).await?)
         };
         with_timeout(CONNECT_TIMEOUT, connect).await
     }
@@ -242,7 +254,8 @@ impl TargetSender {
                 let command = SENDMAIL.to_owned();
                 self.helper
                     .request(&Request::Run { command, input, has_secrets: false, loads: None })
-                    .await?;
+                    .await
+                    .map_err(|error| error.to_string())?;
             }
         }
         result.sent.extend(messages.iter().map(|message| message.notification.id));
@@ -292,10 +305,11 @@ impl TargetSender {
     }
 }
 
-pub(super) async fn with_timeout<E: From<String>>(
+pub(super) async fn with_timeout(
     limit: Duration,
-    sending: impl Future<Output = Result<(), E>>,
-) -> Result<(), E> {
-    let late = |_| Err(format!("the server did not answer within {} s", limit.as_secs()).into());
-    timeout(limit, sending).await.unwrap_or_else(late)
+    sending: impl Future<Output = Result<(), DeliveryError>>,
+) -> Result<(), DeliveryError> {
+    timeout(limit, sending)
+        .await
+        .map_err(|_| format!("the server did not answer within {} s", limit.as_secs()))?
 }

@@ -178,11 +178,11 @@ async fn install_batch(
         Ok(Err(refused)) => vec![Err(refused.into()); files.len()],
         Ok(Ok(outcome)) => {
             let rejection = outcome.error();
-            let or_rejected = |result: Result<bool, String>| match (result, &rejection) {
+            let results = outcome.files.into_iter().map(|result| match (result, &rejection) {
                 (Ok(true), Some(why)) => Err(why.clone()),
                 (result, _) => Ok(result?),
-            };
-            outcome.files.into_iter().map(or_rejected).collect()
+            });
+            results.collect()
         }
     };
     let mut results = Vec::new();

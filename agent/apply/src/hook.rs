@@ -10,6 +10,7 @@ use peerage_node::command_output::mask_secrets;
 use serde::{Deserialize, Serialize};
 
 use super::context::ApplyContext;
+use super::error::{ApplyError, DocumentError};
 use super::queue::query_replica;
 
 /// Maximum number of document paths passed to one run of a hook. It is capped so that they fit into
@@ -70,7 +71,7 @@ impl Hook {
         &self,
         hook_path: &Path,
         context: &ApplyContext,
-    ) -> Result<Option<Stamp>, String> {
+    ) -> Result<Option<Stamp>, ApplyError> {
         let (current, latest) = self.read_document_tags(context).await?;
         let mut checkpoint: HookCheckpoint =
             context.checkpoints.load(hook_path).await.unwrap_or_default();
@@ -115,7 +116,7 @@ impl Hook {
                 .run(&Request::Run { command, input, has_secrets, loads: None })
                 .await;
             let result = mask_secrets(&context.membership, result).await;
-            let error = result.as_ref().err().cloned();
+            let error = result.as_ref().err().map(ToString::to_string);
             // The retries of a failure are not recorded again.
             let is_repeat = std::mem::replace(
                 &mut *self.last_error.lock().unwrap_or_else(PoisonError::into_inner),
@@ -127,7 +128,8 @@ impl Hook {
             } else {
                 task.end_with(&result)
             }
-            result?;
+            result.map_err(ApplyError::Command)?;
+
             for path in part {
                 match current.get(path) {
                     Some((tag, _)) => drop(checkpoint.tags.insert(path.clone(), tag.clone())),
@@ -144,14 +146,14 @@ impl Hook {
     async fn read_document_tags(
         &self,
         context: &ApplyContext,
-    ) -> Result<(DocumentTags, Option<Stamp>), String> {
+    ) -> Result<(DocumentTags, Option<Stamp>), ApplyError> {
         let hook = self.clone();
         let named = move |replica: &Replica| {
             let watched = replica.stored_documents("").filter(|(path, _)| hook.watches(path));
             watched.map(|(path, _)| path.clone()).collect::<Vec<_>>()
         };
         let named =
-            query_replica(&context.membership, named).await.ok_or("the agent is stopping")?;
+            query_replica(&context.membership, named).await.ok_or(DocumentError::Stopping)?;
         let mut current = DocumentTags::new();
         let mut latest = None;
         for batch in named.chunks(READ_BATCH) {
@@ -166,7 +168,7 @@ impl Hook {
                 tagged.collect::<Vec<_>>()
             };
             for (path, tag, stamp) in
-                query_replica(&context.membership, look).await.ok_or("the agent is stopping")?
+                query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)?
             {
                 latest = latest.max(stamp);
                 current.extend(tag.map(|tag| (path, (tag, stamp))));

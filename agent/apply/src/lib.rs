@@ -11,6 +11,7 @@ mod consumers;
 mod context;
 mod credentials;
 mod delivery;
+mod error;
 mod file_group;
 mod folder;
 mod hook;
@@ -38,7 +39,7 @@ use peerage_api::settings::apply_status::{TestTarget, Use};
 use peerage_api::storage::{StorageOnNode, StorageState};
 use peerage_base::task::spawn;
 use peerage_crdt::{Path, Stamp};
-use peerage_egress::Egress;
+use peerage_egress::{DeliveryError, Egress};
 use peerage_helper::HelperClient;
 use peerage_host::config::MirrorConfig;
 use peerage_mesh::Message;
@@ -173,13 +174,22 @@ impl Programs {
     ///
     /// # Errors
     /// A message that says why delivery failed.
-    pub async fn test_target(&self, target: &Path, who: &str, at_ms: u64) -> Result<(), String> {
-        let sender = self.sender.borrow().clone().ok_or("this node is not in a cluster")?;
+    pub async fn test_target(
+        &self,
+        target: &Path,
+        who: &str,
+        at_ms: u64,
+    ) -> Result<(), DeliveryError> {
+        let sender = self.sender.borrow().clone();
+        let sender = sender.ok_or_else(|| "this node is not in a cluster".to_owned())?;
         if target.begins_with(metrics::SECTION) {
             return with_timeout(TestTarget::TIMEOUT, sender.send_metrics(target)).await;
         }
         let letter = sender.test_message(target, who, at_ms);
-        sender.deliver_notifications(target, &[letter], None).await.failure().map_or(Ok(()), Err)
+        match sender.deliver_notifications(target, &[letter], None).await.failure() {
+            Some(why) => Err(why.into()),
+            None => Ok(()),
+        }
     }
 
     /// Connects to the server of each notification target that `is_wanted`, and sends nothing. Returns
@@ -193,10 +203,12 @@ impl Programs {
         let paths = Vec::from_iter(
             self.notifications.borrow().uses.keys().filter(|path| is_wanted(path)).cloned(),
         );
-        let check = |path: Path| async move {
-            sender.connect_to_target(&path).await.err().map(|why| (path, why))
-        };
-        join_all(paths.into_iter().map(check)).await.into_iter().flatten().collect()
+        let results = join_all(paths.iter().map(|path| sender.connect_to_target(path))).await;
+        paths
+            .into_iter()
+            .zip(results)
+            .filter_map(|(path, result)| Some((path, result.err()?.why)))
+            .collect()
     }
 
     /// Returns the apply status of a document for each service that uses it. `stamp` identifies the

@@ -21,6 +21,7 @@ use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 
+use super::error::DocumentError;
 use super::folder::MirrorDir;
 use super::permissions::Readers;
 use super::queue::{BATCH_MAX, DirtyPaths, RETRY_INTERVAL, query_replica};
@@ -247,15 +248,16 @@ impl Mirror {
             let policy = current_policy(rights, membership);
             let paths: Vec<Path> = look.iter().map(|(path, _)| path.clone()).collect();
             let put = move |folder: &mut MirrorDir| {
-                let put = |(path, snapshot): (Path, Result<Option<DocumentSnapshot>, String>)| {
-                    let outcome = update_document(
-                        folder,
-                        &path,
-                        snapshot,
-                        Readers::for_document(&policy, &path),
-                    );
-                    (path, outcome.map_err(Arc::from))
-                };
+                let put =
+                    |(path, snapshot): (Path, Result<Option<DocumentSnapshot>, DocumentError>)| {
+                        let outcome = update_document(
+                            folder,
+                            &path,
+                            snapshot,
+                            Readers::for_document(&policy, &path),
+                        );
+                        (path, outcome)
+                    };
                 Ok(look.into_iter().map(put).collect::<Vec<(Path, MirrorResult)>>())
             };
             let outcomes = match self.with_folder(put).await {
@@ -338,13 +340,13 @@ impl Mirror {
 fn update_document(
     folder: &mut MirrorDir,
     path: &Path,
-    snapshot: Result<Option<DocumentSnapshot>, String>,
+    snapshot: Result<Option<DocumentSnapshot>, DocumentError>,
     readers: Readers,
-) -> Result<Option<Stamp>, String> {
+) -> MirrorResult {
     if !matches!(snapshot, Ok(None)) {
         folder.restrict_access(path, readers).map_err(|error| error.to_string())?;
     }
-    let snapshot = snapshot?;
+    let snapshot = snapshot.map_err(|error| error.to_string())?;
     folder.write_document(path, snapshot.as_ref(), readers).map_err(|error| error.to_string())?;
     Ok(snapshot.map(|snapshot| snapshot.stamp))
 }

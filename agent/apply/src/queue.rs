@@ -13,6 +13,7 @@ use peerage_settings::deserialize_document;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
+use super::error::DocumentError;
 use super::snapshot::DocumentSnapshot;
 
 /// Maximum number of documents read in one query. It is small because a query blocks the agent's
@@ -80,13 +81,14 @@ pub(super) async fn query_replica<T: Send + 'static>(
 pub(super) async fn read_decrypted<T: DeserializeOwned>(
     membership: &Membership,
     path: &Path,
-) -> Result<T, String> {
+) -> Result<T, DocumentError> {
     let roster = membership.roster();
     let at = path.clone();
     let snapshot = query_replica(membership, move |replica| {
         DocumentSnapshot::from_replica(replica, &at, &roster, true)
     })
     .await;
-    let snapshot = snapshot.ok_or("the agent is stopping")??.ok_or("there is no such document")?;
+    let snapshot = snapshot.ok_or(DocumentError::Stopping)??.ok_or(DocumentError::Missing)?;
     deserialize_document(path.as_str(), snapshot.decrypted_fields.unwrap_or(snapshot.public_fields))
+        .map_err(DocumentError::Malformed)
 }

@@ -11,6 +11,7 @@ use peerage_settings::effective_fields_for_node;
 
 use super::checkpoint::hash_strings;
 use super::context::ApplyContext;
+use super::error::{ApplyError, DocumentError};
 use super::queue::query_replica;
 use super::status::ConsumerStatus;
 
@@ -37,7 +38,7 @@ pub(super) async fn apply_section(
     kind: HostConfigKind,
     checkpoint_key: &Path,
     context: &ApplyContext,
-) -> Result<ConsumerStatus, String> {
+) -> Result<ConsumerStatus, ApplyError> {
     let roster = context.membership.roster();
     let node = context.membership.me;
     let members = roster.clone();
@@ -58,11 +59,15 @@ pub(super) async fn apply_section(
         (latest, fields, legacy)
     };
     let (latest, documents, legacy) =
-        query_replica(&context.membership, look).await.ok_or("the agent is stopping")?;
+        query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)?;
     let last: Option<String> = context.checkpoints.load(checkpoint_key).await;
     if documents.get(kind.section()).is_some_and(BTreeMap::is_empty) {
         let unfit = "the document is invalid for its section, so the host was not changed";
-        return if last.is_some() { Err(unfit.to_owned()) } else { Ok(ConsumerStatus::Off(None)) };
+        return if last.is_some() {
+            Err(ApplyError::Invalid(unfit.to_owned()))
+        } else {
+            Ok(ConsumerStatus::Off(None))
+        };
     }
     let texts = kind.render_files(&documents, &members, &legacy);
     let Some(texts) = texts.filter(|texts| last.is_some() || !texts.is_empty()) else {
@@ -92,9 +97,9 @@ pub(super) async fn apply_section(
                 context.checkpoints.save(checkpoint_key, &digest).await;
             }
             match documents.iter().find(|(_, fields)| fields.is_empty()) {
-                Some((unfit, _)) => {
-                    Err(format!("{unfit} is invalid for its section, and was skipped"))
-                }
+                Some((unfit, _)) => Err(ApplyError::Invalid(format!(
+                    "{unfit} is invalid for its section, and was skipped"
+                ))),
                 None => Ok(ConsumerStatus::Done(latest)),
             }
         }
@@ -102,21 +107,19 @@ pub(super) async fn apply_section(
             // Invalidate the checkpoint, so that a failed command runs again even if the files are
             // already up to date.
             context.checkpoints.save(checkpoint_key, &String::new()).await;
-            Err(why)
+            Err(why.into())
         }
     }
 }
 
 /// Publishes this host's SSH host key in the node's roster record, unless it is already there or
 /// the host has none.
-async fn publish_host_key(membership: &Membership) -> Result<(), String> {
+async fn publish_host_key(membership: &Membership) -> Result<(), ApplyError> {
     let key = tokio::fs::read_to_string(HOST_KEY).await.ok().and_then(|line| HostKey::read(&line));
     let published = membership.roster().member(&membership.me).and_then(|member| member.host_key);
     let Some(key) = key.filter(|key| published != Some(*key)) else { return Ok(()) };
     let record = member_path(&membership.me);
     let edit = key.publish_edit(rand::random());
     let written = membership.replica.write(record, edit, Actor::agent(), false).await;
-    written
-        .map(drop)
-        .map_err(|error| format!("the SSH host key of this node cannot be published: {error}"))
+    written.map(drop).map_err(|error| ApplyError::HostKey { error })
 }

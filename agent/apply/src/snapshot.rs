@@ -9,6 +9,8 @@ use peerage_settings::{effective_fields, validate_by_custom_schema};
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
+use super::error::DocumentError;
+
 /// The fields of a document.
 pub(super) type Fields = BTreeMap<String, Value>;
 
@@ -27,45 +29,32 @@ pub(super) struct DocumentSnapshot {
 impl DocumentSnapshot {
     /// Reads the document at `path`, or returns `None` if it does not exist. `with_secrets` also
     /// decrypts its secrets.
-    ///
-    /// # Errors
-    /// A message that says why the document cannot be given to programs now.
     pub(super) fn from_replica(
         replica: &Replica,
         path: &Path,
         roster: &Roster,
         with_secrets: bool,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>, DocumentError> {
         let Some(document) = replica.document(path).filter(|document| document.exists()) else {
             return Ok(None);
         };
         let Some(stamp) = document.stamp() else { return Ok(None) };
         let mut whole = effective_fields(path, document, roster);
         if whole.is_empty() {
-            return Err(
-                "the document is invalid for its section, and no earlier valid version is known"
-                    .into(),
-            );
+            return Err(DocumentError::Invalid);
         }
         if !validate_by_custom_schema(replica, path, document).is_empty() {
-            return Err(
-                "the document does not match its custom schema: `peerage settings get` shows why"
-                    .into(),
-            );
+            return Err(DocumentError::SchemaMismatch);
         }
         let mut open = whole.clone();
         open.retain(|_, value| !is_sealed(value));
         if !with_secrets || open.len() == whole.len() {
             return Ok(Some(Self { stamp, public_fields: open, decrypted_fields: None }));
         }
-        approval::check(replica, path).map_err(|error| error.to_string())?;
+        approval::check(replica, path)?;
         for (name, value) in whole.iter_mut().filter(|(_, value)| is_sealed(value)) {
-            let field = Field::named(name).map_err(|error| error.to_string())?;
-            *value = replica.open(path, &field, value).map_err(|_| {
-                "this node cannot decrypt one of its secrets yet: it is waiting for the key from \
-                 another member"
-                    .to_owned()
-            })?;
+            let field = Field::named(name)?;
+            *value = replica.open(path, &field, value).map_err(|_| DocumentError::KeyMissing)?;
         }
         Ok(Some(Self { stamp, public_fields: open, decrypted_fields: Some(whole) }))
     }

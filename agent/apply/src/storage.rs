@@ -16,6 +16,7 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::context::ApplyContext;
+use super::error::{ApplyError, DocumentError};
 use super::queue::{query_replica, read_decrypted};
 use super::snapshot::Fields;
 use super::status::{ConsumerDescription, ConsumerStatus};
@@ -126,19 +127,15 @@ impl StorageConsumer {
         &self,
         path: &Path,
         context: &ApplyContext,
-    ) -> Result<ConsumerStatus, String> {
+    ) -> Result<ConsumerStatus, ApplyError> {
         if let Some(why) = self.auth_error.get() {
-            return Err(why.clone());
+            return Err(ApplyError::Storage(why.clone()));
         }
         let type_name = &self.type_name;
-        let not_allowed = || {
-            format!(
-                "this node does not allow {type_name} storage: as root, run `peerage helper allow storage`"
-            )
-        };
+
         // Ask first, so that a host that sets up nothing never decrypts the password.
         if !context.helper.is_allowed(&HostRequest::CheckStorageType(type_name.clone())).await? {
-            return Err(not_allowed());
+            return Err(not_allowed_error(type_name));
         }
         // Persist that this host has set up a storage, so that cleanup is still attempted after an
         // agent restart.
@@ -169,22 +166,25 @@ impl StorageConsumer {
             HostRequest::ActivateDirectory { id, storage, libvirt }
         };
         let response = timeout(MOUNT_TIMEOUT, context.helper.request_host(&request)).await;
-        let activated = |usage, limitation| {
-            *self.usage.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
-            *self.limitation.lock().unwrap_or_else(PoisonError::into_inner) = limitation;
-            server.into_iter().for_each(|server| drop(self.server.set(server)));
-            Ok(ConsumerStatus::Done(None))
-        };
-        match response.map_err(|_| "the storage does not answer")? {
-            Ok(HostResponse::Active(usage)) => activated(usage, None),
-            Ok(HostResponse::Limited(usage, why)) => activated(usage, Some(why)),
-            Ok(_) => Err(not_allowed()),
-            Err(why) if why.contains(ACCESS_DENIED_MESSAGE) => {
+        let response =
+            response.map_err(|_| ApplyError::Storage("the storage does not answer".to_owned()))?;
+        let (usage, limitation) = match response {
+            Ok(HostResponse::Active(usage)) => (usage, None),
+            Ok(HostResponse::Limited(usage, why)) => (usage, Some(why)),
+            Ok(_) => return Err(not_allowed_error(type_name)),
+            Err(why) if why.to_string().contains(ACCESS_DENIED_MESSAGE) => {
                 let why = format!("{why}; it will be retried when its document changes");
-                Err(self.auth_error.get_or_init(|| why).clone())
+                return Err(ApplyError::Storage(self.auth_error.get_or_init(|| why).clone()));
             }
-            Err(why) => Err(why),
+            Err(why) => return Err(why.into()),
+        };
+
+        *self.usage.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
+        *self.limitation.lock().unwrap_or_else(PoisonError::into_inner) = limitation;
+        if let Some(server) = server {
+            self.server.get_or_init(|| server);
         }
+        Ok(ConsumerStatus::Done(None))
     }
 
     /// Waits until a directory's disk is mounted or unmounted, or a share's server comes or goes.
@@ -217,6 +217,12 @@ impl StorageConsumer {
     }
 }
 
+fn not_allowed_error(type_name: &str) -> ApplyError {
+    ApplyError::Storage(format!(
+        "this node does not allow {type_name} storage: as root, run `peerage helper allow storage`"
+    ))
+}
+
 /// Returns the mount points that may contain a directory. The agent does not resolve the symbolic
 /// links above it, so a mount point with the same last component counts too.
 async fn related_mounts(directory: &str) -> Vec<String> {
@@ -234,7 +240,7 @@ async fn related_mounts(directory: &str) -> Vec<String> {
 /// Unmounts the storages that no longer apply to this host.
 pub(super) async fn unmount_removed_storages(
     context: &ApplyContext,
-) -> Result<ConsumerStatus, String> {
+) -> Result<ConsumerStatus, ApplyError> {
     if context.checkpoints.load::<bool>(&unmount_task_path()).await.is_none() {
         return Ok(ConsumerStatus::Off(None));
     }
@@ -245,15 +251,14 @@ pub(super) async fn unmount_removed_storages(
         let storages = storages_for_node(replica, &roster, &me).take(STORAGES_MAX + 1);
         storages.map(|(path, one)| (storage_id(&path), folder(one))).collect::<BTreeMap<_, _>>()
     };
-    let but = query_replica(&context.membership, look).await.ok_or("the agent is stopping")?;
+    let but = query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)?;
     if but.len() > STORAGES_MAX {
-        return Err(format!("a node sets up only the first {STORAGES_MAX} storages"));
+        return Err(ApplyError::Invalid(format!(
+            "a node sets up only the first {STORAGES_MAX} storages"
+        )));
     }
-    context
-        .helper
-        .request_if_enabled(&Request::Unmount { but }, TABLE)
-        .await
-        .map(|_| ConsumerStatus::Off(None))
+    context.helper.request_if_enabled(&Request::Unmount { but }, TABLE).await?;
+    Ok(ConsumerStatus::Off(None))
 }
 
 pub(super) fn unmount_task_path() -> Path {

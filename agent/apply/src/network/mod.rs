@@ -19,6 +19,7 @@ use tracing::warn;
 use self::reconciler::Reconciler;
 pub use self::underlay::HostUnderlay;
 use super::context::ApplyContext;
+use super::error::{ApplyError, DocumentError};
 use super::queue::query_replica;
 use super::status::ConsumerStatus;
 
@@ -131,7 +132,7 @@ impl NetworkConsumer {
         }
     }
 
-    pub(super) async fn apply(&self, context: &ApplyContext) -> Result<ConsumerStatus, String> {
+    pub(super) async fn apply(&self, context: &ApplyContext) -> Result<ConsumerStatus, ApplyError> {
         let roster = context.membership.roster();
         let read = move |replica: &Replica| {
             let latest = replica
@@ -141,12 +142,12 @@ impl NetworkConsumer {
             (latest, read_documents(replica, &roster))
         };
         let (latest, documents) =
-            query_replica(&context.membership, read).await.ok_or("the agent is stopping")?;
+            query_replica(&context.membership, read).await.ok_or(DocumentError::Stopping)?;
         let mark_pending = |ids: BTreeSet<String>| self.lock().observation.pending.extend(ids);
         let (observation, next_at) =
             self.reconciler.lock().await.run_round(&documents, context, &mark_pending).await;
         let status = match observation.problems.first_key_value() {
-            Some((id, why)) => Err(format!("{SECTION}{id}: {why}")),
+            Some((id, why)) => Err(ApplyError::Network(format!("{SECTION}{id}: {why}"))),
             None if observation.documents.is_empty() => Ok(ConsumerStatus::Off(None)),
             None => Ok(ConsumerStatus::Done(latest)),
         };

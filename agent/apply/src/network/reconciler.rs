@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use peerage_crdt::Actor;
+use peerage_helper::HelperError;
 use peerage_helper_proto::{HostRequest, HostResponse};
 use peerage_network::{
     CHECK_INTERVAL, Checkpoint, Cluster, Documents, NetworkAction, NetworkReport, NetworkRequest,
@@ -74,11 +75,11 @@ impl Round<'_> {
         &self,
         plan: Plan,
         action: NetworkAction,
-    ) -> Result<NetworkReport, String> {
+    ) -> Result<NetworkReport, HelperError> {
         let request = NetworkRequest { plan, members: self.members.clone(), action };
         match self.context.helper.request_host(&HostRequest::ReconcileNetwork(request)).await? {
             HostResponse::NetworkReport(report) => Ok(report),
-            _ => Err(NOT_ALLOWED.to_owned()),
+            _ => Err(HelperError::NotAllowed(NOT_ALLOWED.to_owned())),
         }
     }
 }
@@ -163,7 +164,7 @@ impl Reconciler {
                 Some(URGENT_INTERVAL)
             }
             Err(why) => {
-                seen.problems.extend(own.into_iter().map(|id| (id, why.clone())));
+                seen.problems.extend(own.into_iter().map(|id| (id, why.to_string())));
                 // A host that has never allowed networks is not polled. Its allowlist is watched.
                 (!round.before.plan.links.is_empty()).then_some(CHECK_INTERVAL)
             }
@@ -184,7 +185,7 @@ impl Reconciler {
         &mut self,
         round: &Round<'_>,
         mark_pending: &(impl Fn(BTreeSet<String>) + Sync),
-    ) -> Result<Option<NetworkReport>, String> {
+    ) -> Result<Option<NetworkReport>, HelperError> {
         self.undo_interrupted_change(round).await?;
         let mut report = self.check(round).await?;
         let plan = self.allowed_part(&round.wanted.plan);
@@ -231,7 +232,7 @@ impl Reconciler {
     }
 
     /// Compares the host with the plan, without the elements that it refuses, and probes the tunnels.
-    async fn check(&mut self, round: &Round<'_>) -> Result<NetworkReport, String> {
+    async fn check(&mut self, round: &Round<'_>) -> Result<NetworkReport, HelperError> {
         let started = *self.started.get_or_insert_with(Instant::now);
         self.monitor.update(&round.wanted.tunnels);
         loop {

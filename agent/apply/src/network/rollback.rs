@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use peerage_helper::HelperError;
 use peerage_network::{Element, NetworkAction, NetworkReport};
 use tracing::warn;
 
@@ -20,7 +21,7 @@ impl Reconciler {
         &mut self,
         round: &Round<'_>,
         missing: &BTreeSet<Element>,
-    ) -> Result<Option<NetworkReport>, String> {
+    ) -> Result<Option<NetworkReport>, HelperError> {
         let membership = &round.context.membership;
         let plan = self.allowed_part(&round.wanted.plan);
         let confirmed = &self.checkpoint.confirmed;
@@ -77,7 +78,7 @@ impl Reconciler {
     pub(super) async fn undo_interrupted_change(
         &mut self,
         round: &Round<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), HelperError> {
         if self.checkpoint.is_trying {
             self.roll_back(round).await?;
             reconnect(&round.context.membership).await;
@@ -86,7 +87,7 @@ impl Reconciler {
     }
 
     /// Restores the confirmed documents, without the elements that the change repaired.
-    async fn roll_back(&mut self, round: &Round<'_>) -> Result<(), String> {
+    async fn roll_back(&mut self, round: &Round<'_>) -> Result<(), HelperError> {
         let plan = self.allowed_part(&round.before.plan).without(&self.checkpoint.trying);
         round.send(plan, NetworkAction::Apply).await?;
         (self.checkpoint.is_trying, self.checkpoint.trying) = Default::default();

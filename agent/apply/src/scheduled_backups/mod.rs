@@ -8,18 +8,20 @@
 mod tests;
 
 use std::future::pending;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_api::storage::StorageState;
 use peerage_backups::schedule::{BackupSchedule, BackupStorage, LastBackup, file_name};
 use peerage_crdt::{Actor, Replica};
-use peerage_helper::HelperClient;
+use peerage_helper::{HelperClient, HelperError};
 use peerage_helper_proto::BackupUpload;
 use peerage_host::clock::rfc3339;
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_node::membership::Membership;
-use peerage_node::node::Node;
+use peerage_node::node::{Node, NodeError};
+use peerage_node::replica::WriteFailure;
 use peerage_settings::applies_to_node;
 use peerage_types::id::NodeId;
 use peerage_types::notice::NoticeTopic;
@@ -45,11 +47,30 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// An agent that has just started first learns which backups were made while it was away.
 const CATCH_UP_DELAY: Duration = Duration::from_secs(5);
 
+/// Why a scheduled backup has failed.
+#[derive(Debug, thiserror::Error)]
+enum BackupError {
+    #[error("{0}")]
+    StorageUnusable(String),
+    #[error("{path} is not active on this node")]
+    StorageInactive { path: String },
+    #[error("this node cannot decrypt the passphrase or the storage's password")]
+    KeyMissing,
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Helper(#[from] HelperError),
+    #[error(transparent)]
+    Write(#[from] WriteFailure),
+}
+
 /// The schedule and what it refers to, from one state of the replica.
 struct Snapshot {
     schedule: BackupSchedule,
     last: Option<LastBackup>,
-    storage: Result<BackupStorage, String>,
+    storage: Result<BackupStorage, BackupError>,
 }
 
 struct Scheduler<'a> {
@@ -134,7 +155,9 @@ impl Scheduler<'_> {
         let read = move |replica: &Replica| {
             let schedule = BackupSchedule::of(replica)?;
             Some(Snapshot {
-                storage: schedule.pinned_storage(replica, &roster),
+                storage: schedule
+                    .pinned_storage(replica, &roster)
+                    .map_err(BackupError::StorageUnusable),
                 last: LastBackup::of(replica),
                 schedule,
             })
@@ -180,7 +203,7 @@ impl Scheduler<'_> {
                 let name_ms = name_time_ms(&cluster, last.as_ref(), due_ms);
                 self.back_up(schedule, storage, due_ms, name_ms).await
             }
-            Ok(_) => Err(format!("{path} is not active on this node")),
+            Ok(_) => Err(BackupError::StorageInactive { path }),
             Err(why) => Err(why),
         };
         self.failed = result.is_err().then(|| (due_ms, self.node.now().wall_ms));
@@ -193,7 +216,7 @@ impl Scheduler<'_> {
                     "the backup lacks some secrets, which `peerage backup-schedule show` lists";
                 task.end(TaskStatus::Ok, &format!("{file}\n{note}"))
             }
-            Err(why) => task.end(TaskStatus::Failed, why),
+            Err(why) => task.end(TaskStatus::Failed, &why.to_string()),
         }
         let hint = "fix the cause; the backup is retried every 15 minutes, and `peerage backup-schedule set` accepts the storage as it is and retries at once";
         let message = result.err().map(|why| format!("the scheduled backup failed: {why}"));
@@ -232,19 +255,15 @@ impl Scheduler<'_> {
         storage: BackupStorage,
         due_ms: u64,
         name_ms: u64,
-    ) -> Result<LastBackup, String> {
+    ) -> Result<LastBackup, BackupError> {
         let decrypt = move |replica: &Replica| {
             Some((BackupSchedule::passphrase(replica)?, storage.decrypt(replica)?))
         };
         let decrypted = self.membership.replica.read(decrypt).await.ok().flatten();
-        let (passphrase, storage) =
-            decrypted.ok_or("this node cannot decrypt the passphrase or the storage's password")?;
+        let (passphrase, storage) = decrypted.ok_or(BackupError::KeyMissing)?;
         let made_ms = self.node.now().wall_ms;
-        let (file, mut missing) = self
-            .node
-            .back_up_encrypted_with_report(&Actor::agent(), &passphrase)
-            .await
-            .map_err(|error| error.to_string())?;
+        let (file, mut missing) =
+            self.node.back_up_encrypted_with_report(&Actor::agent(), &passphrase).await?;
         if let more @ 1.. = missing.len().saturating_sub(MISSING_LISTED_MAX) {
             missing.truncate(MISSING_LISTED_MAX);
             missing.push(format!("{more} more secrets"));
@@ -255,17 +274,13 @@ impl Scheduler<'_> {
             storage: Box::new(storage),
             // A second copy of the same backup replaces the first, and does not push an older one out.
             name: file_name(&self.membership.datacenter.short(), &rfc3339(name_ms)),
-            bytes: file.metadata().map_err(|error| error.to_string())?.len(),
+            bytes: file.metadata()?.len(),
             keep: schedule.keep,
         };
         let file = self.helper.store_backup(upload, age_min_s, file).await?;
         let last = LastBackup { due_ms, made_ms, node: self.membership.me, file, missing };
         let (path, edit) = last.edit();
-        self.membership
-            .replica
-            .write(path, edit, Actor::agent(), false)
-            .await
-            .map_err(|error| error.to_string())?;
+        self.membership.replica.write(path, edit, Actor::agent(), false).await?;
         Ok(last)
     }
 }

@@ -25,6 +25,7 @@ use self::render::{
 };
 use super::checkpoint::hash_strings;
 use super::context::ApplyContext;
+use super::error::{ApplyError, DocumentError};
 use super::file_group::{RenderPermit, StagedFile};
 use super::queue::{BATCH_MAX, query_replica};
 use super::snapshot::{DocumentSnapshot, Fields, to_json};
@@ -157,16 +158,19 @@ impl Template {
     /// Returns the attributes that the file keeps from an existing one: those that no template has
     /// ever named for it. Otherwise a user who may not read secrets could write a template that
     /// takes ownership of the file, remove it, and so own the file of a template with secrets.
-    async fn inherited_attributes(&self, context: &ApplyContext) -> Result<FileAttributes, String> {
+    async fn inherited_attributes(
+        &self,
+        context: &ApplyContext,
+    ) -> Result<FileAttributes, ApplyError> {
         let key = Path::setting(&hash_strings([self.destination().as_str()]))
-            .map_err(|error| error.to_string())?;
+            .map_err(DocumentError::Name)?;
         let recorded: Option<FileAttributes> = context.named_attributes.load(&key).await;
         let before = match recorded {
             Some(recorded) => recorded,
             None => {
                 let file = self.destination();
                 let look = move |replica: &Replica| attributes_named_in_history(replica, &file);
-                query_replica(&context.membership, look).await.ok_or("the agent is stopping")?
+                query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)?
             }
         };
         let named = FileAttributes {
@@ -178,7 +182,7 @@ impl Template {
             context.named_attributes.save(&key, &named).await;
         }
         if !context.named_attributes.is_saved(&key) {
-            return Err("the agent cannot write to its data directory".to_owned());
+            return Err(ApplyError::DataDirectory);
         }
         Ok(FileAttributes { owner: !named.owner, group: !named.group, mode: !named.mode })
     }
@@ -202,7 +206,7 @@ impl Template {
         template_path: &Path,
         mut needs: BTreeSet<TemplateDependency>,
         context: &ApplyContext,
-    ) -> Result<(String, Option<Stamp>), String> {
+    ) -> Result<(String, Option<Stamp>), ApplyError> {
         let roster = context.membership.roster();
         let member = |member: &roster::Member| TemplateMember {
             name: member.name.clone(),
@@ -228,17 +232,19 @@ impl Template {
             };
             let rendered = render_in_subprocess(&job).await;
             drop(render_guard);
-            match rendered.map_err(|error| format!("it cannot be rendered: {error}"))? {
+            match rendered
+                .map_err(|error| ApplyError::Render(format!("it cannot be rendered: {error}")))?
+            {
                 RenderOutcome::Text { text, needs } => {
                     *self.lock_needs() = needs;
                     return Ok((text, latest));
                 }
-                RenderOutcome::Wrong(why) => return Err(why),
+                RenderOutcome::Wrong(why) => return Err(ApplyError::Render(why)),
                 RenderOutcome::Needs(_) if needs.len() >= DEPENDENCIES_MAX => {
-                    return Err(format!(
+                    return Err(ApplyError::Invalid(format!(
                         "the template reads more than {DEPENDENCIES_MAX} documents individually: \
                          read a whole section at once, as in `settings(\"storage\")`"
-                    ));
+                    )));
                 }
                 RenderOutcome::Needs(need) => drop(needs.insert(need)),
             }
@@ -252,7 +258,7 @@ impl Template {
         template_path: &Path,
         needs: &BTreeSet<TemplateDependency>,
         context: &ApplyContext,
-    ) -> Result<(TemplateInputs, Option<Stamp>), String> {
+    ) -> Result<(TemplateInputs, Option<Stamp>), ApplyError> {
         let needs = needs.clone();
         let named = move |replica: &Replica| {
             let mut named = BTreeSet::new();
@@ -263,7 +269,7 @@ impl Template {
             named
         };
         let named =
-            query_replica(&context.membership, named).await.ok_or("the agent is stopping")?;
+            query_replica(&context.membership, named).await.ok_or(DocumentError::Stopping)?;
         let mut documents = TemplateInputs::new();
         let mut latest = None;
         let mut bytes = 0;
@@ -278,7 +284,7 @@ impl Template {
                     if !spec.matches_stored_document(replica, &template_path, &roster) {
                         return Ok(None);
                     }
-                    approval::check(replica, &template_path).map_err(|error| error.to_string())?;
+                    approval::check(replica, &template_path)?;
                 }
                 let prefixes = approval::approved_secret_prefixes(replica, &template_path);
                 let is_below = |path: &Path, prefix: &String| {
@@ -295,24 +301,27 @@ impl Template {
                     let stamp = replica.document(path).and_then(|document| document.stamp());
                     (path.to_string(), stamp, snapshot)
                 };
-                Ok::<_, String>(Some(batch.iter().map(look).collect::<Vec<_>>()))
+                Ok::<_, DocumentError>(Some(batch.iter().map(look).collect::<Vec<_>>()))
             };
             let snapshots =
-                query_replica(&context.membership, look).await.ok_or("the agent is stopping")??;
+                query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)??;
             let Some(snapshots) = snapshots else {
                 // The template was edited meanwhile. Wait for this task to be replaced by one for
                 // the new version, so that no failure is reported.
                 sleep(REPLACED_WITHIN).await;
-                return Err("the template was changed while it was being rendered".to_owned());
+                let why = "the template was changed while it was being rendered";
+                return Err(ApplyError::Render(why.to_owned()));
             };
             for (path, stamp, snapshot) in snapshots {
                 latest = latest.max(stamp);
-                if let Some(snapshot) = snapshot.map_err(|why| format!("{path}: {why}"))? {
+                if let Some(snapshot) =
+                    snapshot.map_err(|why| ApplyError::Input { path: path.clone(), why })?
+                {
                     bytes += to_json(&snapshot.public_fields).len();
                     if bytes > INPUT_BYTES_MAX {
-                        return Err(format!(
+                        return Err(ApplyError::Invalid(format!(
                             "the template reads more than {INPUT_BYTES_MAX} bytes of settings"
-                        ));
+                        )));
                     }
                     documents
                         .insert(path, snapshot.decrypted_fields.unwrap_or(snapshot.public_fields));

@@ -60,7 +60,7 @@ pub fn meter(agent: Agent) -> MetricsSource {
     Arc::new(move || {
         let agent = agent.clone();
         Box::pin(async move {
-            let snapshot = agent.metrics().await.map_err(|error| error.message)?;
+            let snapshot = agent.metrics().await?;
             let samples =
                 metrics::collect_samples(&snapshot, HostSnapshot::of(agent.resources()).as_ref());
             let (node, datacenter) = agent.names();
