@@ -8,6 +8,7 @@ use peerage_rollout_proto::Step;
 use peerage_types::notice::NoticeTopic;
 use tokio::time::{Instant, sleep};
 
+use super::error::StepError;
 use super::host::{HostCondition, RolloutHost, describe_kind};
 use super::jobs::Jobs;
 use super::recorder::StepRecorder;
@@ -51,7 +52,7 @@ pub(super) struct HealthCheck<'a, H> {
 
 impl<H: RolloutHost> HealthCheck<'_, H> {
     /// Waits until the host has settled, and records the problems that it has before the step.
-    pub(super) async fn record_baseline(&self) -> Result<(), String> {
+    pub(super) async fn record_baseline(&self) -> Result<(), StepError> {
         let started = Instant::now();
         self.host.probe(DISK_CHECK_AGE_MAX).await;
         let HostCondition { problems, pending } = loop {
@@ -72,7 +73,7 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
     }
 
     /// Waits until the node has no problem that it did not have before `step`.
-    pub(super) async fn wait_until_healthy(&self, step: &Step) -> Result<String, String> {
+    pub(super) async fn wait_until_healthy(&self, step: &Step) -> Result<String, StepError> {
         // This returns once the engines have answered, or have had the time to.
         tokio::join!(
             self.guests.drains.plan_drain(self.membership),
@@ -86,7 +87,7 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
             }
             let is_late = started.elapsed() > TIMEOUT;
             let obstacle = match self.new_problem(step).await {
-                Some(problem) if is_late => return Err(problem),
+                Some(problem) if is_late => return Err(StepError::Unhealthy(problem)),
                 // One unit that never starts keeps systemd in this state for good.
                 None if !is_late && self.jobs.host_report().await?.is_booting => {
                     Some(BOOTING.to_owned())
@@ -111,7 +112,7 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
     async fn new_problem(&self, step: &Step) -> Option<String> {
         let membership = self.membership;
         if step.had_peers && membership.members.alive().is_empty() {
-            return Some("the node reaches no other member".to_owned());
+            return Some(StepError::Isolated.to_string());
         }
         let mut condition = self.host.condition().await;
         // An older agent recorded only the notices, before this step upgraded it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peerage_apply::Programs;
-use peerage_helper::HelperClient;
+use peerage_helper::{HelperClient, HelperError};
 use peerage_helper_proto::{HostRequest, HostResponse};
 use peerage_monitor::resources::Resources;
 use peerage_monitor_proto::resources::alerts::{AlertKind, AlertLevel};
@@ -15,7 +15,7 @@ pub trait RolloutHost: Send + Sync + 'static {
     fn request(
         &self,
         request: &HostRequest,
-    ) -> impl Future<Output = Result<HostResponse, String>> + Send;
+    ) -> impl Future<Output = Result<HostResponse, HelperError>> + Send;
 
     /// Returns a value that changes with each boot.
     fn boot_id(&self) -> String;
@@ -48,7 +48,7 @@ pub struct LocalHost {
 }
 
 impl RolloutHost for LocalHost {
-    async fn request(&self, request: &HostRequest) -> Result<HostResponse, String> {
+    async fn request(&self, request: &HostRequest) -> Result<HostResponse, HelperError> {
         self.helper.request_host(request).await
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use peerage_helper::HelperError;
 use peerage_helper_proto::{HostRequest, HostResponse};
 use peerage_rollout_proto::Step;
 use peerage_rollout_proto::updates::{JobStatus, UpdateReport};
@@ -30,12 +31,16 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
     }
 
     /// Starts a command, and waits while the helper is unavailable or busy with another.
-    pub(super) async fn start(&self, command: &str, allow_removals: bool) -> Result<(), String> {
+    pub(super) async fn start(
+        &self,
+        command: &str,
+        allow_removals: bool,
+    ) -> Result<(), HelperError> {
         self.ask(self.start_request(command, allow_removals)).await.map(drop)
     }
 
     /// Starts a command now or not at all.
-    pub(super) async fn try_start(&self, command: &str) -> Result<(), String> {
+    pub(super) async fn try_start(&self, command: &str) -> Result<(), HelperError> {
         self.host.request(&self.start_request(command, false)).await.map(drop)
     }
 
@@ -48,7 +53,7 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
         }
     }
 
-    pub(super) async fn status(&self, command: &str) -> Result<Option<JobStatus>, String> {
+    pub(super) async fn status(&self, command: &str) -> Result<Option<JobStatus>, HelperError> {
         match self.ask(HostRequest::CheckJob(self.id_of(command))).await? {
             HostResponse::Job(job) => Ok(job),
             _ => Ok(None),
@@ -56,16 +61,16 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
     }
 
     /// Returns the allowed commands, and whether the host needs a reboot or is still booting.
-    pub(super) async fn host_report(&self) -> Result<UpdateReport, String> {
+    pub(super) async fn host_report(&self) -> Result<UpdateReport, HelperError> {
         self.check_updates(true).await
     }
 
     /// Like [`Self::host_report`], with the packages.
-    pub(super) async fn package_report(&self) -> Result<UpdateReport, String> {
+    pub(super) async fn package_report(&self) -> Result<UpdateReport, HelperError> {
         self.check_updates(false).await
     }
 
-    async fn check_updates(&self, skip_packages: bool) -> Result<UpdateReport, String> {
+    async fn check_updates(&self, skip_packages: bool) -> Result<UpdateReport, HelperError> {
         match self.ask(HostRequest::CheckUpdates { skip_packages }).await? {
             HostResponse::Updates(report) => Ok(report),
             _ => Ok(UpdateReport::default()),
@@ -73,7 +78,7 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
     }
 
     /// Sends an idempotent request, and repeats it while it fails.
-    async fn ask(&self, request: HostRequest) -> Result<HostResponse, String> {
+    async fn ask(&self, request: HostRequest) -> Result<HostResponse, HelperError> {
         let started = Instant::now();
         loop {
             match self.host.request(&request).await {

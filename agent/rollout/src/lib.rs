@@ -1,5 +1,6 @@
 //! Takes this node's turns in rollouts. [`peerage_rollout_proto`] describes the protocol.
 
+mod error;
 mod health;
 mod host;
 mod jobs;
@@ -24,6 +25,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use self::error::StepError;
 pub use self::host::{HostCondition, LocalHost, RolloutHost};
 use self::jobs::Jobs;
 use self::recorder::StepRecorder;
@@ -139,7 +141,7 @@ async fn take_turns(
         }
         if let Some((recorder, rollout, is_new)) = &taken {
             let work = async {
-                let rollout = rollout.as_ref().ok_or("another rollout has replaced this one")?;
+                let rollout = rollout.as_ref().ok_or(StepError::Replaced)?;
                 let jobs = Jobs::of(&recorder.step().await, host);
                 StepRunner { node, membership, guests, host, rollout, recorder, jobs }
                     .perform(*is_new)

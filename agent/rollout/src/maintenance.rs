@@ -1,5 +1,4 @@
-//! The maintenance that a step begins, and therefore ends. Errors name no guest, because a Deny may
-//! hide it from those who see the rollout.
+//! The maintenance that a step begins, and therefore ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +11,7 @@ use peerage_rollout_proto::Plan;
 use peerage_rollout_proto::updates::SHUTDOWN;
 use tokio::time::{Instant, sleep};
 
+use super::error::StepError;
 use super::recorder::StepRecorder;
 
 /// How long the engines may take to list all guests, as they do after a boot.
@@ -29,11 +29,11 @@ impl RolloutMaintenance<'_> {
     pub(super) async fn wait_until_drainable(
         &self,
         recorder: &StepRecorder<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), StepError> {
         let started = Instant::now();
         while let Some(why) = self.guests.drains.plan_drain(self.membership).await.unseen.pop() {
             if started.elapsed() > ENGINES_TIMEOUT {
-                return Err(format!("nothing was done, because the node cannot be drained: {why}"));
+                return Err(StepError::NotDrainable { why });
             }
             recorder.report_wait(&why).await?;
             sleep(POLL_INTERVAL).await;
@@ -41,22 +41,18 @@ impl RolloutMaintenance<'_> {
         Ok(())
     }
 
-    pub(super) async fn drain(&self) -> Result<(), String> {
+    pub(super) async fn drain(&self) -> Result<(), StepError> {
         let drains = &self.guests.drains;
         let drain = self.request();
         let guests = drains.plan_drain(self.membership).await;
-        let guard = drains.begin(&drain).await.map_err(|error| error.message)?;
+        let guard = drains.begin(&drain).await?;
         let report = drains
             .drain_with(&drain, guests, guard, self.plan.migrate.then_some(self.guests))
-            .await
-            .map_err(|error| error.message)?;
+            .await?;
         match report.is_complete() {
             true => Ok(()),
-            false if self.plan.migrate => Err("not all guests could be migrated or stopped: `peerage task list --action guest` shows which".to_owned()),
-            false => Err(
-                "not all guests could be stopped: `peerage task list --action guest` shows which"
-                    .to_owned(),
-            ),
+            false if self.plan.migrate => Err(StepError::GuestsNotEvacuated),
+            false => Err(StepError::GuestsNotStopped),
         }
     }
 
@@ -78,7 +74,7 @@ impl RolloutMaintenance<'_> {
     }
 
     /// Ends the maintenance if a rollout began it. Only a rollout that may stop guests starts them.
-    pub(super) async fn end(&self) -> Result<(), String> {
+    pub(super) async fn end(&self) -> Result<(), StepError> {
         let marks = self.membership.marks();
         let me = &self.membership.me;
         if marks.maintenance(me).is_none_or(|mark| !is_of_rollout(mark))
@@ -90,14 +86,10 @@ impl RolloutMaintenance<'_> {
             .guests
             .drains
             .resume_with(&self.request(), self.plan.drain.then_some(self.guests))
-            .await
-            .map_err(|error| error.message)?;
+            .await?;
         match report.is_complete() {
             true => Ok(()),
-            false => Err(
-                "not all guests could be started: `peerage task list --action guest` shows which"
-                    .to_owned(),
-            ),
+            false => Err(StepError::GuestsNotStarted),
         }
     }
 

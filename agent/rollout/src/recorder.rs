@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use super::error::StepError;
 use super::lease::{LEASE_MS, Lease};
 
 /// How often the lease is renewed.
@@ -129,7 +130,7 @@ impl<'a> StepRecorder<'a> {
     /// Renews the lease during `work`, and records its result.
     pub(super) async fn hold_lease_during(
         &self,
-        work: impl Future<Output = Result<StepOutcome, String>>,
+        work: impl Future<Output = Result<StepOutcome, StepError>>,
     ) {
         let renewing = async {
             loop {
@@ -149,12 +150,13 @@ impl<'a> StepRecorder<'a> {
     }
 
     /// Records the result of the step.
-    pub(super) async fn finish(&self, result: Result<(), String>) {
+    pub(super) async fn finish(&self, result: Result<(), StepError>) {
         let mut step = self.step.lock().await;
         (step.phase, step.since_ms) = (StepPhase::Done, self.node.now().wall_ms);
         if let Err(why) = result {
             warn!("the rollout failed on this node: {why}");
-            (step.phase, step.message, step.is_shut_down) = (StepPhase::Failed, why, false);
+            (step.phase, step.message, step.is_shut_down) =
+                (StepPhase::Failed, why.to_string(), false);
         }
         self.write_or_warn(Step::edit(Some(&step), &self.membership.me)).await;
     }
@@ -177,7 +179,7 @@ impl<'a> StepRecorder<'a> {
     }
 
     /// Records what the step is waiting for, until its next phase.
-    pub(super) async fn report_wait(&self, why: &str) -> Result<(), String> {
+    pub(super) async fn report_wait(&self, why: &str) -> Result<(), StepError> {
         let step = self.step().await;
         // A message can contain a figure that keeps changing, and each write goes to every node.
         let words = |text: &str| text.replace(|character: char| character.is_ascii_digit(), "");
@@ -189,7 +191,7 @@ impl<'a> StepRecorder<'a> {
         self.update(|step| step.waiting_for = Some(why.to_owned())).await.map(drop)
     }
 
-    pub(super) async fn enter(&self, phase: StepPhase) -> Result<(), String> {
+    pub(super) async fn enter(&self, phase: StepPhase) -> Result<(), StepError> {
         let now_ms = self.node.now().wall_ms;
         let enter =
             |step: &mut Step| (step.phase, step.since_ms, step.waiting_for) = (phase, now_ms, None);
@@ -202,7 +204,7 @@ impl<'a> StepRecorder<'a> {
         &self,
         rollout: &Rollout,
         boot_id: String,
-    ) -> Result<(), String> {
+    ) -> Result<(), StepError> {
         let now_ms = self.node.now().wall_ms;
         let is_witnessed = self.update(|step| {
             (step.phase, step.since_ms, step.boot_id) = (StepPhase::Rebooting, now_ms, boot_id);
@@ -212,15 +214,15 @@ impl<'a> StepRecorder<'a> {
             || !needs_witness(rollout, &self.membership.roster(), self.membership.me)
         {
             true => Ok(()),
-            false => Err("the node reaches no other member".to_owned()),
+            false => Err(StepError::Isolated),
         }
     }
 
     /// Changes the step, renews its lease and records it. Fails if the lease has ended.
-    async fn update(&self, change: impl FnOnce(&mut Step)) -> Result<bool, String> {
+    async fn update(&self, change: impl FnOnce(&mut Step)) -> Result<bool, StepError> {
         let mut step = self.step.lock().await;
         if !self.holds_lease(&step).await {
-            return Err(step.failure());
+            return Err(StepError::LeaseEnded(step.failure()));
         }
         let was_rebooting = step.phase == StepPhase::Rebooting;
         change(&mut step);
@@ -236,11 +238,11 @@ impl<'a> StepRecorder<'a> {
     }
 
     /// Writes a record, and returns whether another member has stored it.
-    pub(super) async fn write(&self, edit: (Path, Edit)) -> Result<bool, String> {
+    pub(super) async fn write(&self, edit: (Path, Edit)) -> Result<bool, StepError> {
         self.write_within(edit, REPLICATION_TIMEOUT).await
     }
 
-    async fn write_within(&self, edit: (Path, Edit), timeout: Duration) -> Result<bool, String> {
+    async fn write_within(&self, edit: (Path, Edit), timeout: Duration) -> Result<bool, StepError> {
         let started = Instant::now();
         loop {
             let edits = vec![edit.clone()];
@@ -251,7 +253,7 @@ impl<'a> StepRecorder<'a> {
             match write.await {
                 Ok(((), write)) => return Ok(self.wait_for_members(write, timeout).await),
                 Err(_) if started.elapsed() < WRITE_TIMEOUT => sleep(WRITE_RETRY_DELAY).await,
-                Err(TransactionError::Failed(why)) => return Err(why.to_string()),
+                Err(TransactionError::Failed(why)) => return Err(why.into()),
             }
         }
     }

@@ -18,6 +18,7 @@ use peerage_rollout_proto::{Rollout, RolloutRecords, StepPhase};
 use peerage_types::text::list_names;
 use tokio::time::{Instant, sleep};
 
+use super::error::StepError;
 use super::health::HealthCheck;
 use super::host::RolloutHost;
 use super::jobs::Jobs;
@@ -50,7 +51,7 @@ enum Clearance {
 
 impl<H: RolloutHost> StepRunner<'_, H> {
     /// Performs the step, or the rest of it if an earlier agent began it.
-    pub(super) async fn perform(&self, is_new: bool) -> Result<StepOutcome, String> {
+    pub(super) async fn perform(&self, is_new: bool) -> Result<StepOutcome, StepError> {
         if is_new && !self.prepare().await? {
             return Ok(StepOutcome::Withdrawn);
         }
@@ -69,19 +70,19 @@ impl<H: RolloutHost> StepRunner<'_, H> {
 
     /// Checks the host and the members, and changes nothing. Returns `false` if the rollout was paused
     /// or called off meanwhile.
-    async fn prepare(&self) -> Result<bool, String> {
+    async fn prepare(&self) -> Result<bool, StepError> {
         let plan = &self.rollout.plan;
         let report = self.jobs.host_report().await?;
         let mut needed = [plan.command.as_str()].into_iter().chain(plan.reboot.then_some(REBOOT));
         if let Some(missing) =
             needed.find(|name| !report.commands.iter().any(|command| command == name))
         {
-            return Err(format!("the command {missing} is not allowed on this node"));
+            return Err(StepError::CommandNotAllowed { missing: missing.to_owned() });
         }
         if plan.reboot || plan.command == REBOOT || plan.command == SHUTDOWN {
             power::check_no_frozen_vm(&report)
                 .and_then(|()| self.check_no_paused_vm(&report))
-                .map_err(|why| format!("nothing was done, because {why}"))?;
+                .map_err(|why| StepError::NothingDone { why: why.into() })?;
         }
 
         let checks = async {
@@ -93,7 +94,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
             {
                 let removals = self.jobs.package_report().await?.removals;
                 if !removals.is_empty() {
-                    return Err(removals_error(&removals));
+                    return Err(StepError::RemovesPackages(removals_error(&removals)));
                 }
             }
             self.health_check().record_baseline().await?;
@@ -115,12 +116,14 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         match clearance {
             Clearance::Clear => Ok(true),
             Clearance::CalledOff => Ok(false),
-            Clearance::Blocked(why) => Err(format!("nothing was done, because {why}")),
+            Clearance::Blocked(why) => {
+                Err(StepError::NothingDone { why: StepError::MembersUnreachable(why).into() })
+            }
         }
     }
 
     /// Drains the node and starts the command or the reboot.
-    async fn begin(&self) -> Result<(), String> {
+    async fn begin(&self) -> Result<(), StepError> {
         let plan = &self.rollout.plan;
         if plan.drain {
             self.recorder.enter(StepPhase::Draining).await?;
@@ -131,31 +134,29 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         }
         self.recorder.enter(StepPhase::Running).await?;
         if self.latest().await.is_none() {
-            return self
-                .undo_drain("the command was not run, because the step was cancelled".to_owned())
-                .await;
+            return self.undo_drain(StepError::CancelledBeforeCommand).await;
         }
         let Err(why) = self.jobs.start(&plan.command, plan.allow_removals).await else {
             return Ok(());
         };
-        self.begin_job("rollout.run").end(TaskStatus::Failed, &why);
+        self.begin_job("rollout.run").end(TaskStatus::Failed, &why.to_string());
         match self.jobs.status(&plan.command).await {
-            Ok(None) => self.undo_drain(why).await,
-            _ => Err(why),
+            Ok(None) => self.undo_drain(why.into()).await,
+            _ => Err(why.into()),
         }
     }
 
     /// Waits for what was begun, and performs the phases after it.
-    async fn complete(&self) -> Result<(), String> {
+    async fn complete(&self) -> Result<(), StepError> {
         loop {
             let step = self.recorder.step().await;
             match step.phase {
                 StepPhase::Running => {
                     match self.wait_for_command().await {
-                        Err(error) if error.is_host_unchanged() => {
-                            return self.undo_drain(error.to_string()).await;
+                        Err(error @ StepError::CommandFailed { is_host_unchanged: true, .. }) => {
+                            return self.undo_drain(error).await;
                         }
-                        result => result.map_err(|error| error.to_string())?,
+                        result => result?,
                     }
                     match self.jobs.host_report().await?.reboot_required {
                         true if self.rollout.plan.reboot => self.begin_power_cycle().await?,
@@ -180,29 +181,29 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                 }
                 StepPhase::Resuming => return self.maintenance().end().await,
                 StepPhase::Done if step.is_shut_down => return Ok(()),
-                _ => return Err("the agent stopped before the command began".to_owned()),
+                _ => return Err(StepError::AgentStopped),
             }
         }
     }
 
     /// Fails with `why`, and starts the guests again unless an earlier attempt may have broken the host.
-    async fn undo_drain(&self, why: String) -> Result<(), String> {
+    async fn undo_drain(&self, why: StepError) -> Result<(), StepError> {
         if self.recorder.step().await.was_in_maintenance {
             return Err(why);
         }
         match self.maintenance().end().await {
             Ok(()) => Err(why),
-            Err(error) => Err(format!("{why}; {error}")),
+            Err(error) => Err(StepError::UndoFailed { why: why.into(), error: error.into() }),
         }
     }
 
-    async fn enter_check(&self, outcome: &str) -> Result<(), String> {
+    async fn enter_check(&self, outcome: &str) -> Result<(), StepError> {
         self.recorder.set_message(outcome).await;
         self.recorder.enter(StepPhase::Checking).await
     }
 
     /// Waits at most `limit` until all members that the rollout needs are reachable.
-    async fn wait_for_members(&self, limit: Duration) -> Result<Clearance, String> {
+    async fn wait_for_members(&self, limit: Duration) -> Result<Clearance, StepError> {
         let started = Instant::now();
         loop {
             match self.clearance().await {

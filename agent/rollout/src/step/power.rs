@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::{Clearance, POLL_INTERVAL, StepRunner};
+use crate::error::StepError;
 use crate::host::RolloutHost;
 
 /// A shutdown can kill the command before the agent, so its failure counts only after this.
@@ -18,18 +19,16 @@ const REBOOT_GRACE: Duration = Duration::from_secs(30);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Fails while a VM is frozen. A shutdown kills its QEMU, after which NFS accepts its pending writes.
-pub(super) fn check_no_frozen_vm(report: &UpdateReport) -> Result<(), String> {
+pub(super) fn check_no_frozen_vm(report: &UpdateReport) -> Result<(), StepError> {
     if report.has_frozen_vm {
-        let why = "a VM is frozen after a takeover, and a shutdown could damage its disks: move \
-                   the other guests away, and then reset the host or cut its power";
-        return Err(why.to_owned());
+        return Err(StepError::FrozenVm);
     }
     Ok(())
 }
 
 impl<H: RolloutHost> StepRunner<'_, H> {
     /// Fails if a shutdown would lose the memory of a paused VM. Only that of libvirt's VMs is saved.
-    pub(super) fn check_no_paused_vm(&self, report: &UpdateReport) -> Result<(), String> {
+    pub(super) fn check_no_paused_vm(&self, report: &UpdateReport) -> Result<(), StepError> {
         let inventory = self.guests.inventory();
         let is_at_risk = inventory.guests.iter().any(|guest| {
             guest.kind == Kind::Vm
@@ -37,9 +36,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                 && guest.engine != Engine::Libvirt
         });
         if is_at_risk || report.has_unsavable_vm {
-            let why = "a paused VM would lose its memory: resume or stop the VMs that `peerage guest \
-                       list state:paused` shows on this node";
-            return Err(why.to_owned());
+            return Err(StepError::PausedVm);
         }
         Ok(())
     }
@@ -48,7 +45,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         if self.rollout.plan.command == SHUTDOWN { SHUTDOWN } else { REBOOT }
     }
 
-    pub(super) async fn begin_power_cycle(&self) -> Result<(), String> {
+    pub(super) async fn begin_power_cycle(&self) -> Result<(), StepError> {
         let command = self.power_command();
         let why = match self.announce_power_cycle().await {
             Ok(Clearance::Clear) => {
@@ -63,14 +60,15 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                     .enter_check("the node was not rebooted, because the step was cancelled")
                     .await;
             }
-            Ok(Clearance::CalledOff) => "the step was cancelled".to_owned(),
-            Ok(Clearance::Blocked(why)) | Err(why) => why,
+            Ok(Clearance::CalledOff) => StepError::Cancelled,
+            Ok(Clearance::Blocked(why)) => StepError::MembersUnreachable(why),
+            Err(why) => why,
         };
-        self.undo_drain(format!("the host was left running, because {why}")).await
+        self.undo_drain(StepError::LeftRunning { why: why.into() }).await
     }
 
     /// Notifies the members. Their confirmations take time, so the clearance is checked again afterwards.
-    async fn announce_power_cycle(&self) -> Result<Clearance, String> {
+    async fn announce_power_cycle(&self) -> Result<Clearance, StepError> {
         let clearance = self.wait_for_members(MEMBERS_TIMEOUT).await?;
         let (Clearance::Clear, Some(rollout)) = (&clearance, self.latest().await) else {
             return Ok(if matches!(clearance, Clearance::Clear) {
@@ -100,7 +98,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
     }
 
     /// Waits until the host has booted since `step` told it to reboot or to power off.
-    pub(super) async fn wait_for_boot(&self, step: &Step) -> Result<String, String> {
+    pub(super) async fn wait_for_boot(&self, step: &Step) -> Result<String, StepError> {
         let waited = Duration::from_millis(self.node.now().wall_ms.saturating_sub(step.since_ms));
         // The wall clock may be set during the wait.
         let started = Instant::now();
@@ -111,18 +109,14 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                 Some(ref job @ JobStatus { result: Some(Err(ref why)), .. })
                     if elapsed() > REBOOT_GRACE =>
                 {
-                    let line =
-                        job.last_line().filter(|line| line != why).map(|line| format!(": {line}"));
-                    return Err(format!(
-                        "the host did not go down: {why}{}",
-                        line.unwrap_or_default()
-                    ));
+                    let last_line = job.last_line().filter(|line| line != why).map(str::to_owned);
+                    return Err(StepError::PowerCommandFailed { why: why.clone(), last_line });
                 }
                 None if elapsed() > REBOOT_GRACE => {
-                    return Err(format!("the command {command} could not be started"));
+                    return Err(StepError::CommandNotStarted { command });
                 }
                 _ if elapsed() > Duration::from_millis(REBOOT_MS) => {
-                    return Err("the host did not go down".to_owned());
+                    return Err(StepError::StillUp);
                 }
                 _ => sleep(POLL_INTERVAL).await,
             }

@@ -1,35 +1,17 @@
 //! Runs the long phases of a step as jobs. They are resumable, since a step can upgrade the agent or
 //! reboot its host.
 
-use std::fmt::Display;
-
 use peerage_access_proto::Privilege;
 use peerage_jobs::{Job, JobSpec};
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use tokio::time::sleep;
 
 use super::{POLL_INTERVAL, StepRunner};
+use crate::error::StepError;
 use crate::host::RolloutHost;
 
 /// Killing a package manager can break the host, and a reboot cannot be called back.
 const CANCEL_REMEDY: &str = "`peerage rollout cancel` ends the rollout after this node's step";
-
-/// Why the command of a step has not succeeded.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum CommandError {
-    #[error("the host restarted before the command ended")]
-    HostRestarted,
-    #[error("{0}")]
-    HelperUnavailable(String),
-    #[error("{why}{}", last_line.as_ref().map(|line| format!(": {line}")).unwrap_or_default())]
-    Failed { why: String, last_line: Option<String>, is_host_unchanged: bool },
-}
-
-impl CommandError {
-    pub(super) fn is_host_unchanged(&self) -> bool {
-        matches!(self, Self::Failed { is_host_unchanged: true, .. })
-    }
-}
 
 impl<H: RolloutHost> StepRunner<'_, H> {
     /// Begins the job of a phase, or resumes the one that an earlier agent began.
@@ -44,11 +26,11 @@ impl<H: RolloutHost> StepRunner<'_, H> {
     }
 
     /// Runs a phase that returns one line of output.
-    pub(super) async fn run_as_job<E: Display>(
+    pub(super) async fn run_as_job(
         &self,
         action: &str,
-        phase: impl Future<Output = Result<String, E>>,
-    ) -> Result<(), E> {
+        phase: impl Future<Output = Result<String, StepError>>,
+    ) -> Result<(), StepError> {
         let job = self.begin_job(action);
         let result = phase.await;
         match &result {
@@ -59,34 +41,33 @@ impl<H: RolloutHost> StepRunner<'_, H> {
     }
 
     /// Waits for the command that the helper runs, and records its output.
-    pub(super) async fn wait_for_command(&self) -> Result<(), CommandError> {
+    pub(super) async fn wait_for_command(&self) -> Result<(), StepError> {
         let job = self.begin_job("rollout.run");
         let result = self.copy_output(&job).await;
         match &result {
             Ok(()) => job.end(TaskStatus::Ok, ""),
-            Err(CommandError::Failed { why, .. }) => job.end(TaskStatus::Failed, why),
+            Err(StepError::CommandFailed { why, .. }) => job.end(TaskStatus::Failed, why),
             Err(error) => job.end(TaskStatus::Failed, &error.to_string()),
         }
         result
     }
 
     /// The job's position counts the heading and then the command's lines.
-    async fn copy_output(&self, job: &Job) -> Result<(), CommandError> {
+    async fn copy_output(&self, job: &Job) -> Result<(), StepError> {
         let command = &self.rollout.plan.command;
         if job.position() == 0 {
             job.report_up_to(&format!("command: {command}"), 1);
         }
         let mut seen = job.position() as usize - 1;
         loop {
-            let status =
-                self.jobs.status(command).await.map_err(CommandError::HelperUnavailable)?;
-            let status = status.ok_or(CommandError::HostRestarted)?;
+            let status = self.jobs.status(command).await?;
+            let status = status.ok_or(StepError::HostRestarted)?;
             let output = status.output_after(&mut seen);
             if !output.is_empty() {
                 job.report_up_to(&output, seen as u64 + 1);
             }
             if let Some(result) = status.result.clone() {
-                return result.map_err(|why| CommandError::Failed {
+                return result.map_err(|why| StepError::CommandFailed {
                     last_line: status.last_line().filter(|line| *line != why).map(str::to_owned),
                     is_host_unchanged: status.is_host_unchanged,
                     why,

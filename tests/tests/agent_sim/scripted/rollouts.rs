@@ -10,7 +10,7 @@ use std::time::Duration;
 use peerage_api::rollout::{ContinueRollout, GetRollout};
 use peerage_crdt::Actor;
 use peerage_guests::Guests;
-use peerage_helper::HelperClient;
+use peerage_helper::{HelperClient, HelperError};
 use peerage_helper_proto::{HostRequest, HostResponse};
 use peerage_node::node::Node;
 use peerage_rollout::{HostCondition, RolloutHost, Rollouts};
@@ -47,7 +47,7 @@ struct SimulatedHost {
 }
 
 impl RolloutHost for SimulatedHost {
-    async fn request(&self, request: &HostRequest) -> Result<HostResponse, String> {
+    async fn request(&self, request: &HostRequest) -> Result<HostResponse, HelperError> {
         let mut reboots = self.reboots.lock().unwrap();
         Ok(match request {
             HostRequest::StartJob { id, .. } => {
