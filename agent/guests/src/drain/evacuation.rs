@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use peerage_api::ApiError;
 use peerage_api::guests::{DrainReport, DrainStep, StepOutcome};
 use peerage_inventory::{Engine, Guest, GuestKey, Kind, MovedGuest, State, is_container_uuid};
 use peerage_jobs::JobContext;
@@ -47,10 +48,10 @@ pub trait Migrator: Send + Sync {
         target: NodeId,
         by: &str,
         is_stopped: StopCheck<'_>,
-    ) -> Result<(), String>;
+    ) -> Result<(), ApiError>;
 
     /// Has another node migrate a guest to this one. Dropping the future cancels that.
-    async fn fetch(&self, guest: &GuestKey, host: NodeId, by: &str) -> Result<(), String>;
+    async fn fetch(&self, guest: &GuestKey, host: NodeId, by: &str) -> Result<(), ApiError>;
 }
 
 /// What has become of a VM that a drain wanted to migrate.
@@ -231,7 +232,7 @@ impl Evacuation<'_> {
                     return Departure::Moved(format!("it was migrated to {}", node));
                 }
                 Err(why) => {
-                    last_error = Some(why);
+                    last_error = Some(why.message);
                     failed_targets.push(target);
                 }
             }
@@ -332,7 +333,7 @@ impl Evacuation<'_> {
             let fetched = tokio::select! {
                 biased;
                 () = job.cancelled() => Err("the operation was cancelled".to_owned()),
-                fetched = self.migrator.fetch(&guest.moved, host, &by) => fetched,
+                fetched = self.migrator.fetch(&guest.moved, host, &by) => fetched.map_err(|error| error.message),
             };
 
             let node = self.membership.roster().name_of(&host);

@@ -54,7 +54,7 @@ pub(super) struct Jobs {
 
 /// The current or the last job of a VM.
 struct Attempt {
-    result: Option<oneshot::Receiver<Result<(), String>>>,
+    result: Option<oneshot::Receiver<Result<(), ApiError>>>,
     ended_at: Instant,
     /// How many takeovers in a row have failed, and why the last one has.
     failures: u32,
@@ -108,7 +108,7 @@ impl Jobs {
         for attempt in self.attempts.values_mut() {
             let error = match attempt.result.as_mut().map(oneshot::Receiver::try_recv) {
                 None | Some(Err(oneshot::error::TryRecvError::Empty)) => continue,
-                Some(Ok(result)) => result.err(),
+                Some(Ok(result)) => result.err().map(|error| error.message),
                 Some(Err(error)) => Some(error.to_string()),
             };
             attempt.result = None;
@@ -188,13 +188,13 @@ struct Work {
 }
 
 impl Work {
-    async fn run(self) -> Result<(), String> {
+    async fn run(self) -> Result<(), ApiError> {
         let result = self.run_as_task().await;
         if result.is_ok() && self.vm.wanted == WantedState::Running {
             sleep(Duration::from_secs(self.vm.startup.up.unwrap_or(0).into())).await;
         }
         self.queue.send_if_modified(|queue| queue.remove(&queue_entry(&self.vm)));
-        result.map_err(|error| error.message)
+        result
     }
 
     async fn run_as_task(&self) -> Result<(), ApiError> {

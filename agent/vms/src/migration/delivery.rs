@@ -39,7 +39,7 @@ impl Vms {
     /// It is in maintenance.
     pub fn check_delivery_target(&self, target: &NodeId) -> Result<(), ApiError> {
         let Some(membership) = self.0.node.membership() else { return Ok(()) };
-        check_not_drained(&membership, target).map_err(|why| ApiError::new(ErrorCode::Refused, why))
+        check_not_drained(&membership, target)
     }
 
     /// Migrates a VM that `job` has just created.
@@ -95,12 +95,12 @@ impl Vms {
         vm: &VmDetails,
         delivery: &Delivery,
         job: &JobContext,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApiError> {
         let guest = self.0.guests.local_guest(&guest_key(&vm.id)).await;
-        let settings = self.settings().await.map_err(|error| error.message)?;
+        let settings = self.settings().await?;
         let device_nodes = delivery.may_pass_devices.then_some(delivery.target);
         let order = MigrationOrder {
-            guest: guest.map_err(|error| error.message)?,
+            guest: guest?,
             target: delivery.target,
             storage: delivery.storage.clone(),
             bwlimit: settings.migration.bwlimit,
@@ -110,7 +110,7 @@ impl Vms {
         let mut measured = Measurements::default();
         let checks = Box::pin(self.check_or_migrate(&order, Some(job), &mut measured)).await;
         if let Some(why) = checks.failure() {
-            return Err(why.to_string());
+            return Err(ApiError::new(ErrorCode::Failed, why.to_string()));
         }
         // The VM has moved even if the target lists it late.
         self.wait_until_listed(&order).await;

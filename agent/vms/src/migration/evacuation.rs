@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use peerage_api::guests::migration::explain_no_target;
+use peerage_api::{ApiError, ErrorCode};
 use peerage_guests::{Departure, Migrator, StopCheck};
 use peerage_inventory::{Guest, GuestKey};
 use peerage_mesh::BulkRoute;
@@ -27,12 +28,12 @@ const STOP_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct WeakVms(pub(crate) Weak<Shared>);
 
 impl WeakVms {
-    fn upgrade(&self) -> Result<Vms, String> {
-        self.0.upgrade().map(Vms).ok_or_else(|| "the agent is shutting down".to_owned())
+    fn upgrade(&self) -> Result<Vms, ApiError> {
+        self.0.upgrade().map(Vms).ok_or_else(|| failed("the agent is shutting down"))
     }
 
-    async fn build_order(&self, guest: &Guest, target: NodeId) -> Result<MigrationOrder, String> {
-        let settings = self.upgrade()?.settings().await.map_err(|error| error.message)?;
+    async fn build_order(&self, guest: &Guest, target: NodeId) -> Result<MigrationOrder, ApiError> {
+        let settings = self.upgrade()?.settings().await?;
         let bwlimit = settings.migration.bwlimit;
         Ok(MigrationOrder {
             guest: guest.clone(),
@@ -58,9 +59,12 @@ impl Migrator for WeakVms {
         assigned: &BTreeMap<NodeId, u64>,
         failed: &[NodeId],
     ) -> Result<NodeId, Departure> {
-        let vms = self.upgrade().map_err(Departure::Failed)?;
+        let vms = self.upgrade().map_err(|error| Departure::Failed(error.message))?;
         // The order's target is a placeholder, which the search replaces with each candidate.
-        let order = self.build_order(guest, vms.0.node.id()).await.map_err(Departure::Failed)?;
+        let order = self
+            .build_order(guest, vms.0.node.id())
+            .await
+            .map_err(|error| Departure::Failed(error.message))?;
         let candidates = vms
             .check_candidates(&order, |node| !failed.contains(node), assigned, Search::First)
             .await;
@@ -84,7 +88,7 @@ impl Migrator for WeakVms {
         target: NodeId,
         by: &str,
         is_stopped: StopCheck<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApiError> {
         let vms = self.upgrade()?;
         let order = self.build_order(guest, target).await?;
         let job = vms.start_migration(order, by);
@@ -95,20 +99,25 @@ impl Migrator for WeakVms {
                 break;
             }
         }
-        job.wait().await.map(drop).map_err(|error| error.message)
+        job.wait().await.map(drop)
     }
 
     /// Asks `host` to migrate a guest back to this node, and waits for the result.
-    async fn fetch(&self, guest: &GuestKey, host: NodeId, by: &str) -> Result<(), String> {
-        let membership = self.upgrade()?.0.node.membership().ok_or("this node is standalone")?;
+    async fn fetch(&self, guest: &GuestKey, host: NodeId, by: &str) -> Result<(), ApiError> {
+        let membership =
+            self.upgrade()?.0.node.membership().ok_or_else(|| failed("this node is standalone"))?;
         let request = Request::Return { guest: guest.clone(), by: by.to_owned() };
         let name = membership.roster().name_of(&host);
         let mut control = Control::open(&membership, host, BulkRoute::Direct, &request)
             .await
-            .map_err(|error| error.message)?;
+            .map_err(|check| failed(check.message))?;
         match read::<Returned>(&mut control.recv).await {
-            Some(result) => result.map_err(|error| error.message),
-            None => Err(format!("the connection with {name} was lost")),
+            Some(result) => result,
+            None => Err(failed(format!("the connection with {name} was lost"))),
         }
     }
+}
+
+fn failed(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::Failed, message)
 }

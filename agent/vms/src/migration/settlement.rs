@@ -110,8 +110,8 @@ impl Vms {
 
         let peer_phase = match self.exchange_phases(id, peer, own_phase).await {
             Ok(peer_phase) => peer_phase,
-            Err(why) => {
-                tracker.modify(id, |entry| entry.contact = Contact::Failed(why));
+            Err(error) => {
+                tracker.modify(id, |entry| entry.contact = Contact::Failed(error.message));
                 return;
             }
         };
@@ -165,10 +165,11 @@ impl Vms {
         id: &MigrationId,
         peer: &str,
         phase: Option<MigrationPhase>,
-    ) -> Result<Option<MigrationPhase>, String> {
-        let standalone = || "this node is standalone".to_owned();
-        let membership = self.0.node.membership().ok_or_else(standalone)?;
-        let peer = peer.parse::<NodeId>().map_err(|_| standalone())?;
+    ) -> Result<Option<MigrationPhase>, ApiError> {
+        let (Some(membership), Ok(peer)) = (self.0.node.membership(), peer.parse::<NodeId>())
+        else {
+            return Err(ApiError::new(ErrorCode::Failed, "this node is standalone"));
+        };
 
         let roster = membership.roster();
         let owns_vm = phase.is_some_and(MigrationPhase::is_owner);
@@ -184,18 +185,20 @@ impl Vms {
             let request = Request::Settle { id: id.clone(), phase };
             let mut control = Control::open(&membership, peer, BulkRoute::Any, &request)
                 .await
-                .map_err(|check| check.message)?;
-            Ok::<_, String>(read::<Report>(&mut control.recv).await)
+                .map_err(|check| ApiError::new(ErrorCode::Failed, check.message))?;
+            Ok::<_, ApiError>(read::<Report>(&mut control.recv).await)
         };
         let name = roster.name_of(&peer);
         let response = match timeout(STEP_TIMEOUT, exchange).await {
             Ok(result) => result?,
             Err(_) => None,
         };
-        match response {
-            Some(report) => report.map_err(|why| format!("{name} cannot report its side: {why}")),
-            None => Err(format!("{name} does not answer")),
-        }
+        let message = match response {
+            Some(Ok(phase)) => return Ok(phase),
+            Some(Err(why)) => format!("{name} cannot report its side: {why}"),
+            None => format!("{name} does not answer"),
+        };
+        Err(ApiError::new(ErrorCode::Failed, message))
     }
 
     /// Acts on the phase that the other node has reported, and returns this node's phase

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{MigrationId, MigrationPhase, MigrationState, VmId};
 use peerage_guests::MigrationSummary;
 use peerage_inventory::{IN_DOUBT_STATUS, MIGRATING_STATUS, Phase};
@@ -149,16 +150,18 @@ impl Tracker {
 
 /// Refuses a target whose drain has begun and has not been undone, because its operator may reboot
 /// it at any time.
-pub(super) fn check_not_drained(membership: &Membership, target: &NodeId) -> Result<(), String> {
+pub(super) fn check_not_drained(membership: &Membership, target: &NodeId) -> Result<(), ApiError> {
     let name = membership.roster().name_of(target);
-    match membership.marks().maintenance(target).map(|maintenance| maintenance.phase) {
-        Some(Phase::Incomplete) => Err(format!(
+    let message = match membership.marks().maintenance(target).map(|maintenance| maintenance.phase)
+    {
+        Some(Phase::Incomplete) => format!(
             "{name} is in maintenance: run `peerage node resume {name}`, with --mark-only if a \
              guest cannot start, or choose another node"
-        )),
-        Some(Phase::Draining | Phase::Drained) => Err(format!(
+        ),
+        Some(Phase::Draining | Phase::Drained) => format!(
             "{name} is in maintenance: run `peerage node resume {name}`, or choose another node"
-        )),
-        _ => Ok(()),
-    }
+        ),
+        _ => return Ok(()),
+    };
+    Err(ApiError::new(ErrorCode::Refused, message))
 }
