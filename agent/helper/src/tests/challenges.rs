@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use peerage_helper_proto::{DnsChange, Request};
 
 use super::{TestHelper, assert_refused};
-use crate::HelperError;
 
 const HOOK: &str = "[dns.own]\nvariables = ['KEY']\nrun = ['sh', '~/hook']\n";
 
@@ -36,7 +35,10 @@ async fn allowed_webroot_accepts_only_challenge_responses() {
         let root = host.path(root);
         let token = token.into();
         let text = text.map(Into::into);
-        host.client.request(&Request::Webroot { root, token, text }).await
+        host.client
+            .request(&Request::Webroot { root, token, text })
+            .await
+            .map_err(|error| error.to_string())
     };
     assert_eq!(ask("www", "t", None).await, Ok(false));
     assert_eq!(ask("www", "t", Some("t.k")).await, Ok(true));
@@ -155,8 +157,8 @@ fn dns_change() -> DnsChange {
 }
 
 impl TestHelper {
-    async fn request_dns_change(&self, change: DnsChange) -> Result<bool, HelperError> {
-        self.client.request(&Request::Dns(change)).await
+    async fn request_dns_change(&self, change: DnsChange) -> Result<bool, String> {
+        self.client.request(&Request::Dns(change)).await.map_err(|error| error.to_string())
     }
 
     async fn add_and_remove_txt_record(&self) {

@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use peerage_helper_proto::{CertFiles, Request};
 
 use super::{TestHelper, assert_refused};
-use crate::HelperError;
 
 const LIST: &str = "[[folder]]\npath = '~/'\nsecrets = true\n[[folder]]\npath = '~/open'";
 
@@ -139,7 +138,7 @@ impl TestHelper {
         }
     }
 
-    async fn request_deploy(&self, cert: &CertFiles) -> Result<bool, HelperError> {
-        self.client.request(&Request::Deploy(cert.clone())).await
+    async fn request_deploy(&self, cert: &CertFiles) -> Result<bool, String> {
+        self.client.request(&Request::Deploy(cert.clone())).await.map_err(|error| error.to_string())
     }
 }
