@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use peerage_base::atomic_file::Replacement;
@@ -42,14 +42,7 @@ impl FileCache {
         let folder = self.0.clone().lock_owned().await;
         let writing = spawn_blocking(move || {
             let file = folder.join(name).with_extension(EXTENSION);
-            let written = || -> io::Result<()> {
-                if items.is_empty() {
-                    return if file.exists() { fs::remove_file(&file) } else { Ok(()) };
-                }
-                fs::create_dir_all(&*folder)?;
-                Replacement::new(&file).mode(0o666).write(&codec::encode(&items))
-            };
-            if let Err(error) = written() {
+            if let Err(error) = write_or_remove(&folder, &file, &items) {
                 warn!(
                     "after a restart the agent will know less about guests: {}: {error}",
                     file.display()
@@ -58,4 +51,12 @@ impl FileCache {
         });
         let _ = writing.await;
     }
+}
+
+fn write_or_remove<T: Serialize>(folder: &Path, file: &Path, items: &[T]) -> io::Result<()> {
+    if items.is_empty() {
+        return if file.exists() { fs::remove_file(file) } else { Ok(()) };
+    }
+    fs::create_dir_all(folder)?;
+    Replacement::new(file).mode(0o666).write(&codec::encode(&items))
 }

@@ -134,11 +134,9 @@ async fn save_guests_on_change(
 ) -> Option<()> {
     let mut saved = None;
     loop {
-        let is_unsaved = |local_guests: &LocalGuests| {
-            local_guests.stage == InventoryStage::Complete
-                && Some(local_guests.summary.digest) != saved
-        };
-        saved = Some(local_guests.wait_for(is_unsaved).await.ok()?.summary.digest);
+        let unsaved = local_guests
+            .wait_for(|local| local.complete_digest().is_some_and(|digest| Some(digest) != saved));
+        saved = Some(unsaved.await.ok()?.summary.digest);
         save_last_known_guests(&local_guests, &cache, history.node.now().wall_ms).await;
         sleep(SAVE_INTERVAL).await;
     }
@@ -318,9 +316,10 @@ impl CollectorTask {
             let unasked = inventory.sources.iter().filter(|status| status.health.is_unqueryable());
             let lost =
                 stopped.iter().filter(|guest| !guest.unit().is_some_and(engines::unit_exists));
-            let machine = || machine_id_hash(&fs::read_to_string("/etc/machine-id").ok()?);
             let (macs, machine) = if reads_identity {
-                (engines::own_macs(), machine())
+                let macs = engines::own_macs();
+                let machine_id = fs::read_to_string("/etc/machine-id").ok();
+                (macs, machine_id.and_then(|id| machine_id_hash(&id)))
             } else {
                 (before.macs, before.machine)
             };
@@ -344,9 +343,9 @@ impl CollectorTask {
         // Treat a unit as removed only if two scans in a row miss it, because
         // `systemctl daemon-reload` briefly deletes the files that Podman's Quadlet generates.
         let before = self.host.iter().flat_map(|before| &before.lost_units);
-        before
-            .filter(|key| host.lost_units.contains(key))
-            .for_each(|key| self.collector.remove_unit(key));
+        for key in before.filter(|key| host.lost_units.contains(key)) {
+            self.collector.remove_unit(key);
+        }
         if self.host.as_ref() == Some(&host) && host.lost_units.is_empty() {
             return false;
         }
@@ -359,12 +358,11 @@ impl CollectorTask {
         }
         self.sources.retain(|_, (site, _)| host.sites.contains(site));
         for site in &host.sites {
-            let task = || {
-                spawn(source::watch_engine(site.clone(), self.helper.clone(), self.reports.clone()))
-            };
-            self.sources
-                .entry(site.source)
-                .or_insert_with(|| (site.clone(), AbortOnDropHandle::new(task())));
+            self.sources.entry(site.source).or_insert_with(|| {
+                let watching =
+                    source::watch_engine(site.clone(), self.helper.clone(), self.reports.clone());
+                (site.clone(), AbortOnDropHandle::new(spawn(watching)))
+            });
         }
 
         self.local_guests

@@ -44,9 +44,8 @@ impl Guests {
 
     /// Waits briefly for a guest that this node does not list yet.
     pub async fn wait_until_listed(&self, key: &GuestKey) {
-        let is_listed = |inventory: &Inventory| inventory.guest(key).is_some();
-        if !is_listed(&self.local_guests.borrow().inventory) {
-            self.wait_for_listing(key.engine, is_listed).await;
+        if self.local_guests.borrow().inventory.guest(key).is_none() {
+            self.wait_for_listing(key.engine, |inventory| inventory.guest(key).is_some()).await;
         }
     }
 
@@ -56,13 +55,12 @@ impl Guests {
         node: NodeId,
         is_current: impl Fn(&Inventory) -> bool,
     ) -> bool {
-        let is_listed = || {
-            self.cached_guests(&[node])
+        let wait = async {
+            while !self
+                .cached_guests(&[node])
                 .get(&node)
                 .is_some_and(|cached| cached.age.is_none() && is_current(&cached.inventory))
-        };
-        let wait = async {
-            while !is_listed() {
+            {
                 sleep(REMOTE_INTERVAL).await;
             }
         };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_engines::EngineSite;
-use peerage_inventory::{Inventory, Load, Summary};
+use peerage_inventory::{Guest, GuestKey, Inventory, Load, State, Summary};
 use peerage_node::membership::Membership;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -46,6 +46,29 @@ pub(super) enum InventoryStage {
 }
 
 impl LocalGuests {
+    /// Returns the digest of the inventory, once every engine has reported.
+    pub(super) fn complete_digest(&self) -> Option<u64> {
+        (self.stage == InventoryStage::Complete).then_some(self.summary.digest)
+    }
+
+    /// Returns the summary for other nodes, if the inventory is complete and has an engine.
+    pub(super) fn shared_summary(&self) -> Option<Summary> {
+        (self.stage == InventoryStage::Complete && !self.inventory.sources.is_empty())
+            .then_some(self.summary)
+    }
+
+    pub(super) fn state_of(&self, key: &GuestKey) -> Option<State> {
+        self.inventory.guest(key).map(|guest| guest.state)
+    }
+
+    pub(super) fn is_running(&self, key: &GuestKey) -> bool {
+        self.state_of(key) == Some(State::Running)
+    }
+
+    pub(super) fn is_halted_by_error(&self, key: &GuestKey) -> bool {
+        self.inventory.guest(key).is_some_and(Guest::is_halted_by_error)
+    }
+
     /// Waits until the snapshot can be shown, which is at most a second after the agent starts.
     pub(super) async fn wait_ready(local_guests: &watch::Receiver<Self>) -> Self {
         Self::wait_for_stage(local_guests, InventoryStage::Partial).await
@@ -76,18 +99,8 @@ pub(super) async fn publish_summary(
 ) {
     let mut published = None;
     loop {
-        let of = |local_guests: &LocalGuests| {
-            (local_guests.stage == InventoryStage::Complete
-                && !local_guests.inventory.sources.is_empty())
-            .then_some(local_guests.summary)
-        };
-        let Ok(summary) = local_guests
-            .wait_for(|local_guests| of(local_guests) != published)
-            .await
-            .map(|local_guests| of(&local_guests))
-        else {
-            return;
-        };
+        let changed = local_guests.wait_for(|local| local.shared_summary() != published);
+        let Ok(summary) = changed.await.map(|local| local.shared_summary()) else { return };
         membership.vitals.update(|vitals| vitals.guests = summary);
         published = summary;
         sleep(SUMMARY_INTERVAL).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_access_proto::{AuditStamp, Subject, reused_vmid_edits};
-use peerage_crdt::{Actor, Replica};
+use peerage_crdt::{Actor, Path};
 use peerage_inventory::{Engine, Health, Inventory};
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_node::membership::Membership;
@@ -58,25 +58,15 @@ pub(super) async fn record_hosted_guests(
 /// Returns whether the records are up to date.
 async fn write_records(inventory: Arc<Inventory>, node: &Node, membership: &Membership) -> bool {
     let stamp = AuditStamp { by: membership.me, actor: Actor::agent(), at_ms: node.now().wall_ms };
-    let decide = move |replica: &Replica, views: &Views| {
+    let write = membership.replica.transact(Actor::agent(), false, move |replica, views| {
         let hosted = views.access.pve_hosts().edit(&stamp.by, &inventory.guests);
         let mut edits = reused_vmid_edits(replica, &views.access, &inventory.guests, &stamp);
-        let Views { access, roster, .. } = views;
-        let describe = |(path, _): &(_, _)| {
-            let Some(Subject::Grant(id)) = Subject::at(path) else { return None };
-            let grant = access.grant_named(&id.to_string())?;
-            let to = access.name_of_grantee(&grant.to, |node| roster.name_of(node));
-            Some(format!(
-                "{to} {} {}",
-                access.name_of_role(&grant.role),
-                access.format_resource_path(&grant.place, roster)
-            ))
-        };
-        let revoked = Vec::from_iter(edits.iter().filter_map(describe));
+        let revoked =
+            Vec::from_iter(edits.iter().filter_map(|(path, _)| describe_grant(views, path)));
         edits.extend(hosted);
         if edits.is_empty() { Err(()) } else { Ok((revoked, edits)) }
-    };
-    match membership.replica.transact(Actor::agent(), false, decide).await {
+    });
+    match write.await {
         Ok((revoked, _)) => {
             for grant in revoked {
                 let task = TaskRecord::new("grant.remove", &grant, "access".to_owned());
@@ -91,4 +81,15 @@ async fn write_records(inventory: Arc<Inventory>, node: &Node, membership: &Memb
         Err(TransactionError::Decided(())) => true,
         Err(TransactionError::Failed(_)) => false,
     }
+}
+
+fn describe_grant(Views { access, roster, .. }: &Views, path: &Path) -> Option<String> {
+    let Some(Subject::Grant(id)) = Subject::at(path) else { return None };
+    let grant = access.grant_named(&id.to_string())?;
+    let to = access.name_of_grantee(&grant.to, |node| roster.name_of(node));
+    Some(format!(
+        "{to} {} {}",
+        access.name_of_role(&grant.role),
+        access.format_resource_path(&grant.place, roster)
+    ))
 }

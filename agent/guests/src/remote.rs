@@ -106,6 +106,16 @@ struct CachedInventory {
     current_at_ms: u64,
 }
 
+impl CachedInventory {
+    /// Returns the last load of a guest, unless it is off now.
+    fn load_of(&self, guest: &Guest) -> Option<Load> {
+        if guest.state.is_off() {
+            return None;
+        }
+        self.loads.get(self.inventory.position(guest.engine, guest.key())?).copied()
+    }
+}
+
 impl RemoteInventories {
     pub(super) fn new(
         node: Arc<Node>,
@@ -153,9 +163,11 @@ impl RemoteInventories {
         let statuses = self.membership.members.statuses();
         let entries = self.lock_entries();
         let now = self.node.now();
-        let seen = |node: &NodeId| {
-            let entry = entries.get(node)?;
-            let copy = entry.copy.clone()?;
+
+        let mut cached = BTreeMap::new();
+        for node in nodes {
+            let Some(entry) = entries.get(node) else { continue };
+            let Some(copy) = entry.copy.clone() else { continue };
             // Gossiped node metadata includes the inventory's digest. If it matches, the cached
             // inventory was still current when the metadata was published.
             let vital = vitals.get(node).filter(|metadata| {
@@ -169,16 +181,16 @@ impl RemoteInventories {
             let age = Duration::from_millis(now.wall_ms.saturating_sub(true_ms));
             let age = vital.map_or(age, |vital| vital.age().min(age));
             let is_current = entry.is_live && !is_offline(statuses.get(node));
-            Some((
+            cached.insert(
                 *node,
                 NodeGuests {
                     inventory: copy.inventory,
                     loads: copy.loads,
                     age: (!is_current).then_some(age),
                 },
-            ))
-        };
-        nodes.iter().filter_map(seen).collect()
+            );
+        }
+        cached
     }
 
     pub(super) fn known_inventories(&self) -> Vec<(NodeId, Arc<Inventory>)> {
@@ -337,15 +349,15 @@ impl RemoteInventories {
             (Update::Same, Some(before)) => before.inventory.clone(),
             _ => return None,
         };
-        let earlier = |guest: &Guest| {
-            let before = before.as_ref().filter(|_| !guest.state.is_off())?;
-            before.loads.get(before.inventory.position(guest.engine, guest.key())?).copied()
-        };
         let loads = match loads {
             Some(loads) => loads.into_iter().take(inventory.guests.len()).collect(),
-            None => {
-                inventory.guests.iter().map(|guest| earlier(guest).unwrap_or_default()).collect()
-            }
+            None => inventory
+                .guests
+                .iter()
+                .map(|guest| {
+                    before.as_ref().and_then(|before| before.load_of(guest)).unwrap_or_default()
+                })
+                .collect(),
         };
         let copy = CachedInventory {
             inventory,

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::cache::FileCache;
-use super::local::{InventoryStage, LocalGuests};
+use super::local::LocalGuests;
 
 /// Maximum total size of the inventories stored for other nodes, in bytes.
 const STORED_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -172,18 +172,17 @@ impl InventoryReplicator {
     pub(super) async fn push_own_inventory(&self) {
         let own = self.local_guests.borrow().clone();
         let holding = HeldInventory { node: self.membership.me, digest: own.summary.digest };
-        let handing = async |to| {
-            if self.send_offer(Offer { to, holding, is_whole: false }).await == Some(false) {
-                self.send_offer(Offer { to, holding, is_whole: true }).await;
-            }
-        };
-        if own.stage == InventoryStage::Complete && !own.inventory.sources.is_empty() {
-            join_all(
-                replica_holders(holding.node, self.online_members().into_keys(), REPLICA_COUNT)
-                    .into_iter()
-                    .map(handing),
-            )
-            .await;
+        if own.shared_summary().is_some() {
+            let holders =
+                replica_holders(holding.node, self.online_members().into_keys(), REPLICA_COUNT);
+            join_all(holders.into_iter().map(|to| self.push_inventory(to, holding))).await;
+        }
+    }
+
+    /// Offers the digest, and then the whole inventory if the replica lacks it.
+    async fn push_inventory(&self, to: NodeId, holding: HeldInventory) {
+        if self.send_offer(Offer { to, holding, is_whole: false }).await == Some(false) {
+            self.send_offer(Offer { to, holding, is_whole: true }).await;
         }
     }
 
@@ -204,17 +203,13 @@ impl InventoryReplicator {
             let now = self.node.now().mono;
             let alive = self.online_members();
             self.prune_inventories(&alive);
-            let of_own = |own: &LocalGuests| {
-                (own.stage == InventoryStage::Complete)
-                    .then_some(HeldInventory { node: me, digest: own.summary.digest })
-            };
-            let held = of_own(&own.borrow());
-            let holding = |stored: &StoredInventory| HeldInventory {
-                node: stored.inventory.node,
-                digest: stored.inventory.digest,
-            };
-            let holdings: Vec<HeldInventory> =
-                self.lock_stored().values().map(holding).chain(held).collect();
+            let own_digest = own.borrow().complete_digest();
+            let mut holdings = Vec::new();
+            for StoredInventory { inventory, .. } in self.lock_stored().values() {
+                holdings.push(HeldInventory { node: inventory.node, digest: inventory.digest });
+            }
+            holdings.extend(own_digest.map(|digest| HeldInventory { node: me, digest }));
+
             for offer in keeping.offers(now, &holdings, &alive) {
                 let keeper = self.clone();
                 in_flight.spawn(async move { (offer, keeper.send_offer(offer).await) });
@@ -225,7 +220,7 @@ impl InventoryReplicator {
             tokio::select! {
                 () = sleep(wait) => {}
                 Ok(()) = events.changed() => {}
-                true = async { own.wait_for(|own| of_own(own) != held).await.is_ok() } => {}
+                true = async { own.wait_for(|own| own.complete_digest() != own_digest).await.is_ok() } => {}
                 Some(Ok((offer, keeps))) = in_flight.join_next() => {
                     keeping.on_offer_result(self.node.now().mono, offer, keeps);
                     continue;
@@ -283,11 +278,10 @@ impl InventoryReplicator {
         let roster = self.membership.roster();
         let me = self.membership.me;
         self.lock_stored().retain(|node, stored| {
-            let is_keeper = || {
-                replica_holders(*node, alive.keys().copied().chain([me]), QUERY_FANOUT)
-                    .contains(&me)
-            };
-            let stays = roster.is_current(node) && (!alive.contains_key(node) || is_keeper());
+            let stays = roster.is_current(node)
+                && (!alive.contains_key(node)
+                    || replica_holders(*node, alive.keys().copied().chain([me]), QUERY_FANOUT)
+                        .contains(&me));
             if !stays && stored.has_guests {
                 self.mark_unsaved();
             }

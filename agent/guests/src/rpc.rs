@@ -128,10 +128,9 @@ async fn poll_inventory(
 ) -> GuestRpcResponse {
     let initial = LocalGuests::wait_ready(&local_guests).await;
     if is_long_poll {
-        let is_news = |local_guests: &LocalGuests| {
-            Some(local_guests.summary.digest) != digest || local_guests.sample != sample
-        };
-        let _ = timeout(LONG_POLL_TIMEOUT, local_guests.wait_for(is_news)).await;
+        let news = local_guests
+            .wait_for(|local| Some(local.summary.digest) != digest || local.sample != sample);
+        let _ = timeout(LONG_POLL_TIMEOUT, news).await;
     }
     let now = local_guests.borrow().clone();
     let earlier =

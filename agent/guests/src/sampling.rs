@@ -31,7 +31,8 @@ impl Samples {
     /// have just started. Blocks on file reads.
     pub(super) fn resample(mut self, inventory: &Inventory, of_all: bool) -> Self {
         let neighbours = Neighbours::read();
-        let sample = |guest: &Guest| {
+        let mut samples = Self::default();
+        for guest in inventory.guests.iter().filter(|guest| !guest.state.is_off()) {
             let key = guest.full_key();
             let sample = match self.0.remove(&key).filter(|before| before.pid == guest.pid) {
                 Some(before)
@@ -41,9 +42,9 @@ impl Samples {
                 }
                 before => Sample::measure(guest, before, &neighbours),
             };
-            (key, sample)
-        };
-        Self(inventory.guests.iter().filter(|guest| !guest.state.is_off()).map(sample).collect())
+            samples.0.insert(key, sample);
+        }
+        samples
     }
 
     /// Returns whether any running guest has no load measurement yet.

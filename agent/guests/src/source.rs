@@ -2,7 +2,8 @@
 //! access, it watches through the privileged helper.
 
 use std::fs;
-use std::time::Duration;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
 use peerage_engines::{self as engines, EngineSite};
 use peerage_helper::HelperClient;
@@ -43,12 +44,10 @@ async fn watch_with_fallback(
     reports: &mpsc::Sender<Report>,
 ) -> Option<()> {
     let paths = helper.paths_to_watch();
-    let modified = |path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
-    let changed = || paths.iter().map(modified).collect::<Vec<_>>();
     let mut refusals = 0;
     loop {
         let denied = engines::watch(site, reports).await?;
-        let files = changed();
+        let files = modification_times(&paths);
         match helper.watch_guests(site.source, site.is_configured.then(|| site.place.clone())).await
         {
             Ok(mut helper_reports) => {
@@ -71,9 +70,13 @@ async fn watch_with_fallback(
             }
         }
         let retry = Instant::now() + RETRY.wait(refusals);
-        while Instant::now() < retry && changed() == files {
+        while Instant::now() < retry && modification_times(&paths) == files {
             sleep(POLL_INTERVAL.min(retry - Instant::now())).await;
         }
-        refusals = if changed() == files { refusals.saturating_add(1) } else { 0 };
+        refusals = if modification_times(&paths) == files { refusals.saturating_add(1) } else { 0 };
     }
+}
+
+fn modification_times(paths: &[PathBuf]) -> Vec<Option<SystemTime>> {
+    paths.iter().map(|path| fs::metadata(path).ok()?.modified().ok()).collect()
 }

@@ -72,11 +72,12 @@ impl VmStatisticsPoller {
     /// rates, because each QEMU that gives them has answered.
     pub(super) async fn find_unresponsive(&self, guests: &LocalGuests) -> Vec<String> {
         let latest = self.latest();
-        let has_rates = |name: &str| latest.iter().any(|vm| vm.name == name && vm.rates.is_some());
-        let is_silent =
-            |(name, state): &(String, State)| *state == State::Running && !has_rates(name);
+        let has_silent_vm = libvirt_vms(guests).iter().any(|(name, state)| {
+            *state == State::Running
+                && !latest.iter().any(|vm| vm.name == *name && vm.rates.is_some())
+        });
         let site = guests.sites.iter().find(|site| site.source.engine == Engine::Libvirt);
-        let Some(site) = site.filter(|_| libvirt_vms(guests).iter().any(is_silent)) else {
+        let Some(site) = site.filter(|_| has_silent_vm) else {
             return Vec::new();
         };
 
@@ -230,12 +231,11 @@ mod tests {
 
     /// Returns a reading of a domain whose disks have read these bytes.
     fn reading(run: u32, disks: Option<&[(&str, u64)]>) -> DomainStatistics {
-        let counters = |disks: &[(&str, u64)]| {
-            disks.iter().map(|(name, read)| ((*name).to_owned(), (*read, 0))).collect()
-        };
         DomainStatistics {
             run: Some(run),
-            disks: disks.map(counters),
+            disks: disks.map(|disks| {
+                disks.iter().map(|(name, read)| ((*name).to_owned(), (*read, 0))).collect()
+            }),
             cards: Some(DeviceCounters::new()),
             ..DomainStatistics::default()
         }

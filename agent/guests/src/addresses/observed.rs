@@ -97,7 +97,6 @@ impl ObserverTask {
 
     /// Runs one observer, until no VM is left.
     async fn observe(&mut self, mut list: WatchList) -> Result<(), GuestError> {
-        let ended = || GuestError::failed("the process that observes addresses has ended");
         let (reader, mut writer) = self.helper.start_address_observer().await?.into_split();
         self.observed.0.send_modify(|observations| observations.problem = None);
         let mut lines = BufReader::new(reader).lines();
@@ -105,14 +104,14 @@ impl ObserverTask {
         while !list.is_empty() {
             let line =
                 serde_json::to_string(&self.with_hints(&list)).map_err(GuestError::failed)?;
-            writer.write_all((line + "\n").as_bytes()).await.map_err(|_| ended())?;
+            writer.write_all((line + "\n").as_bytes()).await.map_err(|_| observer_ended_error())?;
             let next = loop {
                 tokio::select! {
                     next = self.next_watch_list(&list) => break next.unwrap_or_default(),
                     line = lines.next_line() => {
-                        let line = line.ok().flatten().ok_or_else(ended)?;
+                        let line = line.ok().flatten().ok_or_else(observer_ended_error)?;
                         let report = serde_json::from_str(&line).map_err(GuestError::failed)?;
-                        self.publish(report).await.ok_or_else(ended)?;
+                        self.publish(report).await.ok_or_else(observer_ended_error)?;
                     }
                 }
             };
@@ -177,4 +176,8 @@ fn active_vm_id(guest: &Guest) -> Option<VmId> {
         return None;
     }
     guest.id.parse().ok()
+}
+
+fn observer_ended_error() -> GuestError {
+    GuestError::failed("the process that observes addresses has ended")
 }

@@ -276,22 +276,24 @@ impl Evacuation<'_> {
             self.guests.refresh(*host);
         }
         let reports = self.guests.fetch_guests(hosts).await;
-        let has_guest = |host: &NodeId| {
-            reports.get(host).is_some_and(|report| report.inventory.guest(&guest.moved).is_some())
-        };
-
-        if has_guest(&self.membership.me) {
+        let mut holders = Vec::new();
+        for (host, report) in &reports {
+            if report.inventory.guest(&guest.moved).is_some() {
+                holders.push(*host);
+            }
+        }
+        if holders.contains(&self.membership.me) {
             return None;
         }
-        if let Some(host) = hosts.iter().copied().find(has_guest) {
-            return Some(host);
+        if let Some(host) = hosts.iter().find(|host| holders.contains(host)) {
+            return Some(*host);
         }
 
         // Only current inventories prove that the guest is gone. Without them, assume that it is
         // still where the drain sent it.
-        let is_current =
-            |host: &NodeId| reports.get(host).is_some_and(|report| report.age.is_none());
-        if hosts.iter().all(is_current) { None } else { Some(guest.to) }
+        let are_current =
+            hosts.iter().all(|host| reports.get(host).is_some_and(|report| report.age.is_none()));
+        if are_current { None } else { Some(guest.to) }
     }
 
     /// Returns a step of the resume for each guest that is still away.

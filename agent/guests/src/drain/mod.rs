@@ -14,7 +14,7 @@ use peerage_api::guests::{DrainReport, DrainStep, Powered, StepOutcome};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::Actor;
 use peerage_inventory::{
-    ASLEEP, Action, DrainedGuest, Guest, GuestKey, Health, Maintenance, Phase, Source,
+    ASLEEP, Action, DrainedGuest, GuestKey, Health, Maintenance, Phase, Source,
     UNFINISHED_MIGRATION, plan, vm_index,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
@@ -22,7 +22,6 @@ use peerage_monitor_proto::tasks::TaskRecord;
 use peerage_node::feed::FeedEvent;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
-use peerage_types::id::NodeId;
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, watch};
 use tokio::time::timeout;
 use tracing::warn;
@@ -105,20 +104,20 @@ impl Drains {
         {
             plan.unseen.push(UNFINISHED_MIGRATION.to_owned());
         }
-        plan.unseen.extend(
-            (stage != InventoryStage::Complete)
-                .then(|| "an engine has not answered since the agent started".to_owned()),
-        );
-        let of = |guest: &Guest, outcome, message| {
-            drain_step(&guest.full_key(), &guest.name, outcome, message)
-        };
-        let stops = plan
-            .stops
-            .iter()
-            .map(|guest| of(guest, StepOutcome::Planned, Action::Stop.effect(guest)));
-        let leaves =
-            plan.leaves.iter().map(|(guest, why)| of(guest, StepOutcome::Left, (*why).to_owned()));
-        self.build_report(membership, stops.chain(leaves).collect(), plan.unseen)
+        if stage != InventoryStage::Complete {
+            plan.unseen.push("an engine has not answered since the agent started".to_owned());
+        }
+
+        let mut steps = Vec::new();
+        for guest in &plan.stops {
+            let effect = Action::Stop.effect(guest);
+            steps.push(drain_step(&guest.full_key(), &guest.name, StepOutcome::Planned, effect));
+        }
+        for (guest, why) in &plan.leaves {
+            let why = (*why).to_owned();
+            steps.push(drain_step(&guest.full_key(), &guest.name, StepOutcome::Left, why));
+        }
+        self.build_report(membership, steps, plan.unseen)
     }
 
     /// Returns what a resume would do now.
@@ -228,11 +227,10 @@ impl Drains {
         if let Some(evacuation) = &mut evacuation {
             evacuation.promise(&steps).await;
         }
-        let is_planned = |step: &&mut DrainStep| {
+        let planned = Vec::from_iter(steps.iter_mut().filter(|step| {
             step.outcome == StepOutcome::Planned
                 || evacuation.as_ref().is_some_and(|all| all.movable(step).is_some())
-        };
-        let planned = Vec::from_iter(steps.iter_mut().filter(is_planned));
+        }));
         let total = planned.len() as u64;
         for (number, step) in (1..).zip(planned) {
             job.set_progress(number - 1, total);
@@ -266,6 +264,7 @@ impl Drains {
                     .and_then(|evacuation| Some((evacuation.movable(step)?, evacuation)))
                 {
                     job.report(&format!("migrating guest {number} of {total}"));
+
                     let is_stopped = || job.is_cancelled() || self.is_resume_waiting();
                     match evacuation.send(drain, &vm, &is_stopped).await {
                         Departure::Impossible(why) if step.outcome == StepOutcome::Planned => {
@@ -298,17 +297,16 @@ impl Drains {
                 (outcome, obstacle.map_or(message.clone(), |why| not_migrated(&message, &why)))
             };
         }
+
         let DrainReport { steps: left, mut unseen, .. } = self.plan_drain(membership).await;
-        let has_failed = |planned: &DrainStep| {
-            steps.iter().any(|step| step.key == planned.key && step.outcome == StepOutcome::Failed)
-        };
         let started = left
             .iter()
-            .filter(|step| step.outcome == StepOutcome::Planned && !has_failed(step))
+            .filter(|step| step.outcome == StepOutcome::Planned && !has_failed(&steps, &step.key))
             .count();
-        unseen.extend(
-            (started > 0).then(|| format!("guests have started during the drain: {started}")),
-        );
+        if started > 0 {
+            unseen.push(format!("guests have started during the drain: {started}"));
+        }
+
         let report = self.build_report(membership, steps, unseen);
         if report.maintenance.is_some() {
             self.enter_phase(
@@ -534,13 +532,17 @@ impl Drains {
     }
 }
 
+fn has_failed(steps: &[DrainStep], key: &str) -> bool {
+    steps.iter().any(|step| step.key == key && step.outcome == StepOutcome::Failed)
+}
+
 /// Says where a guest is that the drain has stopped, and that this node no longer has.
 async fn explain_absence(membership: &Membership, stopped: &DrainedGuest) -> String {
     let key = stopped.guest.key.clone();
     let hosts = membership.replica.read(move |replica| vm_index::nodes_of(replica, &key)).await;
     let roster = membership.roster();
-    let is_other = |node: &NodeId| *node != membership.me && roster.is_current(node);
-    let Some(host) = hosts.unwrap_or_default().into_iter().find(is_other) else {
+    let mut hosts = hosts.unwrap_or_default().into_iter();
+    let Some(host) = hosts.find(|node| *node != membership.me && roster.is_current(node)) else {
         return GONE.to_owned();
     };
     let guest = format!("{}/{}", roster.name_of(&host), stopped.name);

@@ -165,8 +165,10 @@ impl Power {
     /// Like [`perform`](Self::perform), but the task cannot be cancelled: the next step of a drain
     /// or a resume must not begin while the engine works on this one.
     pub(super) async fn perform_step(self: &Arc<Self>, request: PowerRequest) -> PowerResult {
-        let describe = |task| JobSpec::uncancellable(task, Privilege::GuestPower, CANCEL_REMEDY);
-        self.start_job(request, describe).await?.wait().await
+        let job = self.start_job(request, |task| {
+            JobSpec::uncancellable(task, Privilege::GuestPower, CANCEL_REMEDY)
+        });
+        job.await?.wait().await
     }
 
     /// Notes that a user wants a guest to be off, even if it already is.
@@ -237,9 +239,8 @@ impl Power {
         let key = (request.guest.clone(), request.operation.clone());
         let at_ms = self.history.node.now().wall_ms;
         let mut operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_ended = |operation: &PowerOperation| operation.job.has_ended();
         operations.retain(|_, operation| {
-            !has_ended(operation) || at_ms.saturating_sub(operation.at_ms) < REMEMBERED_MS
+            !operation.job.has_ended() || at_ms.saturating_sub(operation.at_ms) < REMEMBERED_MS
         });
         match operations.get(&key) {
             Some(earlier) if earlier.action == request.action => {
@@ -258,7 +259,7 @@ impl Power {
         let permit = self.acquire_permit()?;
         let oldest = operations
             .iter()
-            .filter(|(_, operation)| has_ended(operation))
+            .filter(|(_, operation)| operation.job.has_ended())
             .min_by_key(|(_, operation)| operation.at_ms);
         if let Some(oldest) =
             oldest.map(|(key, _)| key.clone()).filter(|_| operations.len() >= REMEMBERED_MAX)
@@ -435,22 +436,15 @@ impl Power {
             self.note_stop_request(request.guest.clone());
             self.restarts.cancel(&request.guest).await;
         }
-        let need = |local_guests: &LocalGuests| {
-            let now = local_guests
-                .inventory
-                .guest(&request.guest)
-                .filter(|_| is_current(local_guests, guest));
-            action.requirement(engine, guest.kind, now.map_or(State::Unknown, |now| now.state))
-        };
         // Wait briefly before deciding that no action is needed: the engine's guest list lags
         // behind recent state changes.
         let local_guests = self
             .wait_until(Instant::now() + LISTING_LAG, |local_guests| {
-                need(local_guests) == PowerRequirement::Engine
+                requirement(local_guests, guest, request) == PowerRequirement::Engine
             })
             .await;
         let before = local_guests.inventory.guest(&request.guest).unwrap_or(guest);
-        match need(&local_guests) {
+        match requirement(&local_guests, guest, request) {
             PowerRequirement::Nothing => {
                 return Ok((false, format!("it is already {}", before.state)));
             }
@@ -508,24 +502,24 @@ impl Power {
             };
             return Ok((true, message));
         }
-        let is_seen = |local_guests: &LocalGuests| {
-            action.has_taken_effect(before, local_guests.inventory.guest(&request.guest))
+
+        let deadline = if taken == PowerOutcome::Begun {
+            deadline
+        } else {
+            Instant::now() + LISTING_UPDATE_TIMEOUT
         };
         let local_guests = self
-            .wait_until(
-                if taken == PowerOutcome::Begun {
-                    deadline
-                } else {
-                    Instant::now() + LISTING_UPDATE_TIMEOUT
-                },
-                is_seen,
-            )
+            .wait_until(deadline, |listed| {
+                action.has_taken_effect(before, listed.inventory.guest(&request.guest))
+            })
             .await;
         let now = local_guests.inventory.guest(&request.guest);
+        let is_seen = action.has_taken_effect(before, now);
+
         if action == Action::Resume && before.is_halted_by_error() {
             self.check_resumed(&request.guest).await?;
         }
-        if taken == PowerOutcome::Begun && !is_seen(&local_guests) {
+        if taken == PowerOutcome::Begun && !is_seen {
             let state = now.map_or(State::Unknown, |now| now.state);
             if before.is_ha_managed() && action != Action::Restart {
                 let message = format!(
@@ -550,7 +544,7 @@ impl Power {
             );
             return Err(ApiError::new(ErrorCode::Failed, message).hint(hint));
         }
-        if !is_seen(&local_guests) && !is_current(&local_guests, guest) {
+        if !is_seen && !is_current(&local_guests, guest) {
             return Ok((
                 true,
                 format!(
@@ -559,7 +553,7 @@ impl Power {
                 ),
             ));
         }
-        let runs_on = now.is_some_and(|now| now.state == State::Running) && !is_seen(&local_guests);
+        let runs_on = now.is_some_and(|now| now.state == State::Running) && !is_seen;
         if runs_on && matches!(action, Action::Stop | Action::Kill) {
             let message = format!(
                 "{engine} reports that the {action} is done, but still lists the guest as \
@@ -573,13 +567,15 @@ impl Power {
 
     /// Fails if a resumed guest is still halted by an error, or halts again at once.
     async fn check_resumed(&self, key: &GuestKey) -> Result<(), ApiError> {
-        let is_halted = |local_guests: &LocalGuests| {
-            local_guests.inventory.guest(key).is_some_and(Guest::is_halted_by_error)
-        };
         if key.engine == Engine::Pve {
-            self.wait_until(Instant::now() + PVE_STATUS_LAG, |listed| !is_halted(listed)).await;
+            self.wait_until(Instant::now() + PVE_STATUS_LAG, |listed| {
+                !listed.is_halted_by_error(key)
+            })
+            .await;
         }
-        if !is_halted(&self.wait_until(Instant::now() + RESUME_CHECK_DELAY, is_halted).await) {
+        let deadline = Instant::now() + RESUME_CHECK_DELAY;
+        let listed = self.wait_until(deadline, |listed| listed.is_halted_by_error(key)).await;
+        if !listed.is_halted_by_error(key) {
             return Ok(());
         }
         Err(ApiError::new(ErrorCode::Failed, "the guest is still halted by an error")
@@ -703,4 +699,10 @@ fn abandoned_error(name: &str, action: Action) -> ApiError {
 /// Returns whether the listing of a guest's engine is up to date.
 fn is_current(local_guests: &LocalGuests, guest: &Guest) -> bool {
     local_guests.inventory.status(guest.source()).is_some_and(|status| status.health == Health::Ok)
+}
+
+/// Returns what the request needs, given the guest's listed state. A stale state counts as unknown.
+fn requirement(listed: &LocalGuests, guest: &Guest, request: &PowerRequest) -> PowerRequirement {
+    let state = listed.state_of(&request.guest).filter(|_| is_current(listed, guest));
+    request.action.requirement(guest.engine, guest.kind, state.unwrap_or(State::Unknown))
 }

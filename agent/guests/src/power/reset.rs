@@ -11,7 +11,7 @@ use peerage_inventory::{Guest, GuestKey, State};
 use peerage_jobs::{Completion, JobSpec};
 use tokio::time::Instant;
 
-use super::{LISTING_LAG, LocalGuests, Power, PowerRequest, check_not_migrating, unexpected_error};
+use super::{LISTING_LAG, Power, PowerRequest, check_not_migrating, unexpected_error};
 
 const CANCEL_REMEDY: &str = "a reset cannot be withdrawn: wait for the task to end";
 
@@ -49,10 +49,10 @@ impl Power {
         check_not_migrating(guest)?;
 
         let key = guest.full_key();
-        let state_in = |listed: &LocalGuests| listed.inventory.guest(&key).map(|now| now.state);
-        let is_running = |listed: &LocalGuests| state_in(listed) == Some(State::Running);
-        let listed = self.wait_until(Instant::now() + LISTING_LAG, is_running).await;
-        match state_in(&listed) {
+
+        let listed =
+            self.wait_until(Instant::now() + LISTING_LAG, |listed| listed.is_running(&key)).await;
+        match listed.state_of(&key) {
             Some(State::Paused) => Err(ApiError::new(ErrorCode::Refused, "it is paused")
                 .hint(format!("resume it with `peerage guest resume {name}`"))),
             Some(state) if state.is_off() => {

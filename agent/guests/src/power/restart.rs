@@ -57,6 +57,13 @@ struct RestartIntent {
 }
 
 impl RestartIntent {
+    /// Returns whether the VM is gone or off, or already runs in a new process.
+    fn has_shut_down(&self, listed: &LocalGuests) -> bool {
+        let Some(now) = listed.inventory.guest(&self.guest) else { return true };
+        let has_new_pid = now.pid.zip(self.pid).is_some_and(|(new, old)| new != old);
+        now.state.is_off() || (now.state == State::Running && has_new_pid)
+    }
+
     /// Returns what remains of the shutdown's timeout, unless the intent has expired.
     fn remaining(&self, boot_id: &str, now_ms: u64) -> Option<Duration> {
         // A clock that was set back cannot extend the timeout.
@@ -191,11 +198,12 @@ impl Power {
     }
 
     async fn resume_restart(self: Arc<Self>, intent: RestartIntent) {
-        let is_listed = |listed: &LocalGuests| {
-            let guest = listed.inventory.guest(&intent.guest);
-            guest.is_some_and(|guest| super::is_current(listed, guest))
-        };
-        let listed = self.wait_until(Instant::now() + LISTING_TIMEOUT, is_listed).await;
+        let listed = self
+            .wait_until(Instant::now() + LISTING_TIMEOUT, |listed| {
+                let guest = listed.inventory.guest(&intent.guest);
+                guest.is_some_and(|guest| super::is_current(listed, guest))
+            })
+            .await;
         let Some(guest) = listed.inventory.guest(&intent.guest).cloned() else {
             warn!(
                 guest = intent.guest.key,
@@ -231,21 +239,16 @@ impl Power {
         job: &JobContext,
     ) -> Result<String, ApiError> {
         let name = self.history.qualified_name(guest);
-        let is_new_process = |now: &Guest| {
-            now.state == State::Running && now.pid.zip(intent.pid).is_some_and(|(a, b)| a != b)
-        };
-        let has_ended = |listed: &LocalGuests| {
-            let now = listed.inventory.guest(&intent.guest);
-            now.is_none_or(|now| now.state.is_off() || is_new_process(now))
-        };
+        let shutdown =
+            self.wait_until(Instant::now() + limit, |listed| intent.has_shut_down(listed));
         let listed = tokio::select! {
-            listed = self.wait_until(Instant::now() + limit, has_ended) => listed,
+            listed = shutdown => listed,
             () = self.restarts.wait_until_cancelled(intent) => return Err(superseded_error()),
         };
         if !self.restarts.list().await.contains(intent) {
             return Err(superseded_error());
         }
-        if !has_ended(&listed) {
+        if !intent.has_shut_down(&listed) {
             return Err(shutdown_timeout_error(&name, intent.timeout));
         }
         let Some(now) = listed.inventory.guest(&intent.guest) else {
@@ -257,10 +260,8 @@ impl Power {
             job.report("it has shut down, and is being started");
             self.send_step(now, Action::Start).await.map_err(|error| start_error(&name, &error))?;
         }
-        let has_started = |listed: &LocalGuests| {
-            listed.inventory.guest(&intent.guest).is_some_and(|now| now.state == State::Running)
-        };
-        self.wait_until(Instant::now() + LISTING_UPDATE_TIMEOUT, has_started).await;
+        let deadline = Instant::now() + LISTING_UPDATE_TIMEOUT;
+        self.wait_until(deadline, |listed| listed.is_running(&intent.guest)).await;
         Ok("it was shut down and started again, which has applied its pending changes".to_owned())
     }
 
