@@ -49,13 +49,13 @@ impl Vms {
     ) -> Result<(), ApiError> {
         let vm = vm.clone();
         let me = membership.me;
-        let decide = move |_: &Replica, views: &Views| {
+        let written = commit_edits(membership, move |_, views| {
             // Despite its name, `pve_hosts` also knows which nodes have hosted each libvirt VM.
             let vm_hosts = views.access.pve_hosts().vms();
             // There is no edit if both nodes are recorded already.
             vm_hosts.edit(vm.as_str(), me, peer).into_iter().collect::<Edits>()
-        };
-        commit_edits(membership, decide).await.map_err(|why| {
+        });
+        written.await.map_err(|why| {
             ApiError::new(
                 ErrorCode::Failed,
                 format!("the VM's permissions cannot be extended to the target: {why}"),
@@ -162,10 +162,10 @@ impl Vms {
         }
 
         let stamp = AuditStamp { by: me, actor: Actor::agent(), at_ms };
-        let decide = move |replica: &Replica, views: &Views| {
+        let written = commit_edits(&membership, move |replica, views| {
             removal_edits(replica, views, me, &gone_everywhere, &stamp)
-        };
-        commit_edits(&membership, decide).await.map_err(IdentityError)
+        });
+        written.await.map_err(IdentityError)
     }
 
     /// Refreshes the inventories of `hosts`, and returns whether one of them has the guest.
@@ -204,12 +204,13 @@ pub(super) async fn commit_edits(
 ) -> Result<(), WriteFailure> {
     struct NothingToWrite;
 
-    let decide = move |replica: &Replica, views: &Views| {
-        let edits = compute_edits(replica, views);
-        if edits.is_empty() { Err(NothingToWrite) } else { Ok(((), edits)) }
-    };
     let wants_receipt = false;
-    match membership.replica.transact(Actor::agent(), wants_receipt, decide).await {
+    let write =
+        membership.replica.transact(Actor::agent(), wants_receipt, move |replica, views| {
+            let edits = compute_edits(replica, views);
+            if edits.is_empty() { Err(NothingToWrite) } else { Ok(((), edits)) }
+        });
+    match write.await {
         Ok(_) | Err(TransactionError::Decided(NothingToWrite)) => Ok(()),
         Err(TransactionError::Failed(failure)) => Err(failure),
     }
@@ -256,14 +257,13 @@ fn removal_edits(
         edits.extend(access.removed_guest_edits(me, guest));
         // An import can have given the UUID to a VM on an unrelated node, which has the record now.
         let hosts = access.pve_hosts().hosts_of(&me, guest.engine, &guest.key);
-        let is_unrelated = |node: &NodeId| !hosts.contains(node) && views.roster.is_current(node);
-        if vm_index::nodes_of(replica, &guest.key).iter().any(is_unrelated) {
+        let listed_on = vm_index::nodes_of(replica, &guest.key);
+        if listed_on.iter().any(|node| !hosts.contains(node) && views.roster.is_current(node)) {
             continue;
         }
-        let clear = |record: &mut BackupRecord| *record = BackupRecord::default();
-        if let Some(edit) = BackupRecord::update(replica, &guest.key, clear) {
-            edits.push(edit);
-        }
+        edits.extend(BackupRecord::update(replica, &guest.key, |record| {
+            *record = BackupRecord::default()
+        }));
     }
     if let Some(edit) = drain_edit(views, me, removed) {
         edits.push(edit);

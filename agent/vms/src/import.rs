@@ -7,14 +7,12 @@ use std::collections::BTreeSet;
 
 use peerage_access_proto::{AuditStamp, Privilege, Subject, inherited_grants};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_crdt::{Actor, Replica};
+use peerage_crdt::Actor;
 use peerage_guest::vm::import::{ImportOrder, ImportRequest};
 use peerage_guest::vm::{VmContext, VmDetails, VmId, VmOutcome, VmRequest, VmResult};
-use peerage_inventory::Inventory;
 use peerage_inventory::import_reservations::ImportReservation;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_monitor_proto::tasks::{TaskRecord, warning_line};
-use peerage_node::replica::Views;
 use peerage_types::id::{GrantId, NodeId, PoolId};
 
 use super::Vms;
@@ -120,10 +118,12 @@ impl Vms {
 
         let key = guest_key(id);
         self.0.health.request_check();
-        let is_listed = |inventory: &Inventory| {
-            inventory.guest(&key).is_some_and(|guest| is_listed_as(guest, &vm))
-        };
-        self.0.guests.wait_for_listing(key.engine, is_listed).await;
+        self.0
+            .guests
+            .wait_for_listing(key.engine, |inventory| {
+                inventory.guest(&key).is_some_and(|guest| is_listed_as(guest, &vm))
+            })
+            .await;
         Ok(vm)
     }
 
@@ -140,7 +140,7 @@ impl Vms {
             at_ms: self.0.node.now().wall_ms,
         };
         let guest = guest_key(id);
-        let decide = move |_: &Replica, views: &Views| {
+        let written = commit_edits(&membership, move |_, views| {
             let Inheritance { tags, vmid, hosts, gets_grants, pool, original_pools } = &inheritance;
             let mut edits = Vec::new();
             for grant in
@@ -165,8 +165,8 @@ impl Vms {
                 edits.extend(edit);
             }
             edits
-        };
-        commit_edits(&membership, decide).await.map_err(|why| {
+        });
+        written.await.map_err(|why| {
             ApiError::new(
                 ErrorCode::Failed,
                 format!("the VM's permissions and tags cannot be saved: {why}"),

@@ -3,7 +3,7 @@
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Actor, Replica};
 use peerage_inventory::import_reservations::ImportReservation;
-use peerage_node::replica::{TransactionError, Views};
+use peerage_node::replica::TransactionError;
 use tracing::warn;
 
 use super::Vms;
@@ -30,16 +30,17 @@ impl Vms {
     pub(super) async fn reserve(&self, reservation: ImportReservation) -> Result<(), ApiError> {
         let Some(membership) = self.0.node.membership() else { return Ok(()) };
         let vms = self.clone();
-        let decide = move |replica: &Replica, _: &Views| {
-            let others = vms.import_reservations(replica);
-            if others.iter().any(|other| other.clashes_with(&reservation)) {
-                return Err(());
-            }
-            Ok(((), vec![reservation.create_edit()]))
-        };
-
         let wants_receipt = false;
-        match membership.replica.transact(Actor::agent(), wants_receipt, decide).await {
+        let write =
+            membership.replica.transact(Actor::agent(), wants_receipt, move |replica, _| {
+                let others = vms.import_reservations(replica);
+                if others.iter().any(|other| other.clashes_with(&reservation)) {
+                    return Err(());
+                }
+                Ok(((), vec![reservation.create_edit()]))
+            });
+
+        match write.await {
             Ok(_) => Ok(()),
             Err(TransactionError::Decided(())) => Err(ApiError::new(
                 ErrorCode::Refused,
@@ -56,15 +57,15 @@ impl Vms {
     pub(super) async fn release_reservations(&self, ended: Option<String>) {
         let Some(membership) = self.0.node.membership() else { return };
         let vms = self.clone();
-        let decide = move |replica: &Replica, _: &Views| {
+        let written = commit_edits(&membership, move |replica, _| {
             let mut kept = vms.import_reservations(replica);
             kept.retain(|reservation| Some(&reservation.task) != ended.as_ref());
             let all = ImportReservation::all(replica);
             let obsolete = all.iter().filter(|reservation| !kept.contains(reservation));
             obsolete.map(ImportReservation::remove_edit).collect()
-        };
+        });
         // This node's next import tries again, and so does the next start of its agent.
-        if let Err(error) = commit_edits(&membership, decide).await {
+        if let Err(error) = written.await {
             warn!(%error, "cannot release the reservation of an import");
         }
     }

@@ -15,8 +15,8 @@ pub struct MigrationOptions {
 impl MigrationOptions {
     /// Reads the settings from the document `options`.
     pub(super) fn from_options(options: &Value) -> Self {
-        let limit = |name: &str| options["bwlimit"][name].as_u64();
-        let bwlimit = match limit("migration").or(limit("default")) {
+        let limits = &options["bwlimit"];
+        let bwlimit = match limits["migration"].as_u64().or(limits["default"].as_u64()) {
             // As in Proxmox VE, 0 means unlimited. A `migration` of 0 also overrides `default`.
             Some(0) | None => None,
             Some(rate) => Some(rate),

@@ -3,10 +3,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use peerage_crdt::{Actor, Replica};
+use peerage_crdt::Actor;
 use peerage_inventory::record_keys::{confirmation_edit, propose_key};
 use peerage_node::membership::Membership;
-use peerage_node::replica::Views;
 use peerage_types::features::Feature;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -33,12 +32,11 @@ pub(super) async fn create_key(membership: &Membership) {
     }
 
     let roster = membership.roster();
-    let decide = move |replica: &Replica, _: &Views| {
-        Ok::<_, Infallible>(propose_key(replica, &roster, &mut rand::rng()))
-    };
     let wants_receipt = true;
-    let Ok((id, write)) = membership.replica.transact(Actor::agent(), wants_receipt, decide).await
-    else {
+    let proposal = membership.replica.transact(Actor::agent(), wants_receipt, move |replica, _| {
+        Ok::<_, Infallible>(propose_key(replica, &roster, &mut rand::rng()))
+    });
+    let Ok((id, write)) = proposal.await else {
         return warn!("cannot store the key for the secrets of VMs");
     };
     let Some(receipts) = write.receipts else { return };
@@ -49,8 +47,7 @@ pub(super) async fn create_key(membership: &Membership) {
         return;
     }
 
-    match commit_edits(membership, move |_: &Replica, _: &Views| vec![confirmation_edit(&id)]).await
-    {
+    match commit_edits(membership, move |_, _| vec![confirmation_edit(&id)]).await {
         Ok(_) => info!("created a key for the secrets of VMs"),
         Err(error) => warn!(%error, "cannot confirm the key for the secrets of VMs"),
     }

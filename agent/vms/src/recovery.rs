@@ -10,7 +10,7 @@ use std::time::Duration;
 use peerage_guest::vm::{VmError, VmErrorKind, VmOutcome, VmRequest};
 use peerage_helper::FILE as DEFAULT_ALLOWLIST;
 use peerage_helper::vms::state_dir;
-use peerage_inventory::{Engine, GuestKey, Inventory};
+use peerage_inventory::{Engine, GuestKey};
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_types::backoff::Backoff;
 use tokio::sync::{Notify, OnceCell};
@@ -95,8 +95,8 @@ impl Vms {
 
     /// Writes the [`MARKER`] once, so that the agent runs a recovery whenever it starts.
     pub(super) async fn enable_recovery_at_start(&self) {
-        let write = || self.0.guests.cache().write_items(MARKER, vec![true]);
-        self.0.recovery.marker_written.get_or_init(write).await;
+        let written = &self.0.recovery.marker_written;
+        written.get_or_init(|| self.0.guests.cache().write_items(MARKER, vec![true])).await;
     }
 
     /// Repeats the recovery, with a backoff, until nothing is left.
@@ -178,10 +178,11 @@ impl Vms {
     async fn forget_removed_vms(&self, mut removed: Vec<GuestKey>) -> Result<(), IdentityError> {
         let guests = &self.0.guests;
         for engine in [Engine::Libvirt, Engine::Incus] {
-            let is_gone = |inventory: &Inventory| {
-                removed.iter().all(|key| key.engine != engine || inventory.guest(key).is_none())
-            };
-            guests.wait_for_listing(engine, is_gone).await;
+            guests
+                .wait_for_listing(engine, |inventory| {
+                    removed.iter().all(|key| key.engine != engine || inventory.guest(key).is_none())
+                })
+                .await;
         }
         // Root may have defined a domain with the same UUID since.
         removed.retain(|key| guests.inventory().guest(key).is_none());

@@ -158,19 +158,15 @@ impl Vms {
     /// Waits until the list of guests shows a guest's final state. A change of snapshots may pause
     /// or restart the guest, and the user's next command should not see that intermediate state.
     async fn wait_for_state_after_snapshot(&self, guest: &Guest, was_restarted: bool) {
-        let is_current = |listed: &Guest| {
+        let waiting = self.0.guests.wait_for_listing(guest.engine, |inventory| {
+            let Some(listed) = inventory.guest(&guest.full_key()) else { return false };
             if was_restarted {
                 listed.state == State::Running && listed.pid != guest.pid
             } else {
                 listed.state == guest.state
             }
-        };
-        self.0
-            .guests
-            .wait_for_listing(guest.engine, |inventory| {
-                inventory.guest(&guest.full_key()).is_some_and(is_current)
-            })
-            .await;
+        });
+        waiting.await;
     }
 }
 

@@ -79,10 +79,13 @@ impl AttemptQueue {
 
     /// Returns the run to attempt next, among those that are not waiting for a retry.
     fn choose_run(&self, mut due: Vec<DueRun>) -> Option<DueRun> {
-        let retry_time = |run: &DueRun| self.attempts.get(&run.key).map(|attempts| attempts.next);
-        due.retain(|run| retry_time(run).is_none_or(|time| time <= Instant::now()));
+        due.retain(|run| self.retry_time(run).is_none_or(|time| time <= Instant::now()));
         // Runs that keep failing must not starve the others, so runs without an attempt sort first.
-        due.into_iter().min_by_key(|run| (retry_time(run), run.run_ms))
+        due.into_iter().min_by_key(|run| (self.retry_time(run), run.run_ms))
+    }
+
+    fn retry_time(&self, run: &DueRun) -> Option<Instant> {
+        self.attempts.get(&run.key).map(|attempts| attempts.next)
     }
 
     /// Waits until the current attempt ends, and schedules its retry. Never returns if there is no

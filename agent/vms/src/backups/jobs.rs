@@ -106,20 +106,19 @@ impl Subject for LocalVm<'_> {
         let Guest { engine, id, name, tags, .. } = self.guest;
         let me = &self.membership.me;
         let views = self.membership.replica.views().borrow().clone();
-        let any_matches = |texts: &[String]| texts.iter().any(|text| predicate(text));
         match key {
             Some(Key::Id) => predicate(id),
             Some(Key::Name) => predicate(name),
-            Some(Key::Node) => any_matches(&[views.roster.name_of(me), me.to_string()]),
-            Some(Key::NodeTag) => any_matches(views.marks.tags_of_node(me)),
+            Some(Key::Node) => predicate(&views.roster.name_of(me)) || predicate(&me.to_string()),
+            Some(Key::NodeTag) => views.marks.tags_of_node(me).iter().any(|tag| predicate(tag)),
             Some(Key::Tag) => {
-                if any_matches(tags) {
+                if tags.iter().any(|tag| predicate(tag)) {
                     return true;
                 }
                 // The cluster also stores tags for the VM, under each node that has hosted it.
                 // Despite its name, `pve_hosts` knows those nodes for libvirt VMs too.
                 let hosts = views.access.pve_hosts().hosts_of(me, *engine, id);
-                any_matches(&views.marks.tags_across(&hosts, *engine, id))
+                views.marks.tags_across(&hosts, *engine, id).iter().any(|tag| predicate(tag))
             }
             _ => false,
         }

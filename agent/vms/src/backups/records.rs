@@ -4,12 +4,12 @@
 //! The scheduler decides from these records which backups are due, and which VMs need a warning.
 
 use peerage_backups::jobs::{BackupFailure, BackupRecord, GoodBackup};
-use peerage_crdt::{Actor, Replica};
+use peerage_crdt::Replica;
 use peerage_guest::vm::{BackupReport, BackupRequest, VmBackup, VmId};
-use peerage_node::replica::{TransactionError, Views};
 use tracing::warn;
 
 use crate::Vms;
+use crate::identity::commit_edits;
 use crate::snapshots::vm_id;
 
 /// Maximum length of an error in a record, in characters.
@@ -40,16 +40,10 @@ impl Vms {
     ) {
         let Some(membership) = self.0.node.membership() else { return };
         let vm = vm.clone();
-        let decide = move |replica: &Replica, _: &Views| {
-            match BackupRecord::update(replica, vm.as_str(), change) {
-                Some(edit) => Ok(((), vec![edit])),
-                // The record is unchanged, so nothing is written.
-                None => Err(()),
-            }
-        };
-        let wants_receipt = false;
-        let result = membership.replica.transact(Actor::agent(), wants_receipt, decide).await;
-        if let Err(TransactionError::Failed(why)) = result {
+        let written = commit_edits(&membership, move |replica, _| {
+            Vec::from_iter(BackupRecord::update(replica, vm.as_str(), change))
+        });
+        if let Err(why) = written.await {
             warn!("the state of a VM's backups cannot be saved: {why}");
         }
     }
@@ -149,7 +143,7 @@ impl Vms {
         problem: Option<String>,
     ) {
         let at_ms = self.0.node.now().wall_ms;
-        let change = move |record: &mut BackupRecord| {
+        self.update_backup_record(vm, move |record| {
             if record.last.get(&storage) != Some(&recorded) {
                 return;
             }
@@ -157,8 +151,8 @@ impl Vms {
             if let Some(message) = problem {
                 record.failure = Some(BackupFailure { at_ms, message });
             }
-        };
-        self.update_backup_record(vm, change).await;
+        })
+        .await;
     }
 
     /// Returns the backup that was just made if it is good, and else the newest good one.

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use peerage_api::guests::backups::{BACKUP_NOTICE, assess};
 use peerage_backups::jobs::{BackupRecord, JobRun};
-use peerage_crdt::Replica;
 use peerage_guest::vm::VmId;
 use peerage_inventory::Guest;
 use peerage_node::membership::Membership;
@@ -195,13 +194,11 @@ impl Scheduler<'_> {
         ids: Vec<VmId>,
     ) -> Result<(Vec<JobEntry>, Vec<BackupRecord>), WriteFailure> {
         let roster = self.membership.roster();
-        let read = move |replica: &Replica| {
-            let jobs = read_jobs(replica, &roster);
-            let records: Vec<_> =
-                ids.iter().map(|id| BackupRecord::of(replica, id.as_str())).collect();
-            (jobs, records)
-        };
-        self.membership.replica.read(read).await
+        let read = self.membership.replica.read(move |replica| {
+            let records = ids.iter().map(|id| BackupRecord::of(replica, id.as_str()));
+            (read_jobs(replica, &roster), records.collect())
+        });
+        read.await
     }
 
     fn reset_baselines(&mut self, jobs: Vec<JobEntry>, now_ms: u64) {

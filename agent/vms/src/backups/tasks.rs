@@ -11,7 +11,7 @@ use peerage_guest::vm::{
     BackupOrder, BackupRef, BackupReport, BackupRequest, Consistency, JobOrder, VmBackup,
     VmContext, VmId, VmOutcome, VmRequest,
 };
-use peerage_inventory::{Inventory, State};
+use peerage_inventory::{GuestKey, Inventory, State};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_monitor_proto::tasks::TaskRecord;
 use peerage_types::id::NodeId;
@@ -131,10 +131,8 @@ impl Vms {
             job.report(&format!("this is a run of the backup job {}", job_order.id));
         }
         let key = guest_key(&order.vm);
-        let is_paused = |inventory: &Inventory| {
-            inventory.guest(&key).is_some_and(|guest| guest.state == State::Paused)
-        };
-        let may_pause = order.vm.is_container() && !is_paused(&self.0.guests.inventory());
+
+        let may_pause = order.vm.is_container() && !is_paused(&self.0.guests.inventory(), &key);
         let report = match &requester {
             Requester::Job { obstacle: Some(why), .. } => {
                 Err(ApiError::new(ErrorCode::Refused, why))
@@ -143,7 +141,8 @@ impl Vms {
         };
         // The next command would refuse a container that is still listed as paused.
         if may_pause {
-            self.0.guests.wait_for_listing(key.engine, |inventory| !is_paused(inventory)).await;
+            let guests = &self.0.guests;
+            guests.wait_for_listing(key.engine, |inventory| !is_paused(inventory, &key)).await;
         }
         self.record_attempt(order, requester, &report, &job).await;
 
@@ -174,14 +173,14 @@ impl Vms {
         };
         let outcome = self.attempt_outcome(report, job);
 
-        let change = move |record: &mut BackupRecord| {
+        self.update_backup_record(&vm, move |record| {
             if was_storage_listed {
                 set_last_good_backup(record, storage, last_good);
                 record.failure = None;
             }
             outcome.apply_to(record, job_order, requester);
-        };
-        self.update_backup_record(&vm, change).await;
+        })
+        .await;
     }
 
     fn attempt_outcome(
@@ -242,7 +241,7 @@ impl Vms {
         let at_ms = self.0.node.now().wall_ms;
         let me = self.0.node.id();
         let vm = id.uuid.clone();
-        let change = move |record: &mut BackupRecord| {
+        self.update_backup_record(&vm, move |record| {
             // A VM without a record is gone, or belongs to another cluster.
             if *record == BackupRecord::default() {
                 return;
@@ -257,8 +256,8 @@ impl Vms {
             if let Some(problem) = &report.problem {
                 record.failure = Some(BackupFailure { at_ms, message: shorten(problem) });
             }
-        };
-        self.update_backup_record(&vm, change).await;
+        })
+        .await;
     }
 
     fn backup_task(&self, action: &str, vm: &VmId, name: &str) -> TaskRecord {
@@ -340,4 +339,8 @@ fn into_report(outcome: VmOutcome) -> Result<BackupReport, ApiError> {
         VmOutcome::Backups(report) => Ok(report),
         _ => Err(unexpected_outcome()),
     }
+}
+
+fn is_paused(inventory: &Inventory, key: &GuestKey) -> bool {
+    inventory.guest(key).is_some_and(|guest| guest.state == State::Paused)
 }

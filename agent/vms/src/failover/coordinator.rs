@@ -5,14 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use peerage_api::{ApiError, ErrorCode};
-use peerage_crdt::Replica;
 use peerage_guest::vm::failover::{ClusterView, FailoverHost, StorageReport};
 use peerage_guest::vm::{StorageBackend, VmContext};
 use peerage_helper::FILE;
 use peerage_helper::vms::{FAILOVER_MARKER, state_dir};
 use peerage_inventory::failover::{FailoverRecords, node_edit};
 use peerage_node::membership::Membership;
-use peerage_node::replica::Views;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
@@ -227,8 +225,8 @@ impl<'a> Coordinator<'a> {
         if records.nodes.get(&me) == storages.as_ref() {
             return;
         }
-        let edits = move |_: &Replica, _: &Views| vec![node_edit(me, storages.as_ref())];
-        if let Err(error) = commit_edits(membership, edits).await {
+        let written = commit_edits(membership, move |_, _| vec![node_edit(me, storages.as_ref())]);
+        if let Err(error) = written.await {
             debug!(%error, "the node's entry for failover will be written again");
         }
     }

@@ -57,12 +57,14 @@ impl Vms {
 /// has the exact rule.
 fn may_be_short_of_memory() -> bool {
     let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let kibibytes = |key: &str| -> Option<u64> {
-        let line = meminfo.lines().find_map(|line| line.strip_prefix(key))?;
-        line.split_whitespace().next()?.parse().ok()
-    };
-    match (kibibytes("MemAvailable:"), kibibytes("MemTotal:")) {
+
+    match (kibibytes(&meminfo, "MemAvailable:"), kibibytes(&meminfo, "MemTotal:")) {
         (Some(available), Some(total)) => available < total / 4,
         _ => true,
     }
+}
+
+fn kibibytes(meminfo: &str, key: &str) -> Option<u64> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(key))?;
+    line.split_whitespace().next()?.parse().ok()
 }

@@ -9,7 +9,6 @@ use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{Outage, Outages, VmProblemKind, is_duplicate, is_running_copy};
 use peerage_inventory::{Engine, Guest, Health, Inventory, Source, vm_index};
 use peerage_node::membership::Membership;
-use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 use tracing::warn;
 
@@ -45,11 +44,11 @@ pub(super) struct ConflictReport {
 pub(super) async fn update_index(vms: &Vms, uuids: BTreeSet<String>) {
     let Some(membership) = vms.0.node.membership() else { return };
     let me = membership.me;
-    let edits = move |replica: &Replica, views: &Views| {
+    let written = commit_edits(&membership, move |replica, views| {
         vm_index::listing_edits(replica, me, &uuids, |node| views.roster.is_current(node))
-    };
+    });
     // The next inspection tries again.
-    if let Err(error) = commit_edits(&membership, edits).await {
+    if let Err(error) = written.await {
         warn!(%error, "cannot update the index of VMs");
     }
 }

@@ -135,11 +135,12 @@ impl Inspector {
             self.host.vms.values().flat_map(|vm| vm.locations.clone()).collect();
         self.locations.retain(|name, _| names.contains(name));
 
-        let check = |name: String| async move {
-            let request = VmRequest::CheckDisks(name.clone());
-            (name, vms.query(request, VmContext::default()).await)
-        };
-        let mut checks = stream::iter(names).map(check).buffer_unordered(CONCURRENT_LOCATIONS_MAX);
+        let mut checks = stream::iter(names)
+            .map(|name| async move {
+                let request = VmRequest::CheckDisks(name.clone());
+                (name, vms.query(request, VmContext::default()).await)
+            })
+            .buffer_unordered(CONCURRENT_LOCATIONS_MAX);
         while let Some((name, outcome)) = checks.next().await {
             let location = self.locations.entry(name).or_default();
             match outcome {

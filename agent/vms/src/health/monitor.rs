@@ -83,20 +83,19 @@ impl Monitor {
     /// Updates `status`. Returns the time of the next pass, unless only a change calls for one.
     async fn run_pass(&mut self, status: &mut HealthStatus) -> Option<Instant> {
         let inventory = self.vms.0.guests.inventory();
-        let status_of = |engine| inventory.status(Source { engine, user: None });
+        let libvirt = inventory.status(Source { engine: Engine::Libvirt, user: None });
+        let incus = inventory.status(Source { engine: Engine::Incus, user: None });
         let mut guests = list_guests(&inventory, Engine::Libvirt);
         let mut containers = list_guests(&inventory, Engine::Incus);
-        let container_error =
-            self.check_container_engine(status_of(Engine::Incus), &containers).await;
+        let container_error = self.check_container_engine(incus, &containers).await;
         status.has_unlisted_containers = container_error.is_some();
         let has_containers = !containers.is_empty() || container_error.is_some();
 
         // A host with only containers can lack libvirt, or the permission to use it.
-        let is_unused = |libvirt: &&SourceStatus| {
-            let is_off_limits = matches!(libvirt.health, Health::Absent | Health::Denied);
-            is_off_limits && guests.is_empty() && has_containers
-        };
-        match status_of(Engine::Libvirt).filter(|libvirt| !is_unused(libvirt)) {
+        let is_off_limits = libvirt
+            .is_some_and(|libvirt| matches!(libvirt.health, Health::Absent | Health::Denied));
+        let is_unused = is_off_limits && guests.is_empty() && has_containers;
+        match libvirt.filter(|_| !is_unused) {
             None if !has_containers => {
                 status.problems = self.reporter.report(&self.vms, Vec::new());
                 return None;
@@ -218,14 +217,49 @@ impl Monitor {
         outage: Option<Outage>,
         conflicts: &[Conflict],
     ) -> Vec<VmProblem> {
-        let mut problems = Vec::new();
         // A migration reports its own problems.
         if guest.is_migrating() {
-            return problems;
+            return Vec::new();
         }
         let will_retry =
             outage == Some(Outage::NotStarted) && self.starter.will_retry(id, &self.inspector);
-        let mut add = |kind: VmProblemKind, message: String| {
+
+        let mut found = Vec::new();
+        if guest.is_halted_by_error() {
+            found.push((VmProblemKind::Halted, format!("an error has halted it: {}", guest.word)));
+        }
+        match outage {
+            Some(Outage::Crashed) => {
+                found.push((
+                    VmProblemKind::Crashed,
+                    "its QEMU has crashed or was killed".to_owned(),
+                ));
+            }
+            Some(Outage::NotStarted) if self.inspector.is_waiting_for_turn(id) => {}
+            Some(Outage::NotStarted) => {
+                found.push((VmProblemKind::NotStarted, self.explain_start(id)))
+            }
+            Some(Outage::Superseded) => {
+                let message = "it did not start at boot, and is left off because a duplicate or a \
+                    restored copy was seen";
+                found.push((VmProblemKind::NotStarted, message.to_owned()));
+            }
+            Some(Outage::Acknowledged) | None => {}
+        }
+        for message in self.inspector.disk_faults(id) {
+            found.push((VmProblemKind::MissingDisk, message));
+        }
+        if let Some(why) = self.inspector.disk_error(id) {
+            found.push((VmProblemKind::Unknown, format!("its disks could not be checked: {why}")));
+        }
+        for conflict in conflicts.iter().filter(|conflict| conflict.vm == *id) {
+            if conflict.kind == VmProblemKind::Duplicate || !guest.state.is_off() {
+                found.push((conflict.kind, conflict.message.clone()));
+            }
+        }
+
+        let mut problems = Vec::new();
+        for (kind, message) in found {
             let mut problem = self.new_problem(id, guest, kind, message);
             if kind == VmProblemKind::NotStarted && will_retry {
                 let remedy = &problem.remedy;
@@ -235,34 +269,6 @@ impl Monitor {
                 );
             }
             problems.push(problem);
-        };
-
-        if guest.is_halted_by_error() {
-            add(VmProblemKind::Halted, format!("an error has halted it: {}", guest.word));
-        }
-        match outage {
-            Some(Outage::Crashed) => {
-                add(VmProblemKind::Crashed, "its QEMU has crashed or was killed".to_owned());
-            }
-            Some(Outage::NotStarted) if self.inspector.is_waiting_for_turn(id) => {}
-            Some(Outage::NotStarted) => add(VmProblemKind::NotStarted, self.explain_start(id)),
-            Some(Outage::Superseded) => {
-                let message = "it did not start at boot, and is left off because a duplicate or a \
-                    restored copy was seen";
-                add(VmProblemKind::NotStarted, message.to_owned());
-            }
-            Some(Outage::Acknowledged) | None => {}
-        }
-        for message in self.inspector.disk_faults(id) {
-            add(VmProblemKind::MissingDisk, message);
-        }
-        if let Some(why) = self.inspector.disk_error(id) {
-            add(VmProblemKind::Unknown, format!("its disks could not be checked: {why}"));
-        }
-        for conflict in conflicts.iter().filter(|conflict| conflict.vm == *id) {
-            if conflict.kind == VmProblemKind::Duplicate || !guest.state.is_off() {
-                add(conflict.kind, conflict.message.clone());
-            }
         }
         problems
     }

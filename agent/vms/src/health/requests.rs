@@ -62,10 +62,11 @@ impl Vms {
         for problem in &problems {
             if problem.kind == VmProblemKind::RestoredCopy {
                 let id = id.clone();
-                let unlink = move |replica: &Replica| {
-                    vm_index::unlink_edits(replica, |original, _| original == id.as_str())
-                };
-                let written = self.edit_index(unlink).await;
+                let written = self
+                    .edit_index(move |replica| {
+                        vm_index::unlink_edits(replica, |original, _| original == id.as_str())
+                    })
+                    .await;
                 written.map_err(|why| ApiError::new(ErrorCode::Failed, why.to_string()))?;
             } else {
                 self.0.guests.power.note_stop_request(guest_key(id));
@@ -109,10 +110,10 @@ impl Vms {
                 self.edit_index(move |_| link.into_iter().collect()).await
             }
             VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
-                let unlink = move |replica: &Replica| {
+                self.edit_index(move |replica| {
                     vm_index::unlink_edits(replica, |_, copy| copy == id.as_str())
-                };
-                self.edit_index(unlink).await
+                })
+                .await
             }
             _ => Ok(()),
         }

@@ -215,9 +215,12 @@ impl Images {
 
         job.report(&format!("the node is downloading {url}"));
         let rules = DownloadRules { allows_local, has_checksum: checksum.is_some() };
-        let on_redirect = |origin: &str| job.report(&format!("the server redirects to {origin}"));
+
+        let downloading = egress.download(url, rules, |origin: &str| {
+            job.report(&format!("the server redirects to {origin}"))
+        });
         let response = tokio::select! {
-            response = egress.download(url, rules, on_redirect) => {
+            response = downloading => {
                 response.map_err(download_error).map_err(add_hint)?
             }
             () = job.cancelled() => return Err(cancelled_error()),
@@ -238,10 +241,10 @@ impl Images {
     ) -> Result<Option<Image>, ApiError> {
         let name = FileName::new(&order.name);
         let list = self.list(&StorageId::from(order.storage.clone())).await?;
-        let is_made_from = |image: &&Image| {
+        let image = list.all().find(|image| {
             image.format.is_some_and(|format| name.stored_name(format) == image.name)
                 && image.source_checksum.as_ref() == Some(checksum)
-        };
-        Ok(list.all().find(is_made_from).cloned())
+        });
+        Ok(image.cloned())
     }
 }

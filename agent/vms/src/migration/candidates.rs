@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use peerage_api::guests::migration::{CheckKind, MigrationCandidate, MigrationChecks};
 use peerage_guest::vm::MigrationCheck;
 use peerage_inventory::Labels;
+use peerage_monitor_proto::node_meta::NodeMeta;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout_at};
 
@@ -59,19 +60,18 @@ impl Vms {
         let alive = membership.members.alive();
         let labels = membership.marks();
         let metadata = membership.vitals.all().borrow().clone();
-        let free_memory = |node: &NodeId| {
-            let vitals = &metadata.get(node)?.vitals;
-            let assigned_bytes = assigned.get(node).copied().unwrap_or_default();
-            let used_bytes = vitals.mem_used_bytes?.saturating_add(assigned_bytes);
-            Some(i128::from(vitals.mem_total_bytes?) - i128::from(used_bytes))
-        };
 
         let mut nodes = Vec::new();
         for node in roster.others(membership.me).filter(permitted) {
             let obstacle = known_obstacle(&node, &roster.name_of(&node), &alive, &labels);
             nodes.push((node, obstacle));
         }
-        nodes.sort_by_key(|(node, obstacle)| (obstacle.is_some(), Reverse(free_memory(node))));
+        nodes.sort_by_key(|(node, obstacle)| {
+            let assigned_bytes = assigned.get(node).copied().unwrap_or_default();
+            let free =
+                metadata.get(node).and_then(|known| free_memory(&known.vitals, assigned_bytes));
+            (obstacle.is_some(), Reverse(free))
+        });
 
         let mut pending = Vec::new();
         for (target, obstacle) in nodes {
@@ -169,6 +169,11 @@ fn describe_candidate(
         CheckKind::State.unknown(message).into()
     });
     MigrationCandidate { node, id: id.to_string(), checks }
+}
+
+fn free_memory(vitals: &NodeMeta, assigned_bytes: u64) -> Option<i128> {
+    let used_bytes = vitals.mem_used_bytes?.saturating_add(assigned_bytes);
+    Some(i128::from(vitals.mem_total_bytes?) - i128::from(used_bytes))
 }
 
 #[cfg(test)]

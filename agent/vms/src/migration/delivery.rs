@@ -82,12 +82,11 @@ impl Vms {
     }
 
     async fn ask_target(&self, target: NodeId, request: &Request) -> Result<(), ApiError> {
-        let lost = || ApiError::new(ErrorCode::Failed, "the connection with its node was lost");
-        let membership = self.0.node.membership().ok_or_else(lost)?;
+        let membership = self.0.node.membership().ok_or_else(connection_lost_error)?;
         let opened = Control::open(&membership, target, BulkRoute::Direct, request).await;
         let mut control =
             opened.map_err(|check| ApiError::new(ErrorCode::Failed, check.message))?;
-        read::<Result<(), ApiError>>(&mut control.recv).await.ok_or_else(lost)?
+        read::<Result<(), ApiError>>(&mut control.recv).await.ok_or_else(connection_lost_error)?
     }
 
     async fn migrate_new_vm(
@@ -133,4 +132,8 @@ impl Vms {
         self.request_recovery();
         Ok(())
     }
+}
+
+fn connection_lost_error() -> ApiError {
+    ApiError::new(ErrorCode::Failed, "the connection with its node was lost")
 }

@@ -132,20 +132,21 @@ impl Vms {
             meter: Arc::new(Meter::unlimited()),
             role: Role::Target,
         };
-        let observe = |event: VmEvent| {
-            // The history is imported once, when the worker confirms which VM it receives.
-            if let VmEvent::Phase(state) = &event
-                && state.vm == *vm
-                && let Some(history) = history_to_import.take()
-            {
-                self.import_vm_history(vm, history);
-            }
-            if let Some(id) = self.apply_worker_event(event) {
-                migration_id = Some(id);
-                drop(arrival_guard.take());
-            }
-        };
-        session.run(worker, observe).await;
+        session
+            .run(worker, |event| {
+                // The history is imported once, when the worker confirms which VM it receives.
+                if let VmEvent::Phase(state) = &event
+                    && state.vm == *vm
+                    && let Some(history) = history_to_import.take()
+                {
+                    self.import_vm_history(vm, history);
+                }
+                if let Some(id) = self.apply_worker_event(event) {
+                    migration_id = Some(id);
+                    drop(arrival_guard.take());
+                }
+            })
+            .await;
         if !is_dry_run {
             self.end_session(migration_id.as_ref());
             // The worker stores the record of a container before that of its migration.

@@ -151,11 +151,12 @@ impl Vms {
         let MigrationOrder { guest, target, .. } = order;
         let guests = &self.0.guests;
         let key = guest.full_key();
-        let has_arrived = |listed: &Guest| listed.state == guest.state && !listed.is_migrating();
         let departure =
             guests.wait_for_listing(key.engine, |inventory| inventory.guest(&key).is_none());
         let arrival = guests.wait_for_remote_listing(*target, |inventory| {
-            inventory.guest(&key).is_some_and(has_arrived)
+            inventory
+                .guest(&key)
+                .is_some_and(|listed| listed.state == guest.state && !listed.is_migrating())
         });
         let ((), is_listed) = tokio::join!(departure, arrival);
         is_listed

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use peerage_api::ApiError;
 use peerage_api::guests::migration::{CheckKind, MigrationChecks};
 use peerage_guest::vm::{
     ByteSize, Departure, MigrationCheck, VmError, VmErrorKind, VmEvent, VmId, VmOutcome, VmRequest,
@@ -39,15 +38,16 @@ impl Vms {
         job: Option<&JobContext>,
         measured: &mut Measurements,
     ) -> Result<MigrationChecks, MigrationCheck> {
-        let to_check = |why: ApiError| CheckKind::State.unknown(why);
-        let settings = self.settings().await.map_err(to_check)?;
+        let settings = self.settings().await.map_err(|why| CheckKind::State.unknown(why))?;
         let node = self.0.node.name();
         let target = membership.roster().name_of(&order.target);
         let is_dry_run = job.is_none();
 
         let mut history = VmHistory::default();
         if !is_dry_run {
-            self.extend_identity_to_peer(membership, vm, order.target).await.map_err(to_check)?;
+            self.extend_identity_to_peer(membership, vm, order.target)
+                .await
+                .map_err(|why| CheckKind::State.unknown(why))?;
             self.enable_recovery_at_start().await;
             history = self.export_vm_history(vm);
         }
@@ -82,7 +82,7 @@ impl Vms {
                 ]);
                 return Ok(checks);
             }
-            Ok(_) => to_check(unexpected_outcome()),
+            Ok(_) => CheckKind::State.unknown(unexpected_outcome()),
             Err(error) => failure_cause(&error, peer, &node, &target),
         };
         // If the migration never began, the VM is still here. Otherwise it may have moved despite
@@ -103,17 +103,18 @@ impl Vms {
     ) -> (SessionEnd, Option<VmId>) {
         let meter = session.meter.clone();
         let mut migration_id = None;
-        let observe = |event| match event {
-            VmEvent::Downtime(milliseconds) => measured.downtime_ms = Some(milliseconds),
-            // The bandwidth limit would prolong the downtime of the paused VM.
-            VmEvent::Paused => meter.lift_limit(),
-            event => {
-                if let Some(id) = self.apply_worker_event(event) {
-                    migration_id = Some(id);
+        let end = session
+            .run(worker, |event| match event {
+                VmEvent::Downtime(milliseconds) => measured.downtime_ms = Some(milliseconds),
+                // The bandwidth limit would prolong the downtime of the paused VM.
+                VmEvent::Paused => meter.lift_limit(),
+                event => {
+                    if let Some(id) = self.apply_worker_event(event) {
+                        migration_id = Some(id);
+                    }
                 }
-            }
-        };
-        let end = session.run(worker, observe).await;
+            })
+            .await;
         measured.bytes = meter.sent();
         (end, migration_id)
     }
