@@ -57,7 +57,6 @@ enum ConsumerKind {
 impl ConsumerKind {
     /// Determines the kind of consumer from its path and fields.
     fn from_document(path: &Path, fields: &Fields) -> Result<Self, Arc<str>> {
-        let value = || Value::Object(fields.clone().into_iter().collect());
         if let Some(followed) =
             HostConfigKind::ALL.into_iter().find(|one| section::consumer_path(*one) == *path)
         {
@@ -71,12 +70,12 @@ impl ConsumerKind {
         } else if path.begins_with(metrics::SECTION) {
             Ok(Self::Metrics(deserialize_document(path.as_str(), fields.clone())?))
         } else if path.begins_with(HOOKS) {
-            Deserialize::deserialize(value())
+            Deserialize::deserialize(Value::from_iter(fields.clone()))
                 .map(Hook::new)
                 .map(Self::Hook)
                 .map_err(invalid_document_error)
         } else {
-            Deserialize::deserialize(value())
+            Deserialize::deserialize(Value::from_iter(fields.clone()))
                 .map(Template::new)
                 .map(Self::Template)
                 .map_err(invalid_document_error)
@@ -258,9 +257,6 @@ impl Consumer {
 
     /// Returns the consumer's destination: a command, file, directory or server.
     pub(super) fn destination(&self) -> String {
-        let field = |name| {
-            self.description.fields.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
-        };
         match &self.kind {
             Ok(ConsumerKind::Hook(hook)) => hook.destination().to_owned(),
             Ok(ConsumerKind::Template(template)) => template.destination(),
@@ -268,13 +264,18 @@ impl Consumer {
                 "this host".to_owned()
             }
             Ok(ConsumerKind::Storage(_)) => {
-                let mut sources =
-                    ["path", "vgname", "target", "datastore", "pool"].map(field).into_iter();
+                let mut sources = ["path", "vgname", "target", "datastore", "pool"]
+                    .map(|name| self.text_field(name))
+                    .into_iter();
                 sources.find(|source| !source.is_empty()).unwrap_or_else(|| "this host".to_owned())
             }
-            Ok(ConsumerKind::Metrics(_)) => field("server"),
+            Ok(ConsumerKind::Metrics(_)) => self.text_field("server"),
             Err(_) => String::new(),
         }
+    }
+
+    fn text_field(&self, name: &str) -> String {
+        self.description.fields.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
     }
 
     /// Returns the stamp of the latest applied change to the document at `path`. `latest` is the

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use peerage_base::task::spawn;
-use peerage_cluster::roster::Member;
+use peerage_cluster::roster::{Member, Roster};
 use peerage_crdt::{Path, Replica};
 use peerage_helper::HelperClient;
 use peerage_helper_proto::HostConfigKind;
@@ -18,6 +18,7 @@ use peerage_monitor_proto::{metrics, notify};
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
 use peerage_settings::effective_fields_for_node;
+use peerage_types::id::NodeId;
 use peerage_types::notice::NoticeTopic;
 use serde_json::Value;
 use tokio::sync::{self, Notify};
@@ -137,20 +138,18 @@ impl Consumers {
 
     /// Returns the usage of the storages that are active and report a size.
     pub(super) fn storage_usage(&self) -> Vec<StorageUsage> {
-        let usage = |(path, running): (&Path, &RunningConsumer)| {
-            let consumer = &running.consumer;
-            let usage = consumer
-                .usage()
-                .filter(|_| !matches!(consumer.status(), ConsumerStatus::Failed(_)))?;
-            let id = path.as_str().strip_prefix(STORAGES)?.to_owned();
-            Some(StorageUsage {
-                id,
-                is_shared: consumer.is_shared_storage(),
-                used: usage.used?,
-                total: usage.total?,
-            })
-        };
-        self.lock_running().iter().filter_map(usage).collect()
+        let mut usages = Vec::new();
+        for (path, RunningConsumer { consumer, .. }) in self.lock_running().iter() {
+            if let Some(usage) = consumer.usage()
+                && !matches!(consumer.status(), ConsumerStatus::Failed(_))
+                && let Some(id) = path.as_str().strip_prefix(STORAGES)
+                && let (Some(used), Some(total)) = (usage.used, usage.total)
+            {
+                let is_shared = consumer.is_shared_storage();
+                usages.push(StorageUsage { id: id.to_owned(), is_shared, used, total });
+            }
+        }
+        usages
     }
 
     /// Returns whether a consumer might be waiting for root to allow it.
@@ -263,25 +262,10 @@ impl Consumers {
     async fn reconcile_consumers(&self, context: &Arc<ApplyContext>) -> Option<()> {
         let roster = context.membership.roster();
         let me = context.membership.me;
-        let definitions = move |replica: &Replica| {
-            let documents =
-                CONSUMER_SECTIONS.into_iter().flat_map(|below| replica.documents(below));
-            let own = documents.filter_map(|(path, document)| {
-                // Skip a document that does not match its section's schema, because it could be an
-                // older custom document.
-                let fields = effective_fields_for_node(path, document, &roster, &me)
-                    .filter(|own| !own.is_empty())?;
-                let description =
-                    ConsumerDescription { stamp: document.stamp(), fields, rejection: None };
-                Some((path.clone(), description))
-            });
-            let mut own = own.collect();
-            refuse_conflicts(&mut own);
-            let storages = storage::storages_for_node(replica, &roster, &me).take(STORAGES_MAX);
-            own.extend(storages.filter(|(_, one)| !one.fields.is_empty()));
-            own
-        };
-        let mut definitions = query_replica(&context.membership, definitions).await?;
+        let mut definitions = query_replica(&context.membership, move |replica| {
+            read_definitions(replica, &roster, &me)
+        })
+        .await?;
         let built_in = HostConfigKind::ALL
             .map(section::consumer_path)
             .into_iter()
@@ -320,8 +304,8 @@ impl Consumers {
                 );
                 (message, format!("`peerage settings status {path}` shows what to do"))
             });
-        let join = |(what, hint): (String, String), (more, _)| (format!("{what}; {more}"), hint);
-        let state = failure_notice(&failing).into_iter().chain(detached).reduce(join);
+        let notices = failure_notice(&failing).into_iter().chain(detached);
+        let state = notices.reduce(|(what, hint), (more, _)| (format!("{what}; {more}"), hint));
         let state = state.as_ref().map(|(what, hint)| (what.as_str(), hint.as_str()));
         node.notices().set_part(NoticeTopic::Consumers, "consumers", state);
         if let Some((what, hint)) =
@@ -398,4 +382,30 @@ fn has_same_rendered_fields(now: &Member, before: &Member) -> bool {
         |member: &Member| (member.id, member.name.clone(), member.all_addresses(), member.host_key);
     // Compare pointers first, because successive rosters share their unchanged members.
     ptr::eq(now, before) || rendered_fields(now) == rendered_fields(before)
+}
+
+/// Returns the consumers that documents define for this node.
+fn read_definitions(
+    replica: &Replica,
+    roster: &Roster,
+    me: &NodeId,
+) -> BTreeMap<Path, ConsumerDescription> {
+    let mut definitions = BTreeMap::new();
+    for (path, document) in CONSUMER_SECTIONS.into_iter().flat_map(|below| replica.documents(below))
+    {
+        // Skip a document that does not match its section's schema, because it could be an older
+        // custom document.
+        if let Some(fields) = effective_fields_for_node(path, document, roster, me)
+            && !fields.is_empty()
+        {
+            let stamp = document.stamp();
+            definitions
+                .insert(path.clone(), ConsumerDescription { stamp, fields, rejection: None });
+        }
+    }
+    refuse_conflicts(&mut definitions);
+
+    let storages = storage::storages_for_node(replica, roster, me).take(STORAGES_MAX);
+    definitions.extend(storages.filter(|(_, storage)| !storage.fields.is_empty()));
+    definitions
 }

@@ -68,6 +68,11 @@ pub(super) struct DeliveryResult {
 }
 
 impl DeliveryResult {
+    fn is_refused(&self) -> bool {
+        let kind = self.error.as_ref().map(|error| error.kind);
+        matches!(kind, Some(FailureKind::Refused | FailureKind::MessageRejected))
+    }
+
     /// Describes what did not arrive, if anything.
     pub(super) fn failure(&self) -> Option<String> {
         let mut problems = Vec::from_iter(self.error.iter().map(ToString::to_string));
@@ -159,11 +164,8 @@ impl TargetSender {
                 (_, Ok(Target::Gotify(gotify))) => gotify.request(&message),
                 (_, Ok(Target::Webhook(webhook))) => webhook.request(&message)?,
                 (_, Ok(Target::Smtp(smtp))) => {
-                    return Ok(self
-                        .egress
-                        .connect_tcp(&smtp.server, smtp.port())
-                        .await
-                        .map(drop)?);
+                    self.egress.connect_tcp(&smtp.server, smtp.port()).await?;
+                    return Ok(());
                 }
                 _ => return Ok(()),
             };
@@ -194,20 +196,16 @@ impl TargetSender {
         to: &Path,
         messages: &[NotificationMessage],
     ) -> DeliveryResult {
-        let is_refused = |result: &DeliveryResult| {
-            let kind = result.error.as_ref().map(|error| error.kind);
-            matches!(kind, Some(FailureKind::Refused | FailureKind::MessageRejected))
-        };
         let begun = Instant::now();
         let attempt = self.deliver_notifications(to, messages, None).await;
         let [oldest, .., newest] = messages else { return attempt };
-        if !is_refused(&attempt) || !attempt.sent.is_empty() || begun.elapsed() > BATCH_TIME_MAX {
+        if !attempt.is_refused() || !attempt.sent.is_empty() || begun.elapsed() > BATCH_TIME_MAX {
             return attempt;
         }
         let mut result = self.deliver_notifications(to, slice::from_ref(newest), None).await;
         if result.error.is_none() {
             let again = self.deliver_notifications(to, slice::from_ref(oldest), None).await;
-            result.rejected.extend(is_refused(&again).then_some(oldest.notification.id));
+            result.rejected.extend(again.is_refused().then_some(oldest.notification.id));
             result.sent.extend(again.sent);
         }
         result
@@ -264,11 +262,7 @@ impl TargetSender {
 
     /// Fills in `email_from` of the cluster's options, unless the target has its own sender.
     async fn with_default_sender(&self, mail: Mail) -> Mail {
-        let read = |replica: &Replica| {
-            let options = replica.document(&Path::setting("options").ok()?)?;
-            Some(options.value("email_from")?.as_str()?.to_owned())
-        };
-        let default = query_replica(&self.membership, read).await.flatten();
+        let default = query_replica(&self.membership, default_sender).await.flatten();
         // Version 0.1 ignored the option, and may have stored one that is no valid address.
         let default = default.filter(|address| address.parse::<lettre::Address>().is_ok());
         Mail { from_address: mail.from_address.or(default), ..mail }
@@ -312,4 +306,9 @@ pub(super) async fn with_timeout(
     timeout(limit, sending)
         .await
         .map_err(|_| format!("the server did not answer within {} s", limit.as_secs()))?
+}
+
+fn default_sender(replica: &Replica) -> Option<String> {
+    let options = replica.document(&Path::setting("options").ok()?)?;
+    Some(options.value("email_from")?.as_str()?.to_owned())
 }

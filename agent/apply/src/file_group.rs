@@ -78,6 +78,12 @@ pub(super) struct StagedFile {
     pub(super) digest: String,
 }
 
+impl StagedFile {
+    fn needs_reload(&self, installed: &Result<bool, CommandError>) -> bool {
+        self.reload.is_some() && *installed == Ok(true)
+    }
+}
+
 /// Keeps a group from being installed while one of its templates is due.
 pub(super) struct RenderPermit {
     group: Arc<FileGroup>,
@@ -133,11 +139,10 @@ async fn install_and_reload(
     for batch in split_by_size(files) {
         results.extend(install_batch(batch, helper, checkpoints).await);
     }
-    let is_due = |(file, result): &(&StagedFile, &Result<bool, CommandError>)| {
-        file.reload.is_some() && **result == Ok(true)
-    };
     let mut reloaded = Ok(());
-    if let Some((file, _)) = files.iter().zip(&results).find(is_due) {
+    if let Some((file, _)) =
+        files.iter().zip(&results).find(|(file, result)| file.needs_reload(result))
+    {
         let run = Request::Run {
             command: file.reload.clone().unwrap_or_default(),
             input: String::new(),
@@ -149,7 +154,7 @@ async fn install_and_reload(
     let mut outcomes = Vec::new();
     for (file, result) in files.iter().zip(&results) {
         let outcome =
-            if is_due(&(file, result)) { reloaded.clone() } else { result.clone().map(drop) };
+            if file.needs_reload(result) { reloaded.clone() } else { result.clone().map(drop) };
         if outcome.is_ok() {
             checkpoints.save(&file.template, &file.digest).await;
         }

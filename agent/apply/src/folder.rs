@@ -67,22 +67,27 @@ impl MirrorDir {
             ensure_dir(folder, MODE_LISTABLE)?;
         }
         let found = fs::symlink_metadata(root)?;
-        let refused = |why: &str| io::Error::other(format!("{} {why}", root.display()));
         if !found.is_dir() {
-            return Err(refused("is not a directory"));
+            return Err(unusable_error(root, "is not a directory"));
         }
         if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & 0o022 != 0 {
-            return Err(refused("belongs to another user, or is writable by others"));
+            return Err(unusable_error(root, "belongs to another user, or is writable by others"));
         }
         for folder in root.ancestors().skip(1) {
             let mode = fs::metadata(folder)?.mode();
             if mode & 0o022 != 0 && mode & 0o1000 == 0 {
-                return Err(refused("is inside a directory that other users can write to"));
+                return Err(unusable_error(
+                    root,
+                    "is inside a directory that other users can write to",
+                ));
             }
         }
         if !root.join(MARKER).exists() {
             if fs::read_dir(root)?.next().is_some() {
-                return Err(refused("holds other files: the mirror needs a directory of its own"));
+                return Err(unusable_error(
+                    root,
+                    "holds other files: the mirror needs a directory of its own",
+                ));
             }
             fs::write(root.join(MARKER), MARKER_TEXT)?;
             fs::set_permissions(root.join(MARKER), Permissions::from_mode(0o644))?;
@@ -93,13 +98,11 @@ impl MirrorDir {
                 _ => {}
             }
         }
-        let closed = BTreeSet::new();
-        let passed = BTreeMap::new();
         Ok(Self {
             root: root.to_owned(),
             with_secrets,
-            restricted: closed,
-            restricted_below: passed,
+            restricted: BTreeSet::new(),
+            restricted_below: BTreeMap::new(),
         })
     }
 
@@ -181,8 +184,7 @@ impl MirrorDir {
         &mut self,
         existing: &BTreeSet<replica::Path>,
     ) -> io::Result<()> {
-        let is_gone = |path: &&replica::Path| !existing.contains(*path);
-        let gone: Vec<_> = self.restricted.iter().filter(is_gone).cloned().collect();
+        let gone: Vec<_> = self.restricted.difference(existing).cloned().collect();
         for path in gone {
             self.set_restricted(&path, false)?;
         }
@@ -268,23 +270,10 @@ impl MirrorDir {
         text: &[u8],
         readers: Readers,
     ) -> io::Result<()> {
-        let is_up_to_date = || {
-            let found = fs::symlink_metadata(file).ok()?;
-            let is_theirs = match readers {
-                Readers::Group(group) => found.gid() == group,
-                _ => true,
-            };
-            let is_same = found.is_file()
-                && is_theirs
-                && found.mode() & 0o7777 == readers.mode()
-                && fs::read(file).ok()? == text;
-            Some(is_same)
-        };
-        if is_up_to_date() == Some(true) {
+        if is_up_to_date(file, text, readers) {
             return Ok(());
         }
         let stats = rustix::fs::statvfs(&self.root)?;
-        let is_short = |free: u64, all: u64| free < (all / 8).min(RESERVE);
         if is_short(stats.f_bavail, stats.f_blocks) || is_short(stats.f_favail, stats.f_files) {
             return Err(io::Error::other(
                 "its file system is nearly full, and the remaining space is reserved for other \
@@ -359,6 +348,27 @@ fn remove_file_if_exists(file: &Path) -> io::Result<()> {
         }
         done => done,
     }
+}
+
+fn unusable_error(root: &Path, why: &str) -> io::Error {
+    io::Error::other(format!("{} {why}", root.display()))
+}
+
+fn is_up_to_date(file: &Path, text: &[u8], readers: Readers) -> bool {
+    let Ok(found) = fs::symlink_metadata(file) else { return false };
+    let has_group = match readers {
+        Readers::Group(group) => found.gid() == group,
+        _ => true,
+    };
+    found.is_file()
+        && has_group
+        && found.mode() & 0o7777 == readers.mode()
+        && fs::read(file).is_ok_and(|stored| stored == text)
+}
+
+/// Returns whether only the reserve of blocks or inodes is left.
+fn is_short(free: u64, all: u64) -> bool {
+    free < (all / 8).min(RESERVE)
 }
 
 #[cfg(test)]

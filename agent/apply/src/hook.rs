@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use peerage_crdt::{Path, Replica, Stamp};
+use peerage_crdt::{Path, Stamp};
 use peerage_helper_proto::Request;
 use peerage_monitor_proto::tasks::TaskRecord;
 use peerage_node::command_output::mask_secrets;
@@ -56,8 +56,8 @@ impl Hook {
 
     /// Returns whether the hook watches the document at `path`.
     pub(super) fn watches(&self, path: &Path) -> bool {
-        let is_named = || self.paths.iter().any(|named| path.is_at_or_below(named));
-        !path.is_reserved() && (self.paths.is_empty() || is_named())
+        !path.is_reserved()
+            && (self.paths.is_empty() || self.paths.iter().any(|named| path.is_at_or_below(named)))
     }
 
     /// Returns the name of the command.
@@ -80,18 +80,20 @@ impl Hook {
         }
         // Drop the checkpoint entries of documents that the hook no longer watches.
         checkpoint.tags.retain(|path, _| Path::setting(path).is_ok_and(|path| self.watches(&path)));
-        let is_new =
-            |path: &&String| current.get(*path).map(|(tag, _)| tag) != checkpoint.tags.get(*path);
-        let changed: BTreeSet<String> =
-            current.keys().chain(checkpoint.tags.keys()).filter(is_new).cloned().collect();
+        let changed: BTreeSet<String> = current
+            .keys()
+            .chain(checkpoint.tags.keys())
+            .filter(|path| current.get(*path).map(|(tag, _)| tag) != checkpoint.tags.get(*path))
+            .cloned()
+            .collect();
         for part in Vec::from_iter(changed).chunks(PATHS_PER_RUN_MAX) {
             if let Some(mirror) = &context.mirror {
                 // Wait for the mirror, so that the command finds the changes in its files.
-                let stamp = |path: &String| {
+                let stamps = part.iter().filter_map(|path| {
                     let stamp = current.get(path).and_then(|(_, stamp)| *stamp);
                     Some((Path::setting(path).ok()?, stamp))
-                };
-                mirror.wait_for_files(&part.iter().filter_map(stamp).collect()).await;
+                });
+                mirror.wait_for_files(&stamps.collect()).await;
             }
             // Record new documents in the checkpoint before the run. Even a failed run could
             // process one, and the hook must then be notified when it is removed.
@@ -148,17 +150,17 @@ impl Hook {
         context: &ApplyContext,
     ) -> Result<(DocumentTags, Option<Stamp>), ApplyError> {
         let hook = self.clone();
-        let named = move |replica: &Replica| {
+        let named = query_replica(&context.membership, move |replica| {
             let watched = replica.stored_documents("").filter(|(path, _)| hook.watches(path));
             watched.map(|(path, _)| path.clone()).collect::<Vec<_>>()
-        };
-        let named =
-            query_replica(&context.membership, named).await.ok_or(DocumentError::Stopping)?;
+        })
+        .await
+        .ok_or(DocumentError::Stopping)?;
         let mut current = DocumentTags::new();
         let mut latest = None;
         for batch in named.chunks(READ_BATCH) {
             let batch = batch.to_vec();
-            let look = move |replica: &Replica| {
+            let tagged = query_replica(&context.membership, move |replica| {
                 let documents =
                     batch.iter().filter_map(|path| Some((path, replica.document(path)?)));
                 let tagged = documents.map(|(path, document)| {
@@ -166,10 +168,8 @@ impl Hook {
                     (path.to_string(), tag, document.stamp())
                 });
                 tagged.collect::<Vec<_>>()
-            };
-            for (path, tag, stamp) in
-                query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)?
-            {
+            });
+            for (path, tag, stamp) in tagged.await.ok_or(DocumentError::Stopping)? {
                 latest = latest.max(stamp);
                 current.extend(tag.map(|tag| (path, (tag, stamp))));
             }

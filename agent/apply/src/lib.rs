@@ -204,11 +204,8 @@ impl Programs {
             self.notifications.borrow().uses.keys().filter(|path| is_wanted(path)).cloned(),
         );
         let results = join_all(paths.iter().map(|path| sender.connect_to_target(path))).await;
-        paths
-            .into_iter()
-            .zip(results)
-            .filter_map(|(path, result)| Some((path, result.err()?.why)))
-            .collect()
+        let checked = paths.into_iter().zip(results);
+        checked.filter_map(|(path, result)| Some((path, result.err()?.why))).collect()
     }
 
     /// Returns the apply status of a document for each service that uses it. `stamp` identifies the

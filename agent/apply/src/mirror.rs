@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerage_access::Rights;
-use peerage_access_proto::{CustomRole, Grant, Grantee, Policy};
+use peerage_access_proto::{CustomRole, Grantee, Policy};
 use peerage_base::task::spawn_blocking;
-use peerage_crdt::{Path, Replica, Stamp};
+use peerage_crdt::{Path, Stamp};
 use peerage_host::config::MirrorConfig;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
@@ -79,6 +79,14 @@ struct MirrorStatus {
 }
 
 impl MirrorStatus {
+    fn has_reached(&self, min_stamps: &BTreeMap<Path, Option<Stamp>>) -> bool {
+        min_stamps.iter().all(|(path, stamp)| {
+            let mirrored = self.stamps.get(path);
+            self.failed.contains_key(path)
+                || stamp.as_ref().map_or(mirrored.is_none(), |stamp| mirrored >= Some(stamp))
+        })
+    }
+
     fn record_outcome(&mut self, path: Path, outcome: MirrorResult) {
         match outcome {
             Ok(stamp) => {
@@ -124,23 +132,18 @@ impl Mirror {
     /// removed if that is `None`. The wait has a timeout, and skips files that cannot be written.
     pub(super) async fn wait_for_files(&self, min_stamps: &BTreeMap<Path, Option<Stamp>>) {
         let mut rounds = self.rounds.subscribe();
-        let is_reached = || {
-            let status = self.lock_status();
-            min_stamps.iter().all(|(path, stamp)| {
-                let mirrored = status.stamps.get(path);
-                status.failed.contains_key(path)
-                    || stamp.as_ref().map_or(mirrored.is_none(), |stamp| mirrored >= Some(stamp))
-            })
+
+        let reaching = async {
+            while !self.lock_status().has_reached(min_stamps) && rounds.changed().await.is_ok() {}
         };
-        let reaching = async { while !is_reached() && rounds.changed().await.is_ok() {} };
         let _ = timeout(WAIT_TIMEOUT, reaching).await;
     }
 
     /// Counts the mirrored documents by status.
     pub(super) fn counts(&self) -> MirrorCounts {
         let status = self.lock_status();
-        let is_current = |path: &&Path| !status.failed.contains_key(*path);
-        let current = status.stamps.keys().filter(is_current).count();
+        let current =
+            status.stamps.keys().filter(|path| !status.failed.contains_key(*path)).count();
         MirrorCounts { current, failed: status.failed.len() }
     }
 
@@ -226,51 +229,48 @@ impl Mirror {
         let DirtyPaths { all, mut paths } = due;
         let mut existing = None;
         if all {
-            let stored = |replica: &Replica| {
+            paths = query_replica(membership, |replica| {
                 replica.documents("").map(|(path, _)| path.clone()).collect::<BTreeSet<_>>()
-            };
-            paths = query_replica(membership, stored).await?;
+            })
+            .await?;
             existing = Some(paths.clone());
         }
         let paths = Vec::from_iter(paths);
         let secrets = self.config.secrets;
         let mut is_new = false;
         for (nth, batch) in paths.chunks(BATCH_MAX).enumerate() {
-            let batch = batch.to_vec();
+            let owned = batch.to_vec();
             let roster = membership.roster();
-            let look = move |replica: &Replica| {
-                let look = |path: &Path| {
+            let snapshots = query_replica(membership, move |replica| {
+                Vec::from_iter(owned.iter().map(|path| {
                     (path.clone(), DocumentSnapshot::from_replica(replica, path, &roster, secrets))
-                };
-                batch.iter().map(look).collect::<Vec<_>>()
-            };
-            let look = query_replica(membership, look).await?;
+                }))
+            })
+            .await?;
+
             let policy = current_policy(rights, membership);
-            let paths: Vec<Path> = look.iter().map(|(path, _)| path.clone()).collect();
-            let put = move |folder: &mut MirrorDir| {
-                let put =
-                    |(path, snapshot): (Path, Result<Option<DocumentSnapshot>, DocumentError>)| {
-                        let outcome = update_document(
-                            folder,
-                            &path,
-                            snapshot,
-                            Readers::for_document(&policy, &path),
-                        );
-                        (path, outcome)
-                    };
-                Ok(look.into_iter().map(put).collect::<Vec<(Path, MirrorResult)>>())
-            };
-            let outcomes = match self.with_folder(put).await {
+            let written = self.with_folder(move |folder| {
+                let mut outcomes = Vec::new();
+                for (path, snapshot) in snapshots {
+                    let readers = Readers::for_document(&policy, &path);
+                    let outcome = update_document(folder, &path, snapshot, readers);
+                    outcomes.push((path, outcome));
+                }
+                Ok(outcomes)
+            });
+            let outcomes = match written.await {
                 Ok((outcomes, was_made)) => {
                     // A recreated directory needs a full rewrite, unless it was created for the
                     // first batch of a pass that writes everything anyway.
                     is_new |= was_made && (nth > 0 || !all);
                     outcomes
                 }
-                Err(why) => paths.into_iter().map(|path| (path, Err(why.clone()))).collect(),
+                Err(why) => batch.iter().map(|path| (path.clone(), Err(why.clone()))).collect(),
             };
             let mut status = self.lock_status();
-            outcomes.into_iter().for_each(|(path, outcome)| status.record_outcome(path, outcome));
+            for (path, outcome) in outcomes {
+                status.record_outcome(path, outcome);
+            }
         }
         if paths.is_empty() && !all {
             // No file was written in this pass, so check separately that the directory still
@@ -372,9 +372,10 @@ fn invalidates_files(now: &Policy, before: &Policy) -> bool {
 /// Returns the parts of the policy that determine local users' permissions.
 fn local_access_inputs(policy: &Policy) -> (Vec<Option<GrantId>>, Vec<Grantee>, Vec<&CustomRole>) {
     let access = &policy.access;
-    let is_local = |grant: &&Grant| matches!(grant.to, Grantee::Local(..));
-    let holding =
-        access.grants().filter(is_local).filter(|grant| grant.is_active_at(policy.now_ms));
+    let holding = access
+        .grants()
+        .filter(|grant| matches!(grant.to, Grantee::Local(..)))
+        .filter(|grant| grant.is_active_at(policy.now_ms));
     let defaults = access.defaults_of(policy.me).map(|grant| grant.to);
     (holding.map(|grant| grant.id).collect(), defaults.collect(), access.custom_roles().collect())
 }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use peerage_crdt::{Actor, Dot, Edit, Path, Replica, SignedChange, TRIAL_MAX};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
-use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 use peerage_types::time::{DRIFT_MAX, Hlc, Now};
 use tokio::time::{sleep, timeout};
@@ -80,11 +79,11 @@ fn revert_edit(replica: &Replica, change: &SignedChange) -> Option<(Path, Edit)>
 
 async fn revert(membership: &Membership, change: SignedChange) {
     let path = change.path.clone();
-    let decide = move |replica: &Replica, _: &Views| {
+    let write = membership.replica.transact(Actor::agent(), false, move |replica, _| {
         let edit = revert_edit(replica, &change);
         Ok::<_, Infallible>((edit.is_some(), Vec::from_iter(edit)))
-    };
-    match membership.replica.transact(Actor::agent(), false, decide).await {
+    });
+    match write.await {
         Ok((true, _)) => info!(%path, "reverted a trial that began before the clock was set back"),
         Ok((false, _)) => {}
         // The next check tries again.

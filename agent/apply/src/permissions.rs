@@ -21,17 +21,11 @@ pub(super) enum Readers {
 impl Readers {
     /// Determines which users are allowed to read the document at `path`.
     pub(super) fn for_document(policy: &Policy, path: &Path) -> Self {
-        let requirement = Privilege::SettingsAudit.on(Resource::Setting(path.as_str()));
-        let may = |gid| {
-            let process =
-                Process { uid: NOBODY, gid, user: None, groups: Vec::new(), session: None };
-            decide(policy, &Caller::Process(process), requirement).allows()
-        };
         match policy.host.group_id {
             // If the group is denied, restrict the file to root, because a file mode cannot exclude
             // one group while allowing everyone else.
-            Some(group) if !may(group) => Self::Root,
-            _ if may(NOBODY) => Self::All,
+            Some(group) if !may_read(policy, path, group) => Self::Root,
+            _ if may_read(policy, path, NOBODY) => Self::All,
             Some(group) => Self::Group(group),
             None => Self::Root,
         }
@@ -45,4 +39,11 @@ impl Readers {
             Self::All => 0o644,
         }
     }
+}
+
+/// Returns whether a process with no other privilege than the group `gid` may read a document.
+fn may_read(policy: &Policy, path: &Path, gid: u32) -> bool {
+    let requirement = Privilege::SettingsAudit.on(Resource::Setting(path.as_str()));
+    let process = Process { uid: NOBODY, gid, user: None, groups: Vec::new(), session: None };
+    decide(policy, &Caller::Process(process), requirement).allows()
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_cluster::roster::{HostKey, member_path};
-use peerage_crdt::{Actor, Path, Replica};
+use peerage_crdt::{Actor, Path};
 use peerage_helper_proto::{HostConfigKind, Request};
 use peerage_node::membership::Membership;
 use peerage_settings::effective_fields_for_node;
@@ -42,7 +42,7 @@ pub(super) async fn apply_section(
     let roster = context.membership.roster();
     let node = context.membership.me;
     let members = roster.clone();
-    let look = move |replica: &Replica| {
+    let read = query_replica(&context.membership, move |replica| {
         let mut latest = None;
         let mut fields = BTreeMap::new();
         let mut legacy = BTreeSet::new();
@@ -57,9 +57,8 @@ pub(super) async fn apply_section(
             fields.extend(own.map(|own| (path.to_string(), own)));
         }
         (latest, fields, legacy)
-    };
-    let (latest, documents, legacy) =
-        query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)?;
+    });
+    let (latest, documents, legacy) = read.await.ok_or(DocumentError::Stopping)?;
     let last: Option<String> = context.checkpoints.load(checkpoint_key).await;
     if documents.get(kind.section()).is_some_and(BTreeMap::is_empty) {
         let unfit = "the document is invalid for its section, so the host was not changed";

@@ -132,7 +132,6 @@ impl StorageConsumer {
             return Err(ApplyError::Storage(why.clone()));
         }
         let type_name = &self.type_name;
-
         // Ask first, so that a host that sets up nothing never decrypts the password.
         if !context.helper.is_allowed(&HostRequest::CheckStorageType(type_name.clone())).await? {
             return Err(not_allowed_error(type_name));
@@ -230,11 +229,11 @@ async fn related_mounts(directory: &str) -> Vec<String> {
     let table = tokio::fs::read("/proc/self/mountinfo").await.unwrap_or_default();
     let table = String::from_utf8_lossy(&table);
     let directory = FilePath::new(directory);
-    let is_related = |point: &&str| {
-        directory.starts_with(point) || FilePath::new(point).file_name() == directory.file_name()
-    };
     let points = table.lines().filter_map(|line| line.split(' ').nth(4));
-    points.filter(is_related).map(str::to_owned).collect()
+    let related = points.filter(|point| {
+        directory.starts_with(point) || FilePath::new(point).file_name() == directory.file_name()
+    });
+    related.map(str::to_owned).collect()
 }
 
 /// Unmounts the storages that no longer apply to this host.
@@ -246,12 +245,15 @@ pub(super) async fn unmount_removed_storages(
     }
     let roster = context.membership.roster();
     let me = context.membership.me;
-    let look = move |replica: &Replica| {
-        let folder = |one: ConsumerDescription| Some(one.fields.get("path")?.as_str()?.to_owned());
-        let storages = storages_for_node(replica, &roster, &me).take(STORAGES_MAX + 1);
-        storages.map(|(path, one)| (storage_id(&path), folder(one))).collect::<BTreeMap<_, _>>()
-    };
-    let but = query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)?;
+    let folders = query_replica(&context.membership, move |replica| {
+        let mut folders = BTreeMap::new();
+        for (path, storage) in storages_for_node(replica, &roster, &me).take(STORAGES_MAX + 1) {
+            let folder = storage.fields.get("path").and_then(Value::as_str);
+            folders.insert(storage_id(&path), folder.map(str::to_owned));
+        }
+        folders
+    });
+    let but = folders.await.ok_or(DocumentError::Stopping)?;
     if but.len() > STORAGES_MAX {
         return Err(ApplyError::Invalid(format!(
             "a node sets up only the first {STORAGES_MAX} storages"

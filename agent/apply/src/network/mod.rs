@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
-use peerage_crdt::{Path, Replica, Stamp};
+use peerage_crdt::{Path, Stamp};
 use peerage_network::{SECTION, read_documents};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
@@ -134,15 +134,15 @@ impl NetworkConsumer {
 
     pub(super) async fn apply(&self, context: &ApplyContext) -> Result<ConsumerStatus, ApplyError> {
         let roster = context.membership.roster();
-        let read = move |replica: &Replica| {
+        let (latest, documents) = query_replica(&context.membership, move |replica| {
             let latest = replica
                 .stored_documents(SECTION)
                 .filter_map(|(_, document)| document.stamp())
                 .max();
             (latest, read_documents(replica, &roster))
-        };
-        let (latest, documents) =
-            query_replica(&context.membership, read).await.ok_or(DocumentError::Stopping)?;
+        })
+        .await
+        .ok_or(DocumentError::Stopping)?;
         let mark_pending = |ids: BTreeSet<String>| self.lock().observation.pending.extend(ids);
         let (observation, next_at) =
             self.reconciler.lock().await.run_round(&documents, context, &mark_pending).await;
@@ -154,12 +154,11 @@ impl NetworkConsumer {
         let device_state = device_state(&observation.devices);
         let mut round = self.lock();
         if round.observation != observation {
-            let is_new = |(id, _): &(&String, _)| !round.observation.warnings.contains_key(*id);
-            observation
-                .warnings
-                .iter()
-                .filter(is_new)
-                .for_each(|(id, text)| warn!("{SECTION}{id}: {text}"));
+            for (id, text) in &observation.warnings {
+                if !round.observation.warnings.contains_key(id) {
+                    warn!("{SECTION}{id}: {text}");
+                }
+            }
             context.changed.notify_one();
         }
         *round = LastRound { latest, observation, device_state, next_at };
@@ -185,21 +184,16 @@ fn device_state(devices: &BTreeSet<String>) -> BTreeSet<String> {
     if devices.is_empty() {
         return BTreeSet::new();
     }
-    let all = getifaddrs()
-        .into_iter()
-        .flatten()
-        .filter(|interface| devices.contains(&interface.interface_name));
-    let is_automatic = |address: &nix::sys::socket::SockaddrStorage| {
-        address.as_sockaddr_in6().is_some_and(|address| address.ip().is_unicast_link_local())
-    };
-    let configured = all.filter(|interface| !interface.address.as_ref().is_some_and(is_automatic));
-    let describe = |interface: nix::ifaddrs::InterfaceAddress| {
-        let address = interface.address.map(|address| address.to_string()).unwrap_or_default();
-        format!(
-            "{} {} {address}",
-            interface.interface_name,
-            interface.flags.contains(InterfaceFlags::IFF_UP)
-        )
-    };
-    configured.map(describe).collect()
+
+    let mut state = BTreeSet::new();
+    for interface in getifaddrs().into_iter().flatten() {
+        let ipv6 = interface.address.as_ref().and_then(|address| address.as_sockaddr_in6());
+        let is_automatic = ipv6.is_some_and(|address| address.ip().is_unicast_link_local());
+        if devices.contains(&interface.interface_name) && !is_automatic {
+            let address = interface.address.map(|address| address.to_string()).unwrap_or_default();
+            let is_up = interface.flags.contains(InterfaceFlags::IFF_UP);
+            state.insert(format!("{} {is_up} {address}", interface.interface_name));
+        }
+    }
+    state
 }

@@ -248,10 +248,11 @@ impl Reconciler {
 
     /// Returns whether the report has a new refusal.
     fn hold_refusals(&mut self, report: &NetworkReport, round: &Round<'_>) -> bool {
-        let hold = |(element, why): &(_, String)| {
-            self.checkpoint.refuse(Clone::clone(element), why.clone(), round.documents)
-        };
-        report.refusals.iter().map(hold).filter(|is_new| *is_new).count() > 0
+        let mut has_new = false;
+        for (element, why) in &report.refusals {
+            has_new |= self.checkpoint.refuse(element.clone(), why.clone(), round.documents);
+        }
+        has_new
     }
 
     pub(super) fn allowed_part(&self, plan: &Plan) -> Plan {
@@ -320,10 +321,10 @@ impl Reconciler {
                  tries again when one of these changes: {:.300}",
                 rejected.join(", ")
             );
-            let is_orphan = |id: &&String| {
+            let orphans = seen.documents.iter().filter(|id| {
                 !round.wanted.documents.contains(*id) || round.wanted.problems.contains_key(*id)
-            };
-            let held_back = rejected.iter().chain(seen.documents.iter().filter(is_orphan));
+            });
+            let held_back = rejected.iter().chain(orphans);
             seen.problems.extend(held_back.map(|id| (id.clone(), why.clone())));
         }
     }

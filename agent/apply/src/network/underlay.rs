@@ -6,8 +6,6 @@ use std::sync::Arc;
 
 use nix::ifaddrs::getifaddrs;
 use peerage_base::route::route_to;
-use peerage_cluster::roster::Member;
-use peerage_crdt::Replica;
 use peerage_host::links::list_devices;
 use peerage_network::{
     Checkpoint, Cluster, Host, LinkName, Underlay, read_claims, storage_servers,
@@ -36,7 +34,8 @@ impl Underlay for HostUnderlay {
 
 fn hosts(membership: &Membership) -> Vec<Host> {
     let reachable = membership.members.reachable_members();
-    let host = |member: &Member| {
+    let roster = membership.roster();
+    let hosts = roster.current().map(|member| {
         let peer = membership.mesh.peer(member.id).filter(|peer| !peer.doubted);
         Host {
             mesh_path: peer
@@ -45,8 +44,8 @@ fn hosts(membership: &Membership) -> Vec<Host> {
             is_offline: member.id != membership.me && !reachable.contains(&member.id),
             ..Host::from_member(member)
         }
-    };
-    membership.roster().current().map(host).collect()
+    });
+    hosts.collect()
 }
 
 /// Returns this node without its addresses.
@@ -60,12 +59,12 @@ pub(super) async fn observe_cluster(
     checkpoint: &Checkpoint,
 ) -> Option<Cluster> {
     let roster = membership.roster();
-    let read = move |replica: &Replica| {
+    let (claims, storages) = query_replica(membership, move |replica| {
         let storages = replica.documents("storage/");
         let storages = storages.map(|(path, document)| effective_fields(path, document, &roster));
         (read_claims(replica), Vec::from_iter(storages))
-    };
-    let (claims, storages) = query_replica(membership, read).await?;
+    })
+    .await?;
     let names = membership.mesh.names();
 
     let me = own_host(membership);
@@ -86,9 +85,10 @@ pub(super) async fn observe_cluster(
 
 fn own_addresses() -> BTreeSet<IpAddr> {
     let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| interface.address);
-    let ip = |address: nix::sys::socket::SockaddrStorage| {
-        let ipv4 = address.as_sockaddr_in().map(|ipv4| IpAddr::from(ipv4.ip()));
-        ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
-    };
-    addresses.filter_map(ip).collect()
+    addresses
+        .filter_map(|address| match address.as_sockaddr_in() {
+            Some(ipv4) => Some(IpAddr::from(ipv4.ip())),
+            None => Some(address.as_sockaddr_in6()?.ip().into()),
+        })
+        .collect()
 }

@@ -310,8 +310,10 @@ impl Notifier {
             queue.outbox.on_delivered(&sent, now);
             queue.failure = None;
         }
-        let sends = |fields| applies_to_node(fields, &roster, &self.node.id());
-        if !offered.is_empty() && self.routes.target_fields(target).is_some_and(sends) {
+        if !offered.is_empty()
+            && let Some(fields) = self.routes.target_fields(target)
+            && applies_to_node(fields, &roster, &self.node.id())
+        {
             let known = queue.outbox.accept_offer(*from, offered, now);
             let target = target.clone();
             self.announce_sent([*from], &target, known);
@@ -325,7 +327,6 @@ impl Notifier {
         let membership = &self.delivery.membership;
         let roster = membership.roster();
         let mut given_up = 0;
-        let is_alone = || membership.members.alive().is_empty() && roster.count() > 2;
         for (target, queue) in &mut self.queues {
             let Some(fields) = self.routes.target_fields(target) else { continue };
             let senders = || {
@@ -335,7 +336,10 @@ impl Notifier {
                     living.filter(|node| applies_to_node(fields, &roster, node)),
                 )
             };
-            if queue.outbox.deadline().is_some_and(|at| at <= now.mono) && is_alone() {
+            if queue.outbox.deadline().is_some_and(|at| at <= now.mono)
+                && membership.members.alive().is_empty()
+                && roster.count() > 2
+            {
                 queue.outbox.mark_isolated();
             }
             while let Some(step) = queue.outbox.step(now, senders) {
@@ -353,12 +357,13 @@ impl Notifier {
                         );
                     }
                     Step::Send(batch) => {
-                        let letter = |(witness, notification)| NotificationMessage {
-                            datacenter: roster.datacenter_name.clone(),
-                            witness: roster.name_of(&witness),
-                            notification,
-                        };
-                        let batch = Backlog::new(batch.into_iter().map(letter).collect());
+                        let messages =
+                            batch.into_iter().map(|(witness, notification)| NotificationMessage {
+                                datacenter: roster.datacenter_name.clone(),
+                                witness: roster.name_of(&witness),
+                                notification,
+                            });
+                        let batch = Backlog::new(messages.collect());
                         self.deliveries.spawn(Attempt::run_queue(
                             self.delivery.clone(),
                             target.clone(),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use peerage_api::storage::StorageState;
 use peerage_backups::schedule::{BackupSchedule, BackupStorage, LastBackup, file_name};
-use peerage_crdt::{Actor, Replica};
+use peerage_crdt::Actor;
 use peerage_helper::{HelperClient, HelperError};
 use peerage_helper_proto::BackupUpload;
 use peerage_host::clock::rfc3339;
@@ -152,7 +152,7 @@ impl Scheduler<'_> {
     async fn poll(&mut self) -> Option<u64> {
         let roster = self.membership.roster();
         let now_ms = self.node.now().wall_ms;
-        let read = move |replica: &Replica| {
+        let snapshot = self.membership.replica.read(move |replica| {
             let schedule = BackupSchedule::of(replica)?;
             Some(Snapshot {
                 storage: schedule
@@ -161,10 +161,8 @@ impl Scheduler<'_> {
                 last: LastBackup::of(replica),
                 schedule,
             })
-        };
-        let Some(Snapshot { schedule, last, storage }) =
-            self.membership.replica.read(read).await.ok().flatten()
-        else {
+        });
+        let Some(Snapshot { schedule, last, storage }) = snapshot.await.ok().flatten() else {
             self.node.notices().set_part(NoticeTopic::Backups, "cluster", None);
             return None;
         };
@@ -256,10 +254,10 @@ impl Scheduler<'_> {
         due_ms: u64,
         name_ms: u64,
     ) -> Result<LastBackup, BackupError> {
-        let decrypt = move |replica: &Replica| {
+        let decrypted = self.membership.replica.read(move |replica| {
             Some((BackupSchedule::passphrase(replica)?, storage.decrypt(replica)?))
-        };
-        let decrypted = self.membership.replica.read(decrypt).await.ok().flatten();
+        });
+        let decrypted = decrypted.await.ok().flatten();
         let (passphrase, storage) = decrypted.ok_or(BackupError::KeyMissing)?;
         let made_ms = self.node.now().wall_ms;
         let (file, mut missing) =

@@ -69,7 +69,40 @@ impl TemplateSpec {
         let stored = fields.and_then(|fields| Self::deserialize(Value::from_iter(fields)).ok());
         stored.as_ref() == Some(self)
     }
+
+    /// Reads documents, with the secrets that the template may see. Returns `None` if it has secrets
+    /// and was edited meanwhile.
+    fn read_batch(
+        &self,
+        replica: &Replica,
+        template_path: &Path,
+        roster: &Roster,
+        batch: &[Path],
+    ) -> Result<Option<Vec<InputDocument>>, DocumentError> {
+        if !self.secrets.is_empty() {
+            if !self.matches_stored_document(replica, template_path, roster) {
+                return Ok(None);
+            }
+            approval::check(replica, template_path)?;
+        }
+
+        let prefixes = approval::approved_secret_prefixes(replica, template_path);
+        let mut inputs = Vec::new();
+        for path in batch {
+            let with_secrets = self.secrets.contains(path.as_str())
+                || prefixes.iter().any(|prefix| {
+                    path.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/'))
+                });
+            let snapshot = DocumentSnapshot::from_replica(replica, path, roster, with_secrets);
+            let stamp = replica.document(path).and_then(|document| document.stamp());
+            inputs.push((path.to_string(), stamp, snapshot));
+        }
+        Ok(Some(inputs))
+    }
 }
+
+/// The path, the stamp and the contents of a document that a template reads.
+type InputDocument = (String, Option<Stamp>, Result<Option<DocumentSnapshot>, DocumentError>);
 
 /// A configured template.
 #[derive(Debug)]
@@ -169,8 +202,11 @@ impl Template {
             Some(recorded) => recorded,
             None => {
                 let file = self.destination();
-                let look = move |replica: &Replica| attributes_named_in_history(replica, &file);
-                query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)?
+                query_replica(&context.membership, move |replica| {
+                    attributes_named_in_history(replica, &file)
+                })
+                .await
+                .ok_or(DocumentError::Stopping)?
             }
         };
         let named = FileAttributes {
@@ -208,12 +244,8 @@ impl Template {
         context: &ApplyContext,
     ) -> Result<(String, Option<Stamp>), ApplyError> {
         let roster = context.membership.roster();
-        let member = |member: &roster::Member| TemplateMember {
-            name: member.name.clone(),
-            id: member.id.to_string(),
-            addresses: member.addresses.iter().map(Address::host).collect(),
-        };
-        let mut members: Vec<_> = roster.current().map(member).collect();
+
+        let mut members: Vec<_> = roster.current().map(template_member).collect();
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         loop {
             // Register the dependencies first, so that any later change triggers another run.
@@ -227,7 +259,7 @@ impl Template {
                 needs: needs.clone(),
                 documents,
                 members: members.clone(),
-                node: roster.member(&context.membership.me).map(member),
+                node: roster.member(&context.membership.me).map(template_member),
                 has_secrets: !self.spec.secrets.is_empty(),
             };
             let rendered = render_in_subprocess(&job).await;
@@ -260,16 +292,15 @@ impl Template {
         context: &ApplyContext,
     ) -> Result<(TemplateInputs, Option<Stamp>), ApplyError> {
         let needs = needs.clone();
-        let named = move |replica: &Replica| {
+        let named = query_replica(&context.membership, move |replica| {
             let mut named = BTreeSet::new();
             for need in &needs {
                 let below = replica.stored_documents(&need.path).map(|(path, _)| path);
                 named.extend(below.filter(|path| need.covers(path)).cloned());
             }
             named
-        };
-        let named =
-            query_replica(&context.membership, named).await.ok_or(DocumentError::Stopping)?;
+        });
+        let named = named.await.ok_or(DocumentError::Stopping)?;
         let mut documents = TemplateInputs::new();
         let mut latest = None;
         let mut bytes = 0;
@@ -278,33 +309,11 @@ impl Template {
             let roster = context.membership.roster();
             let spec = self.spec.clone();
             let template_path = template_path.clone();
-            let look = move |replica: &Replica| {
-                let secrets = &spec.secrets;
-                if !secrets.is_empty() {
-                    if !spec.matches_stored_document(replica, &template_path, &roster) {
-                        return Ok(None);
-                    }
-                    approval::check(replica, &template_path)?;
-                }
-                let prefixes = approval::approved_secret_prefixes(replica, &template_path);
-                let is_below = |path: &Path, prefix: &String| {
-                    path.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/'))
-                };
-                let look = |path: &Path| {
-                    let snapshot = DocumentSnapshot::from_replica(
-                        replica,
-                        path,
-                        &roster,
-                        secrets.contains(path.as_str())
-                            || prefixes.iter().any(|prefix| is_below(path, prefix)),
-                    );
-                    let stamp = replica.document(path).and_then(|document| document.stamp());
-                    (path.to_string(), stamp, snapshot)
-                };
-                Ok::<_, DocumentError>(Some(batch.iter().map(look).collect::<Vec<_>>()))
-            };
-            let snapshots =
-                query_replica(&context.membership, look).await.ok_or(DocumentError::Stopping)??;
+            let snapshots = query_replica(&context.membership, move |replica| {
+                spec.read_batch(replica, &template_path, &roster, &batch)
+            })
+            .await
+            .ok_or(DocumentError::Stopping)??;
             let Some(snapshots) = snapshots else {
                 // The template was edited meanwhile. Wait for this task to be replaced by one for
                 // the new version, so that no failure is reported.
@@ -350,4 +359,12 @@ fn attributes_named_in_history(replica: &Replica, file: &str) -> FileAttributes 
         }
     }
     named
+}
+
+fn template_member(member: &roster::Member) -> TemplateMember {
+    TemplateMember {
+        name: member.name.clone(),
+        id: member.id.to_string(),
+        addresses: member.addresses.iter().map(Address::host).collect(),
+    }
 }
