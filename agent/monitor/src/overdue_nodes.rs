@@ -110,9 +110,8 @@ mod tests {
 
     #[test]
     fn absent_node_is_reported_once_when_it_is_overdue_or_its_mark_is_cleared() {
-        let mark = |reason| Maintenance::in_phase(None, Phase::Marked, ("root", reason), 0);
-        let repair = mark("repair");
-        let shut_down = mark(Maintenance::SHUT_DOWN);
+        let [repair, shut_down] = ["repair", Maintenance::SHUT_DOWN]
+            .map(|reason| Maintenance::in_phase(None, Phase::Marked, ("root", reason), 0));
         let mut absences = Absences::default();
         for (minute, is_alive, mark, is_reported) in [
             (0, false, None, false),

@@ -207,8 +207,12 @@ impl TaskCopies {
         bucket.take().then_some(())?;
         SignedCopy::verify(&bytes, &owner, self.node.membership()?.datacenter)?;
         let path = self.path_of(owner);
-        let save = move || Replacement::new(&path).write(&bytes).map(|()| remove_oldest(&path));
-        spawn_blocking(move || drop(save())).await.ok()
+        let saving = spawn_blocking(move || {
+            if Replacement::new(&path).write(&bytes).is_ok() {
+                remove_oldest(&path);
+            }
+        });
+        saving.await.ok()
     }
 
     async fn read(&self, owner: NodeId) -> Vec<u8> {

@@ -123,18 +123,18 @@ impl Resources {
         let records = self.records();
         let lower = records.range(..membership.me).filter(|(node, _)| alive.contains(node));
         let reported = Vec::from_iter(lower.flat_map(|(_, record)| &record.shared_storage));
-        // A record that shows it much emptier is stale or false, and must not silence the alert.
-        let is_reported = |own: &StorageUsage| {
-            reported.iter().any(|shared| {
-                shared.id_hash == SharedUsage::hash(&own.id)
-                    && shared.used.abs_diff(own.used) <= own.total / 10
-            })
-        };
-        storages
-            .iter()
-            .filter(|storage| storage.is_shared && is_reported(storage))
-            .map(|storage| storage.id.clone())
-            .collect()
+
+        let mut elsewhere = BTreeSet::new();
+        for own in storages.iter().filter(|storage| storage.is_shared) {
+            let id_hash = SharedUsage::hash(&own.id);
+            // A record that shows it much emptier is stale or false, and must not silence the alert.
+            if reported.iter().any(|shared| {
+                shared.id_hash == id_hash && shared.used.abs_diff(own.used) <= own.total / 10
+            }) {
+                elsewhere.insert(own.id.clone());
+            }
+        }
+        elsewhere
     }
 
     fn publish_notice(&self, store: &mut AlertStore, announced: Vec<String>) {

@@ -10,7 +10,7 @@ use peerage_mesh::Message;
 use peerage_monitor_proto::resources::deadband::has_record_changed;
 use peerage_monitor_proto::resources::gossip::{RecordTable, record_interval};
 use peerage_monitor_proto::resources::history::{Range, Series};
-use peerage_monitor_proto::resources::{Figure, Record, node_prefix};
+use peerage_monitor_proto::resources::{Figure, Figures, Record, node_prefix};
 use peerage_node::membership::Membership;
 use peerage_types::id::NodeId;
 use rand::seq::IndexedRandom;
@@ -101,34 +101,31 @@ impl Resources {
         members: usize,
     ) {
         let Some(sample) = self.sampled() else { return };
-        let record_with = |figures| {
-            Record::new(
-                sample.time_s,
-                sample.boot_s(),
-                figures,
-                &sample.file_systems,
-                &self.storages(),
-            )
-        };
         let has_changed = match published.as_ref().filter(|_| !gossip.table().is_own_outdated()) {
             Some((last, _))
                 if sample.at < last.at + record_interval(members) - SAMPLE_INTERVAL / 2 =>
             {
                 return;
             }
-            Some((_, record)) => has_record_changed(record, &record_with(sample.figures)),
+            Some((_, record)) => {
+                has_record_changed(record, &self.record_with(&sample, sample.figures))
+            }
             None => true,
         };
         if has_changed || Instant::now() >= schedule.next_renewal {
             let earlier = published
                 .as_ref()
                 .filter(|(last, _)| may_average(sample.at - last.at, has_changed, members));
-            let record =
-                record_with(earlier.map_or(sample.figures, |(last, _)| sample.figures_since(last)));
+            let figures = earlier.map_or(sample.figures, |(last, _)| sample.figures_since(last));
+            let record = self.record_with(&sample, figures);
             gossip.publish(self.0.node.key(), &record).await;
             schedule.on_published(has_changed);
             *published = Some((sample, record));
         }
+    }
+
+    fn record_with(&self, sample: &Measurement, figures: Figures) -> Record {
+        Record::new(sample.time_s, sample.boot_s(), figures, &sample.file_systems, &self.storages())
     }
 
     /// Handles a message and those queued behind it. Dropping one is cheap, so a flood from one peer
@@ -156,12 +153,11 @@ impl Resources {
         let members = &mut self.state().members;
         members.retain(|node, _| table.record_of(node).is_some());
         for (node, signed) in table.records() {
-            let new = || Gossiped {
+            let known = members.entry(node).or_insert_with(|| Gossiped {
                 version: 0,
                 record: Arc::default(),
                 last_hour: Series::new(Figure::ALL.len(), Range::Hour),
-            };
-            let known = members.entry(node).or_insert_with(new);
+            });
             if known.version == signed.version {
                 continue;
             }
@@ -171,7 +167,9 @@ impl Resources {
             let has_kept_running = time_s.abs_diff(before_s) <= GAP_S_MAX
                 && record.boot_s.abs_diff(known.record.boot_s) < 10;
             let skipped = (before_s + 60..time_s).step_by(60).take_while(|_| has_kept_running);
-            skipped.for_each(|time_s| known.last_hour.add(time_s, known.record.figures.values()));
+            for time_s in skipped {
+                known.last_hour.add(time_s, known.record.figures.values());
+            }
             known.last_hour.add(time_s, record.figures.values());
             has_changed |= known.version > 0 && has_record_changed(&known.record, &record);
             (known.version, known.record) = (signed.version, record.into());

@@ -88,11 +88,13 @@ impl Resources {
     /// Reads the states of the software RAID arrays and ZFS pools, which needs no privilege. Returns
     /// whether a pool has changed its state.
     pub(super) async fn check_arrays(&self) -> bool {
-        let read_states = || match is_container() {
-            true => Default::default(),
-            false => (parse_mdstat(&read("/proc/mdstat")), pool_states()),
-        };
-        let states = run_isolated("/proc/mdstat", KERNEL_TIMEOUT, read_states).await;
+        let states = run_isolated("/proc/mdstat", KERNEL_TIMEOUT, || {
+            if is_container() {
+                return Default::default();
+            }
+            (parse_mdstat(&read("/proc/mdstat")), pool_states())
+        })
+        .await;
         let disks = &mut self.state().disks;
         disks.are_arrays_unknown = states.is_err();
         let Ok((arrays, pools)) = states else { return false };
@@ -113,13 +115,16 @@ impl DiskState {
         let identities = BTreeMap::from_iter(
             listed.iter().map(|(disk, identity)| (disk.device.clone(), identity.clone())),
         );
-        let is_same = |device: &String| self.identities.get(device) == identities.get(device);
-        self.silent.retain(is_same);
-        let earlier = |device: &String| {
-            self.report.disks.iter().find(|disk| disk.device == *device && is_same(device)).cloned()
-        };
-        let disks = listed.into_iter().map(|(disk, _)| earlier(&disk.device).unwrap_or(disk));
-        self.report.disks = disks.collect();
+        self.silent.retain(|device| self.identities.get(device) == identities.get(device));
+
+        let mut disks = Vec::new();
+        for (disk, _) in listed {
+            let is_same = self.identities.get(&disk.device) == identities.get(&disk.device);
+            let earlier =
+                self.report.disks.iter().find(|known| is_same && known.device == disk.device);
+            disks.push(earlier.cloned().unwrap_or(disk));
+        }
+        self.report.disks = disks;
         self.identities = identities;
     }
 
@@ -163,9 +168,10 @@ impl DiskState {
         }
         // After a failure, the pools are still listed, but nothing is known of them.
         let is_failure = outcome.failure().is_some() && !outcome.covers(AlertKind::Pool);
-        let unknown = |Pool { name, kind, .. }| Pool { name, kind, ..Pool::default() };
         if is_failure && check.report.pools.is_empty() {
-            check.report.pools = self.report.pools.drain(..).map(unknown).collect();
+            for Pool { name, kind, .. } in self.report.pools.drain(..) {
+                check.report.pools.push(Pool { name, kind, ..Pool::default() });
+            }
         }
         (self.report.pools, self.counters) = (check.report.pools, check.counters);
         self.report.hidden_file_systems = check.report.hidden_file_systems;
@@ -196,36 +202,43 @@ impl DiskState {
     }
 
     fn to_devices(&self) -> Vec<Device> {
-        let counters = |name: &String| self.counters.get(name).cloned().unwrap_or_default();
-        let of_disk = |disk: &Disk| {
-            let identity = self.identities.get(&disk.device)?;
+        let mut devices = Vec::new();
+        for disk in &self.report.disks {
+            let Some(identity) = self.identities.get(&disk.device) else { continue };
             let is_silent = self.silent.contains(&disk.device);
-            Some(Device {
+            devices.push(Device {
                 kind: AlertKind::Disk,
                 identity: identity.id.clone(),
                 name: disk.device.clone(),
                 health: if is_silent { Health::Unknown } else { disk.health },
                 problems: disk.problems.clone(),
-                counters: counters(&disk.device),
+                counters: self.counters.get(&disk.device).cloned().unwrap_or_default(),
                 is_asleep: disk.asleep && !is_silent,
                 is_removable: identity.is_removable,
-            })
-        };
-        let of_pool = |kind, (Pool { name, health, problems, .. }, counters)| Device {
-            kind,
-            identity: name.clone(),
-            name,
-            health,
-            problems,
-            counters,
-            is_asleep: false,
-            is_removable: false,
-        };
-        let pools = self.report.pools.iter().map(|pool| (pool.clone(), counters(&pool.name)));
-        (self.report.disks.iter().filter_map(of_disk))
-            .chain(self.arrays().map(|array| of_pool(AlertKind::Array, array)))
-            .chain(pools.map(|pool| of_pool(AlertKind::Pool, pool)))
-            .collect()
+            });
+        }
+        for (array, counters) in self.arrays() {
+            devices.push(pool_device(AlertKind::Array, array, counters));
+        }
+        for pool in &self.report.pools {
+            let counters = self.counters.get(&pool.name).cloned().unwrap_or_default();
+            devices.push(pool_device(AlertKind::Pool, pool.clone(), counters));
+        }
+        devices
+    }
+}
+
+fn pool_device(kind: AlertKind, pool: Pool, counters: Counters) -> Device {
+    let Pool { name, health, problems, .. } = pool;
+    Device {
+        kind,
+        identity: name.clone(),
+        name,
+        health,
+        problems,
+        counters,
+        is_asleep: false,
+        is_removable: false,
     }
 }
 
@@ -257,31 +270,35 @@ fn is_container() -> bool {
 /// Lists what the kernel shows to every user. It does not touch the disks.
 fn list_from_kernel() -> Vec<(Disk, Identity)> {
     let mut ids = BTreeSet::new();
-    let disk = |name: String| {
-        let attribute = |path: &str| read(&format!("/sys/block/{name}/{path}")).trim().to_owned();
-        let kind = match name.as_str() {
-            name if name.starts_with("nvme") => "nvme",
-            name if name.starts_with("vd") || name.starts_with("xvd") => "virtual",
-            _ if attribute("queue/rotational") == "1" => "hdd",
-            _ => "ssd",
-        };
-        let size = attribute("size").parse::<u64>().unwrap_or_default().saturating_mul(512);
-        let device = format!("/dev/{name}");
-        let model = attribute("device/model");
-        // The paths of a multipath disk, and the disks of some USB enclosures, share one WWID.
-        let wwids = ["wwid", "device/wwid"].map(attribute).into_iter();
-        let mut wwids = wwids.map(|wwid| Vec::from_iter(wwid.split_whitespace()).join("_"));
-        let id = wwids
-            .find(|wwid| !wwid.is_empty() && ids.insert(wwid.clone()))
-            .unwrap_or(device.clone());
-        let bus = fs::read_link(format!("/sys/block/{name}")).unwrap_or_default();
-        let is_removable = ["/usb", "/session", "/virtual/"]
-            .iter()
-            .any(|part| bus.to_string_lossy().contains(part));
-        let disk = Disk { device, model, kind: kind.to_owned(), size, ..Disk::default() };
-        (disk, Identity { id, is_removable })
+    let names = physical_disks().into_iter().filter(|_| !is_container());
+    names.map(|name| read_disk(&name, &mut ids)).collect()
+}
+
+/// Reads one disk from sysfs. `ids` has the WWIDs that identify other disks.
+fn read_disk(name: &str, ids: &mut BTreeSet<String>) -> (Disk, Identity) {
+    let kind = match name {
+        name if name.starts_with("nvme") => "nvme",
+        name if name.starts_with("vd") || name.starts_with("xvd") => "virtual",
+        _ if read_attribute(name, "queue/rotational") == "1" => "hdd",
+        _ => "ssd",
     };
-    physical_disks().into_iter().filter(|_| !is_container()).map(disk).collect()
+    let size = read_attribute(name, "size").parse::<u64>().unwrap_or_default().saturating_mul(512);
+    let device = format!("/dev/{name}");
+    let model = read_attribute(name, "device/model");
+    // The paths of a multipath disk, and the disks of some USB enclosures, share one WWID.
+    let wwids = ["wwid", "device/wwid"].map(|path| read_attribute(name, path)).into_iter();
+    let mut wwids = wwids.map(|wwid| Vec::from_iter(wwid.split_whitespace()).join("_"));
+    let id =
+        wwids.find(|wwid| !wwid.is_empty() && ids.insert(wwid.clone())).unwrap_or(device.clone());
+    let bus = fs::read_link(format!("/sys/block/{name}")).unwrap_or_default();
+    let is_removable =
+        ["/usb", "/session", "/virtual/"].iter().any(|part| bus.to_string_lossy().contains(part));
+    let disk = Disk { device, model, kind: kind.to_owned(), size, ..Disk::default() };
+    (disk, Identity { id, is_removable })
+}
+
+fn read_attribute(name: &str, path: &str) -> String {
+    read(&format!("/sys/block/{name}/{path}")).trim().to_owned()
 }
 
 #[cfg(test)]

@@ -45,13 +45,6 @@ impl FileSystems {
     /// Adds the file systems that only root can reach, and the size of each ZFS pool. The datasets
     /// alone miss its volumes and snapshots.
     fn add_findings_of_helper(&mut self, disks: &DiskReport) {
-        let pool_of = |file_system: &FileSystem| {
-            pool_name(&file_system.type_name, &file_system.device).map(str::to_owned)
-        };
-        let is_same = |a: &FileSystem, b: &FileSystem| {
-            (a.device == b.device && a.total == b.total)
-                || pool_of(a).is_some_and(|pool| pool_of(b) == Some(pool))
-        };
         for hidden in &disks.hidden_file_systems {
             if !self.unresponsive.contains(&hidden.mount)
                 && !self.measured.iter().any(|measured| is_same(measured, hidden))
@@ -84,4 +77,13 @@ fn read_with_datasets(mount: Mount, datasets: Vec<Mount>) -> io::Result<Option<F
         .filter_map(file_system_usage)
         .fold((0, own.available), |sum, usage| (sum.0 + usage.used, sum.1.max(usage.available)));
     Ok(Some(FileSystem { used: used.max(own.used), available, ..own }))
+}
+
+fn pool_of(file_system: &FileSystem) -> Option<&str> {
+    pool_name(&file_system.type_name, &file_system.device)
+}
+
+fn is_same(a: &FileSystem, b: &FileSystem) -> bool {
+    (a.device == b.device && a.total == b.total)
+        || pool_of(a).is_some_and(|pool| pool_of(b) == Some(pool))
 }

@@ -41,14 +41,17 @@ impl FirstMinutes {
             return None;
         }
         // A sample is the average since the one before it.
-        let sample_at = |step: u64| {
+        let mut points = Vec::new();
+        for step in 0..=(end_s - start_s).div_ceil(STEP_S).max(1) {
             let time_s = (start_s + step * STEP_S).min(*end_s);
-            &self.samples[self.samples.partition_point(|sample| sample.0 < time_s)].1
-        };
-        let steps = 0..=(end_s - start_s).div_ceil(STEP_S).max(1);
-        let values = |figure: &Figure| steps.clone().map(|step| sample_at(step)[*figure]).collect();
-        let series =
-            Figure::ALL.iter().map(|figure| (figure.as_str().to_owned(), values(figure))).collect();
+            points.push(&self.samples[self.samples.partition_point(|sample| sample.0 < time_s)].1);
+        }
+        let series = Figure::ALL
+            .iter()
+            .map(|figure| {
+                (figure.as_str().to_owned(), points.iter().map(|point| point[*figure]).collect())
+            })
+            .collect();
         Some(UsageHistory { start_s: *start_s, step_s: STEP_S, series, partial: false })
     }
 }

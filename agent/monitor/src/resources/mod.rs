@@ -97,11 +97,15 @@ fn named_averages(
     range: Range,
     now_s: u64,
 ) -> BTreeMap<String, Vec<Option<f64>>> {
-    let averages = |at| match series {
-        Some(series) => series.averages(at, range, now_s),
-        None => vec![None; range.points()],
-    };
-    columns.iter().enumerate().map(|(at, name)| ((*name).to_owned(), averages(at))).collect()
+    let mut named = BTreeMap::new();
+    for (at, name) in columns.iter().enumerate() {
+        let averages = match series {
+            Some(series) => series.averages(at, range, now_s),
+            None => vec![None; range.points()],
+        };
+        named.insert((*name).to_owned(), averages);
+    }
+    named
 }
 
 /// The service. Clones share their state.

@@ -35,14 +35,14 @@ impl Resources {
         let Some(path) = file.clone().filter(|_| self.sampled().is_some()) else { return };
         let encoded = self.state().history.encode();
         let vm_history = self.state().vm_history.clone();
-        let save = move || {
+        let saving = spawn_blocking(move || {
             let saved = history_file::save(&path, &encoded)
                 .and_then(|()| history_file::save_vm_history(&path, &vm_history));
             if let Err(error) = saved {
                 warn!("the history cannot be saved in {}: {error}", path.display());
             }
-        };
-        let _ = spawn_blocking(save).await;
+        });
+        let _ = saving.await;
     }
 
     pub(super) async fn run_recorder(self) {
@@ -154,19 +154,15 @@ impl Resources {
         let cluster = self.0.node.membership().map(|membership| {
             (membership.datacenter, self.cluster_total(&membership, measurement))
         });
-        let mut state = self.state();
-        let mut add = |subject: Subject<'_>, sample: &[Option<f64>]| {
-            state.history.add(&subject.name(), measurement.time_s, sample)
-        };
-        add(Subject::Node, measurement.figures.values());
+        let time_s = measurement.time_s;
+        let history = &mut self.state().history;
+        history.add(&Subject::Node.name(), time_s, measurement.figures.values());
         if let Some((id, total)) = cluster {
-            add(Subject::Cluster(id), total.values());
+            history.add(&Subject::Cluster(id).name(), time_s, total.values());
         }
         for storage in &storages {
-            add(
-                Subject::Storage(&storage.id),
-                &[Some(storage.used as f64), Some(storage.total as f64)],
-            );
+            let sample = [Some(storage.used as f64), Some(storage.total as f64)];
+            history.add(&Subject::Storage(&storage.id).name(), time_s, &sample);
         }
         for (guest, load) in &guests {
             let sample = [
@@ -174,7 +170,7 @@ impl Resources {
                 load.memory_bytes().map(|bytes| bytes as f64),
             ];
             if sample != [None; 2] {
-                add(Subject::Guest(guest), &sample);
+                history.add(&Subject::Guest(guest).name(), time_s, &sample);
             }
         }
     }

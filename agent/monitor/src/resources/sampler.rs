@@ -77,25 +77,29 @@ fn physical_interfaces(net_dev: &str) -> Vec<String> {
 
 /// Reads the operating system, the kernel and the processor.
 pub(super) fn system() -> System {
-    let field = |text: &str, names: &[&str], separator: char| {
-        let fields = || text.lines().filter_map(|line| line.split_once(separator));
-        let value = names.iter().find_map(|name| fields().find(|(key, _)| key.trim() == *name));
-        value
-            .map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_owned())
-            .unwrap_or_default()
-    };
     System {
-        os: field(
+        os: first_field(
             &(read("/etc/os-release") + &read("/usr/lib/os-release")),
             &["PRETTY_NAME", "NAME"],
             '=',
         ),
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
-        processor: field(&read("/proc/cpuinfo"), &["model name", "Model", "Hardware", "cpu"], ':'),
+        processor: first_field(
+            &read("/proc/cpuinfo"),
+            &["model name", "Model", "Hardware", "cpu"],
+            ':',
+        ),
         booted: None,
     }
 }
 
 pub(super) fn read(path: &str) -> String {
     fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+}
+
+/// Returns the unquoted value of the first of `names` that `text` has a line for.
+fn first_field(text: &str, names: &[&str], separator: char) -> String {
+    let fields = text.lines().filter_map(|line| line.split_once(separator));
+    let field = names.iter().find_map(|name| fields.clone().find(|(key, _)| key.trim() == *name));
+    field.map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_owned()).unwrap_or_default()
 }
