@@ -116,21 +116,25 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
         }
         let mut condition = self.host.condition().await;
         // An older agent recorded only the notices, before this step upgraded it.
-        let is_new = |id: &String| step.problems.as_ref().is_some_and(|known| !known.contains(id));
-        condition.problems.retain(|id, _| is_new(id));
+        condition
+            .problems
+            .retain(|id, _| step.problems.as_ref().is_some_and(|known| !known.contains(id)));
         let engine = self.guests.drains.awaited_engine(membership);
         let notice =
             health_notices(membership).into_iter().find(|notice| !step.notices.contains(notice));
-        (describe_pending(&condition).or_else(|| condition.problems.into_values().next()))
-            .or_else(|| {
-                Some(format!("{} does not answer, so its guests cannot be started", engine?))
-            })
-            .or_else(|| {
-                Some(format!(
-                    "the node has a new notice of the kind {}, which `peerage node list` shows",
-                    notice?
-                ))
-            })
+
+        if let Some(problem) =
+            describe_pending(&condition).or_else(|| condition.problems.into_values().next())
+        {
+            return Some(problem);
+        }
+        if let Some(engine) = engine {
+            return Some(format!("{} does not answer, so its guests cannot be started", engine));
+        }
+        Some(format!(
+            "the node has a new notice of the kind {}, which `peerage node list` shows",
+            notice?
+        ))
     }
 }
 

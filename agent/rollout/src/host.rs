@@ -1,6 +1,7 @@
 //! What a step needs from its host. The simulation of rollouts has its own implementation.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::time::Duration;
 
 use peerage_apply::Programs;
@@ -54,16 +55,12 @@ impl RolloutHost for LocalHost {
 
     /// A container can see the boot ID of its host's kernel, so the start time of PID 1 is part of it.
     fn boot_id(&self) -> String {
-        let read = |file| std::fs::read_to_string(file).unwrap_or_default();
-        let stat = read("/proc/1/stat");
+        let stat = fs::read_to_string("/proc/1/stat").unwrap_or_default();
         // The start time is the 20th field after the command's name: see proc_pid_stat(5).
         let started =
             stat.rsplit_once(')').and_then(|(_, fields)| fields.split_whitespace().nth(19));
-        format!(
-            "{}/{}",
-            read("/proc/sys/kernel/random/boot_id").trim(),
-            started.unwrap_or_default()
-        )
+        let kernel_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        format!("{}/{}", kernel_id.trim(), started.unwrap_or_default())
     }
 
     async fn probe(&self, age_max: Duration) {

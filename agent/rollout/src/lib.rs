@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_base::task::spawn;
-use peerage_crdt::Replica;
 use peerage_guests::Guests;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
@@ -88,11 +87,11 @@ async fn publish_records(membership: &Membership, records: watch::Sender<Arc<Rol
         commits.mark_unchanged();
         let before = known.clone();
         // Most commits are about something else, and parsing the steps of all nodes is not free.
-        let read = move |replica: &Replica| {
+        let changed = membership.replica.read(move |replica| {
             let tags = Vec::from_iter(replica.documents(ROOT).map(|(_, document)| document.tag()));
             (tags != *before).then(|| (tags, RolloutRecords::of(replica)))
-        };
-        if let Ok(Some((tags, current))) = membership.replica.read(read).await {
+        });
+        if let Ok(Some((tags, current))) = changed.await {
             known = Arc::new(tags);
             records.send_replace(Arc::new(current));
         }
@@ -125,7 +124,6 @@ async fn take_turns(
     loop {
         let current = records.borrow_and_update().clone();
         let roster = membership.roster();
-        let is_member = |node: &_| roster.is_current(node);
         let now_ms = node.now().wall_ms;
         let mut taken = None;
         if current.last_step(&me).is_some_and(|step| step.is_shut_down) {
@@ -134,7 +132,7 @@ async fn take_turns(
             taken = StepRecorder::recover(node, membership)
                 .await
                 .map(|(recorder, rollout)| (recorder, rollout, false));
-        } else if current.is_turn_of(&me, is_member, now_ms) {
+        } else if current.is_turn_of(&me, |node| roster.is_current(node), now_ms) {
             taken = StepRecorder::claim(node, membership)
                 .await
                 .map(|(recorder, rollout)| (recorder, Some(rollout), true));
@@ -150,8 +148,8 @@ async fn take_turns(
             recorder.hold_lease_during(work).await;
         }
         // The removal of a member, or a correction of the clock, can also change whose turn it is.
-        wait_for_change(&mut records, is_unfinished(current.progress(is_member, now_ms).as_ref()))
-            .await;
+        let progress = current.progress(|node| roster.is_current(node), now_ms);
+        wait_for_change(&mut records, is_unfinished(progress.as_ref())).await;
     }
 }
 

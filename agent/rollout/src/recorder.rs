@@ -5,15 +5,15 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use peerage_cluster::roster::Roster;
-use peerage_crdt::{Actor, Edit, Path, Replica};
+use peerage_crdt::{Actor, Edit, Path};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
-use peerage_node::replica::{AcknowledgedWrite, TransactionError, Views};
+use peerage_node::replica::{AcknowledgedWrite, TransactionError};
 use peerage_rollout_proto::{REBOOT_MS, Rollout, RolloutRecords, Step, StepPhase};
 use peerage_types::id::NodeId;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::error::StepError;
 use super::lease::{LEASE_MS, Lease};
@@ -59,7 +59,7 @@ impl<'a> StepRecorder<'a> {
         let now_ms = node.now().wall_ms;
         let had_peers = !membership.members.alive().is_empty();
         let was_in_maintenance = membership.marks().maintenance(&me).is_some();
-        let claim = move |replica: &Replica, views: &Views| {
+        let claim = membership.replica.transact(Actor::agent(), true, move |replica, views| {
             let records = RolloutRecords::of(replica);
             let is_turn = records.is_turn_of(&me, |node| views.roster.is_current(node), now_ms);
             let rollout = records.latest.clone().filter(|_| is_turn).ok_or(())?;
@@ -83,9 +83,8 @@ impl<'a> StepRecorder<'a> {
             };
             let edit = Step::edit(Some(&step), &me);
             Ok(((rollout, step, records.last_step(&me).cloned()), vec![edit]))
-        };
-        let ((rollout, step, earlier), write) =
-            membership.replica.transact(Actor::agent(), true, claim).await.ok()?;
+        });
+        let ((rollout, step, earlier), write) = claim.await.ok()?;
         let recorder = Self { earlier, ..Self::of(node, membership, step) };
         let is_witnessed = recorder.wait_for_members(write, REPLICATION_TIMEOUT).await;
         let roster = membership.roster();
@@ -182,9 +181,10 @@ impl<'a> StepRecorder<'a> {
     pub(super) async fn report_wait(&self, why: &str) -> Result<(), StepError> {
         let step = self.step().await;
         // A message can contain a figure that keeps changing, and each write goes to every node.
-        let words = |text: &str| text.replace(|character: char| character.is_ascii_digit(), "");
         if step.phase == StepPhase::Done
-            || step.waiting_for.is_some_and(|previous| words(&previous) == words(why))
+            || step
+                .waiting_for
+                .is_some_and(|previous| without_digits(&previous) == without_digits(why))
         {
             return Ok(());
         }
@@ -193,9 +193,12 @@ impl<'a> StepRecorder<'a> {
 
     pub(super) async fn enter(&self, phase: StepPhase) -> Result<(), StepError> {
         let now_ms = self.node.now().wall_ms;
-        let enter =
-            |step: &mut Step| (step.phase, step.since_ms, step.waiting_for) = (phase, now_ms, None);
-        self.update(enter).await.map(drop)
+        let updated = self.update(|step| {
+            step.phase = phase;
+            step.since_ms = now_ms;
+            step.waiting_for = None;
+        });
+        updated.await.map(drop)
     }
 
     /// Records that the host is about to reboot. Fails if no other member learns of it: they may
@@ -224,8 +227,12 @@ impl<'a> StepRecorder<'a> {
         if !self.holds_lease(&step).await {
             return Err(StepError::LeaseEnded(step.failure()));
         }
-        let was_rebooting = step.phase == StepPhase::Rebooting;
+        let before = step.phase;
         change(&mut step);
+        if step.phase != before {
+            info!(rollout = %step.rollout, phase = ?step.phase, "the step enters a new phase");
+        }
+        let was_rebooting = before == StepPhase::Rebooting;
         let is_rebooting = step.phase == StepPhase::Rebooting;
 
         // A reboot gets one long lease, which is not renewed.
@@ -280,4 +287,8 @@ impl<'a> StepRecorder<'a> {
 /// Returns whether there is another member that the rollout has not given up.
 fn needs_witness(rollout: &Rollout, roster: &Roster, me: NodeId) -> bool {
     roster.others(me).any(|node| rollout.control.needs(&node))
+}
+
+fn without_digits(text: &str) -> String {
+    text.replace(|character: char| character.is_ascii_digit(), "")
 }

@@ -102,26 +102,27 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         let waited = Duration::from_millis(self.node.now().wall_ms.saturating_sub(step.since_ms));
         // The wall clock may be set during the wait.
         let started = Instant::now();
-        let elapsed = || waited + started.elapsed();
         let command = self.power_command();
         while self.host.boot_id() == step.boot_id {
-            match self.jobs.status(command).await? {
+            let status = self.jobs.status(command).await?;
+            let elapsed = waited + started.elapsed();
+            match status {
                 Some(ref job @ JobStatus { result: Some(Err(ref why)), .. })
-                    if elapsed() > REBOOT_GRACE =>
+                    if elapsed > REBOOT_GRACE =>
                 {
                     let last_line = job.last_line().filter(|line| line != why).map(str::to_owned);
                     return Err(StepError::PowerCommandFailed { why: why.clone(), last_line });
                 }
-                None if elapsed() > REBOOT_GRACE => {
+                None if elapsed > REBOOT_GRACE => {
                     return Err(StepError::CommandNotStarted { command });
                 }
-                _ if elapsed() > Duration::from_millis(REBOOT_MS) => {
+                _ if elapsed > Duration::from_millis(REBOOT_MS) => {
                     return Err(StepError::StillUp);
                 }
                 _ => sleep(POLL_INTERVAL).await,
             }
         }
-        Ok(format!("the host was back after {} s", elapsed().as_secs()))
+        Ok(format!("the host was back after {} s", (waited + started.elapsed()).as_secs()))
     }
 
     /// Ends a shutdown when the host is back, or has not powered off.
