@@ -1,5 +1,6 @@
 //! An ACME account, shared by all nodes.
 
+use peerage_settings::FieldProblem;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -21,11 +22,13 @@ pub fn open_directories() -> impl Iterator<Item = &'static str> {
 ///
 /// # Errors
 /// A message that names the alternatives.
-pub fn check_ca_is_open(directory: &str) -> Result<(), String> {
+pub fn check_ca_is_open(directory: &str) -> Result<(), FieldProblem> {
     match directory.starts_with("https://api.buypass.com/") {
-        true => Err("Buypass stopped issuing certificates in October 2025: add an account at \
-                     letsencrypt, zerossl or google"
-            .to_owned()),
+        true => Err(FieldProblem::at(
+            "directory",
+            "Buypass stopped issuing certificates in October 2025: add an account at \
+                     letsencrypt, zerossl or google",
+        )),
         false => Ok(()),
     }
 }

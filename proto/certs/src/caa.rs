@@ -18,6 +18,17 @@ pub struct Caa {
     pub value: String,
 }
 
+/// Why a CA will refuse to issue. Each variant has the whole message.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CaaError {
+    /// The CA cannot interpret a record.
+    #[error("{0}")]
+    Malformed(String),
+    /// The records allow only another CA, account or challenge type.
+    #[error("{0}")]
+    Forbidden(String),
+}
+
 impl Caa {
     /// Checks the CAA records of a name, or of its nearest parent that has any. `method` is the
     /// challenge type, such as `http-01`.
@@ -29,13 +40,15 @@ impl Caa {
         name: &str,
         claim: &Claim,
         method: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), CaaError> {
         let Some(identity) = claim.caa_identities.first() else { return Ok(()) };
         let is_unknown = |record: &Self| !KNOWN_TAGS.iter().any(|tag| record.has_tag(tag));
         if let Some(Self { tag, .. }) =
             records.iter().find(|one| one.is_critical && is_unknown(one))
         {
-            return Err(format!("a critical CAA record has the unknown tag {tag:?}: remove it"));
+            return Err(CaaError::Malformed(format!(
+                "a critical CAA record has the unknown tag {tag:?}: remove it"
+            )));
         }
         let is_wild = name.starts_with("*.") && records.iter().any(|one| one.has_tag("issuewild"));
         let tag = if is_wild { "issuewild" } else { "issue" };
@@ -49,7 +62,9 @@ impl Caa {
                 refusal = Some(why);
             }
             refusal.get_or_insert_with(|| {
-                format!("the CAA records do not allow this CA: add `CAA 0 {tag} \"{identity}\"`")
+                CaaError::Forbidden(format!(
+                    "the CAA records do not allow this CA: add `CAA 0 {tag} \"{identity}\"`"
+                ))
             });
         }
         refusal.map_or(Ok(()), Err)
@@ -61,12 +76,14 @@ impl Caa {
 }
 
 /// Returns why the parameters of a record that names this CA forbid the order, if they do.
-fn parameter_violation(parameters: &str, claim: &Claim, method: &str) -> Option<String> {
+fn parameter_violation(parameters: &str, claim: &Claim, method: &str) -> Option<CaaError> {
     let mut accounts = Vec::new();
     let mut methods = Vec::new();
     for parameter in parameters.split(';').filter(|parameter| !parameter.trim().is_empty()) {
         let Some((key, value)) = parameter.split_once('=') else {
-            return Some("a parameter of the CAA record is malformed: write KEY=VALUE".into());
+            return Some(CaaError::Malformed(
+                "a parameter of the CAA record is malformed: write KEY=VALUE".to_owned(),
+            ));
         };
         match key.trim().to_ascii_lowercase().as_str() {
             "accounturi" => accounts.push(value.trim()),
@@ -76,11 +93,17 @@ fn parameter_violation(parameters: &str, claim: &Claim, method: &str) -> Option<
     }
     let account = claim.account_url.as_str();
     if accounts.len() > 1 || methods.len() > 1 {
-        Some("the CAA record repeats a parameter: write one record for each".into())
+        Some(CaaError::Malformed(
+            "the CAA record repeats a parameter: write one record for each".to_owned(),
+        ))
     } else if accounts.first().is_some_and(|allowed| *allowed != account) {
-        Some(format!("the CAA record is for another account: add one with accounturi={account}"))
+        Some(CaaError::Forbidden(format!(
+            "the CAA record is for another account: add one with accounturi={account}"
+        )))
     } else if methods.first().is_some_and(|list| list.split(',').all(|one| one != method)) {
-        Some(format!("the CAA record does not allow {method}: add it to validationmethods"))
+        Some(CaaError::Forbidden(format!(
+            "the CAA record does not allow {method}: add it to validationmethods"
+        )))
     } else {
         None
     }

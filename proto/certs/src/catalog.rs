@@ -31,6 +31,20 @@ const NAME_BYTES_MAX: usize = 64;
 /// milliseconds. The record counts towards the CA's rate limits for this long.
 const ORPHAN_KEPT_MS: u64 = 7 * DAY_MS;
 
+/// Why a document of the catalog cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum CatalogError {
+    #[error("the {kind} {name:.80} does not exist")]
+    Missing { kind: &'static str, name: String },
+    #[error("the {kind} {name} cannot be used: {why}")]
+    Invalid { kind: &'static str, name: String, why: String },
+    #[error("the cluster has no internal CA: create one with `peerage ca init`")]
+    NoAuthority,
+    #[error("the cluster's CA cannot be used: {why}")]
+    InvalidAuthority { why: String },
+}
+
 /// A parsed settings document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting<T> {
@@ -109,37 +123,34 @@ impl Catalog {
     /// Returns an account.
     ///
     /// # Errors
-    /// A message if it is missing or invalid.
-    pub fn account(&self, name: &str) -> Result<&Account, String> {
+    /// If it is missing or invalid.
+    pub fn account(&self, name: &str) -> Result<&Account, CatalogError> {
         lookup_valid(&self.accounts, "account", name)
     }
 
     /// Returns a plugin.
     ///
     /// # Errors
-    /// A message if it is missing or invalid.
-    pub fn plugin(&self, name: &str) -> Result<&Plugin, String> {
+    /// If it is missing or invalid.
+    pub fn plugin(&self, name: &str) -> Result<&Plugin, CatalogError> {
         lookup_valid(&self.plugins, "plugin", name)
     }
 
     /// Returns a certificate spec.
     ///
     /// # Errors
-    /// A message if it is missing or invalid.
-    pub fn spec(&self, name: &str) -> Result<&Spec, String> {
+    /// If it is missing or invalid.
+    pub fn spec(&self, name: &str) -> Result<&Spec, CatalogError> {
         lookup_valid(&self.specs, "certificate", name)
     }
 
     /// Returns the internal CA.
     ///
     /// # Errors
-    /// A message if it is missing or invalid.
-    pub fn authority(&self) -> Result<&Authority, String> {
-        let ca = self
-            .ca
-            .as_ref()
-            .ok_or("the cluster has no internal CA: create one with `peerage ca init`")?;
-        ca.value.as_ref().map_err(|why| format!("the cluster's CA cannot be used: {why}"))
+    /// If it is missing or invalid.
+    pub fn authority(&self) -> Result<&Authority, CatalogError> {
+        let ca = self.ca.as_ref().ok_or(CatalogError::NoAuthority)?;
+        ca.value.as_ref().map_err(|why| CatalogError::InvalidAuthority { why: why.clone() })
     }
 
     /// Returns a certificate's progress record, or an empty one if none was written.
@@ -182,9 +193,18 @@ impl Catalog {
     }
 }
 
-fn lookup_valid<'c, T>(all: &'c Named<T>, kind: &str, name: &str) -> Result<&'c T, String> {
-    let setting = all.get(name).ok_or_else(|| format!("the {kind} {name:.80} does not exist"))?;
-    setting.value.as_ref().map_err(|why| format!("the {kind} {name} cannot be used: {why}"))
+fn lookup_valid<'c, T>(
+    all: &'c Named<T>,
+    kind: &'static str,
+    name: &str,
+) -> Result<&'c T, CatalogError> {
+    let setting =
+        all.get(name).ok_or_else(|| CatalogError::Missing { kind, name: name.to_owned() })?;
+    setting.value.as_ref().map_err(|why| CatalogError::Invalid {
+        kind,
+        name: name.to_owned(),
+        why: why.clone(),
+    })
 }
 
 fn update_entry<T: DeserializeOwned>(

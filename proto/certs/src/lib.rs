@@ -34,8 +34,8 @@ pub use account::{Account, DIRECTORIES, Limits, check_ca_is_open, open_directori
 pub use authority::Authority;
 pub use backup::StoredCertificate;
 pub use budget::{Bucket, Limit, RateLimitUsage};
-pub use caa::Caa;
-pub use catalog::{ACCOUNTS, AUTHORITY, CERTS, Catalog, PLUGINS, Setting};
+pub use caa::{Caa, CaaError};
+pub use catalog::{ACCOUNTS, AUTHORITY, CERTS, Catalog, CatalogError, PLUGINS, Setting};
 pub use fleet::Fleet;
 pub use pause::{CaRequestKind, Pauses};
 pub use peerage_settings::dns_provider::{

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_settings::FieldProblem;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::budget::buckets_for_new_certificate;
+use super::spec::names_problem;
 use super::{DAY_MS, DIRECTORIES, Fleet, Issuer, Limit, Limits, Shape, Spec};
 
 /// Maximum number of names in Let's Encrypt's profiles `shortlived` and `tlsserver`.
@@ -52,7 +54,7 @@ impl Fleet {
     ///
     /// # Errors
     /// A message if the names are invalid.
-    pub fn plan(&self, name: &str, spec: &Spec, nodes: Option<u32>) -> Result<Plan, String> {
+    pub fn plan(&self, name: &str, spec: &Spec, nodes: Option<u32>) -> Result<Plan, FieldProblem> {
         let authority = self.catalog.authority().ok();
         let mut plan = Plan::default();
         let mut name_sets = Vec::new();
@@ -96,25 +98,25 @@ impl Fleet {
     ///
     /// # Errors
     /// A message that says why the CA would refuse the order.
-    pub fn check_names_with_ca(&self, spec: &Spec, names: &[String]) -> Result<(), String> {
+    pub fn check_names_with_ca(&self, spec: &Spec, names: &[String]) -> Result<(), FieldProblem> {
         let Issuer::Acme { account, profile, .. } = &spec.issuer else { return Ok(()) };
         if self.catalog.account(account).is_ok_and(|account| !account.is_lets_encrypt()) {
             return Ok(());
         }
         let profile = profile.as_deref().unwrap_or_default();
         if ["shortlived", "tlsserver"].contains(&profile) && names.len() > PROFILE_NAMES_MAX {
-            return Err(format!(
+            return Err(names_problem(format!(
                 "Let's Encrypt allows {PROFILE_NAMES_MAX} names with the profile {profile}, and this \
                  has {}: split it",
                 names.len()
-            ));
+            )));
         }
         for name in names.iter().filter(|name| !name.starts_with("*.")) {
             let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
             if let Some(wildcard) = wildcard.filter(|wildcard| names.contains(wildcard)) {
-                return Err(format!(
+                return Err(names_problem(format!(
                     "Let's Encrypt refuses {name} beside {wildcard}, which covers it: remove {name}"
-                ));
+                )));
             }
         }
         Ok(())

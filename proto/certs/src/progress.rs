@@ -41,7 +41,7 @@ impl<'f> CertCase<'f> {
         let hurried = before
             .filter(|issued| issued.source == source)
             .map_or(0, |issued| issued.next_early_renewal_count(window));
-        let ordered = digest(&self.names);
+        let ordered = self.names_hash();
         let fulfils = self.renewal_requested_ms();
         Issued { leaf, ordered, key, source, at_ms, fulfils, hurried }
     }
@@ -72,11 +72,7 @@ impl<'f> CertCase<'f> {
     pub fn replaced_renewal_id(&self) -> Option<&'f str> {
         let issued = self.record.issued.as_ref()?;
         let is_same = self.source().is_ok_and(|source| source == issued.source);
-        issued
-            .leaf
-            .renewal_id
-            .as_deref()
-            .filter(|_| is_same && issued.ordered == digest(&self.names))
+        issued.leaf.renewal_id.as_deref().filter(|_| is_same && issued.ordered == self.names_hash())
     }
 
     /// Returns the rate-limit buckets that the next certificate is charged to. A renewal is charged

@@ -68,7 +68,7 @@ pub struct CertCase<'f> {
     /// The current progress.
     pub record: &'f Record,
     /// The names that the certificate should have, or why they are invalid.
-    pub names: Result<Vec<String>, String>,
+    pub names: Result<Vec<String>, FieldProblem>,
     /// The nodes that receive the certificate.
     pub nodes: BTreeSet<NodeId>,
 }
@@ -166,14 +166,9 @@ impl<'f> CertCase<'f> {
     ///
     /// # Errors
     /// A message on why none can be issued.
-    pub fn source(&self) -> Result<Source, String> {
-        self.checked_source().map_err(|problem| problem.message)
-    }
-
-    /// Like [`Self::source`], with the field of the problem.
-    pub fn checked_source(&self) -> Result<Source, FieldProblem> {
+    pub fn source(&self) -> Result<Source, FieldProblem> {
         let catalog = &self.fleet.catalog;
-        let names = self.names.as_ref().map_err(|why| FieldProblem::at("names", why))?;
+        let names = self.names.as_ref().map_err(FieldProblem::clone)?;
         if self.nodes.is_empty() {
             return Err(FieldProblem::at(
                 "nodes",
@@ -183,8 +178,9 @@ impl<'f> CertCase<'f> {
         let (account, name, profile) = match &self.spec.issuer {
             Issuer::Acme { account, plugin, profile } => (account, plugin, profile.clone()),
             &Issuer::Internal { lifetime } => {
-                let generation = catalog.authority().map_err(FieldProblem::general)?.generation();
-                return Ok(Source::Internal { generation, lifetime });
+                let authority =
+                    catalog.authority().map_err(|why| FieldProblem::general(why.to_string()))?;
+                return Ok(Source::Internal { generation: authority.generation(), lifetime });
             }
             Issuer::Manual => {
                 return Err(FieldProblem::at(
@@ -194,8 +190,9 @@ impl<'f> CertCase<'f> {
             }
         };
         let acme_account =
-            catalog.account(account).map_err(|why| FieldProblem::at("account", why))?;
-        let plugin = catalog.plugin(name).map_err(|why| FieldProblem::at("plugin", why))?;
+            catalog.account(account).map_err(|why| FieldProblem::at("account", why.to_string()))?;
+        let plugin =
+            catalog.plugin(name).map_err(|why| FieldProblem::at("plugin", why.to_string()))?;
         let is_unprovable = |name: &&String| match plugin.is_dns() {
             true => name.parse::<std::net::IpAddr>().is_ok(),
             false => name.starts_with('*'),
@@ -250,7 +247,7 @@ impl<'f> CertCase<'f> {
             || self.record.revocation_outcome() == Some(&Outcome::Done)
         {
             (Reason::Asked, since_ms)
-        } else if issued.ordered != digest(&self.names)
+        } else if issued.ordered != self.names_hash()
             || has_other_source
             || is_early
             || issued.key.kind.is_some_and(|kind| kind != self.spec.key_type)
@@ -416,6 +413,15 @@ impl<'f> CertCase<'f> {
     }
 
     pub(super) fn order_inputs_hash(&self, key: &Key) -> u64 {
-        digest(&(&self.names, self.source(), &key.id))
+        digest(&(with_message(&self.names), with_message(&self.source()), &key.id))
     }
+
+    pub(super) fn names_hash(&self) -> u64 {
+        digest(&with_message(&self.names))
+    }
+}
+
+/// Reduces a problem to its message, which is the form that the hashes in stored records cover.
+fn with_message<T>(result: &Result<T, FieldProblem>) -> Result<&T, &str> {
+    result.as_ref().map_err(|problem| problem.message.as_str())
 }

@@ -40,6 +40,7 @@ impl Slot {
         path.parse().expect("the name was a short part of a path")
     }
 
+    /// Parses the path of a record.
     pub fn from_path(path: &Path) -> Option<Self> {
         let rest = path.as_str().strip_prefix(Path::CERT_RECORDS)?;
         let (name, node) = match rest.split_once('/') {

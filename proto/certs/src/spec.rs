@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use peerage_cluster::roster::{Member, Roster};
+use peerage_settings::FieldProblem;
 use peerage_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -146,7 +147,7 @@ impl Spec {
         &self,
         member: Option<&Member>,
         authority: Option<&Authority>,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, FieldProblem> {
         let authority = authority.filter(|_| matches!(self.issuer, Issuer::Internal { .. }));
         let permitted = |name: &String| authority.is_none_or(|ca| ca.permits(name));
         let widen = "to sign for more domains, run `peerage ca rotate --permit DOMAIN` and then \
@@ -161,26 +162,28 @@ impl Spec {
                     );
                 }
                 (true, None) => {
-                    return Err(format!(
+                    return Err(names_problem(format!(
                         "a certificate that all nodes share cannot contain the per-node name {name}"
-                    ));
+                    )));
                 }
                 (false, _) if permitted(&canonicalize_name(name)) => {
                     names.insert(canonicalize_name(name));
                 }
                 (false, _) => {
-                    return Err(format!("the cluster's CA may not sign for {name}: {widen}"));
+                    return Err(names_problem(format!(
+                        "the cluster's CA may not sign for {name}: {widen}"
+                    )));
                 }
             }
         }
         match names.len() {
-            0 if authority.is_some() && !self.names.is_empty() => Err(format!(
+            0 if authority.is_some() && !self.names.is_empty() => Err(names_problem(format!(
                 "the name constraints of the cluster's CA allow none of the \
                      certificate's names: {widen}"
-            )),
-            0 => Err("the certificate has no domain name: add at least one".to_owned()),
+            ))),
+            0 => Err(names_problem("the certificate has no domain name: add at least one")),
             1..=NAMES_MAX => Ok(names.into_iter().collect()),
-            _ => Err(format!("it has more than {NAMES_MAX} names: split it")),
+            _ => Err(names_problem(format!("it has more than {NAMES_MAX} names: split it"))),
         }
     }
 
@@ -200,6 +203,10 @@ impl Spec {
         }
         hosts
     }
+}
+
+pub(super) fn names_problem(message: impl Into<String>) -> FieldProblem {
+    FieldProblem::at("names", message)
 }
 
 fn canonicalize_name(name: &str) -> String {

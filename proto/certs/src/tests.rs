@@ -21,7 +21,7 @@ fn spec_that_cannot_be_ordered_names_its_field() {
         let slot = fixture.add_spec("www", json!({"shape": "shared", "names": ["example.org"]}));
         fixture.set_fields("certs/www", change);
         let fleet = fixture.view_of(1);
-        let problem = fleet.case(&slot).unwrap().checked_source().unwrap_err();
+        let problem = fleet.case(&slot).unwrap().source().unwrap_err();
         assert_eq!(problem.field.as_deref(), Some(field));
     }
 }
@@ -339,11 +339,15 @@ fn plan_refuses_what_lets_encrypt_refuses() {
     assert!(
         plan(json!({"names": names(26), "profile": "shortlived"}))
             .unwrap_err()
+            .message
             .contains("25 names")
     );
     assert_eq!(plan(json!({"names": ["*.x.org", "x.org", "a.www.x.org"]})), Ok(()));
     assert!(
-        plan(json!({"names": ["*.x.org", "www.x.org"]})).unwrap_err().contains("remove www.x.org")
+        plan(json!({"names": ["*.x.org", "www.x.org"]}))
+            .unwrap_err()
+            .message
+            .contains("remove www.x.org")
     );
     assert!(check_ca_is_open(DIRECTORIES[4].1).is_err() && open_directories().count() == 4);
 }

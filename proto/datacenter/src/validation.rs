@@ -30,9 +30,7 @@ pub fn find_problems(path: &str, fields: &Fields) -> Vec<FieldProblem> {
     let mut problems = peerage_settings::unusable_values(section, fields);
     let type_name = fields.get(TYPE).and_then(|name| name.as_str()).unwrap_or_default();
     let verdict = match (section.name, type_name) {
-        ("acme/accounts", _) => text(fields, "directory")
-            .map_or(Ok(()), check_ca_is_open)
-            .map_err(|why| FieldProblem::at("directory", why)),
+        ("acme/accounts", _) => text(fields, "directory").map_or(Ok(()), check_ca_is_open),
         ("certs", _) => parse(path, fields).map_or(Ok(()), |spec| check_certificate(&spec)),
         ("network", "subnet") => check_subnet(fields),
         ("notify", "matcher") => check_matcher(path, fields),
@@ -64,9 +62,7 @@ fn items<'f>(fields: &Fields<'f>, name: &str) -> impl Iterator<Item = &'f Value>
 
 fn check_certificate(spec: &Spec) -> Result<(), FieldProblem> {
     match spec.shape {
-        Shape::Shared if spec.issuer != Issuer::Manual => {
-            spec.names_of(None, None).map(drop).map_err(|why| FieldProblem::at("names", why))
-        }
+        Shape::Shared if spec.issuer != Issuer::Manual => spec.names_of(None, None).map(drop),
         Shape::Node if spec.issuer != Issuer::Manual && spec.names.is_empty() => {
             Err(FieldProblem::at(
                 "names",

@@ -35,6 +35,7 @@ impl Cert {
             None => (
                 CertState::Failing,
                 spec.err()
+                    .map(|error| error.to_string())
                     .or(Some("none of the certificate's nodes is a member of the cluster".into())),
             ),
         };
@@ -113,7 +114,8 @@ impl CertState {
     ) -> Option<(Self, Option<String>)> {
         let now_ms = case.fleet.now_ms;
         let (reason, due_ms) = case.renewal_reason_and_time();
-        let (state, why) = match (case.source(), case.last_failure()) {
+        let source = case.source().map_err(|problem| problem.message);
+        let (state, why) = match (source, case.last_failure()) {
             _ if case.spec.disable => return Some((Self::Disabled, None)),
             (Err(why), _) if case.spec.issuer != Issuer::Manual => (Self::Failing, why),
             _ if due_ms > now_ms => return None,

@@ -216,7 +216,7 @@ impl Agent {
 }
 
 fn require_internal_ca(fleet: &Fleet) -> ApiResult<&Authority> {
-    fleet.catalog.authority().map_err(|why| ApiError::new(ErrorCode::NotFound, why))
+    fleet.catalog.authority().map_err(|why| ApiError::new(ErrorCode::NotFound, why.to_string()))
 }
 
 fn generate_root_ca(fleet: &Fleet, permitted: Option<&[String]>) -> ApiResult<Root> {

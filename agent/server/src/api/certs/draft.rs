@@ -127,12 +127,10 @@ impl Draft {
         let slots = Catalog::slots(name, spec, roster);
         let cases = slots.iter().filter_map(|slot| fleet.case_with(slot, spec));
         let verdicts = cases.map(|case| match spec.issuer {
-            Issuer::Manual => case.names.map(drop).map_err(|why| FieldProblem::at("names", why)),
+            Issuer::Manual => case.names.map(drop),
             _ => {
-                case.checked_source()?;
-                case.names
-                    .and_then(|names| fleet.check_names_with_ca(spec, &names))
-                    .map_err(|why| FieldProblem::at("names", why))
+                case.source()?;
+                case.names.and_then(|names| fleet.check_names_with_ca(spec, &names))
             }
         });
         verdicts.reduce(Result::or).unwrap_or(Ok(()))
