@@ -287,7 +287,7 @@ impl SignIn {
         if policy.access.realms().refusal(&id).is_some() {
             return Err("your realm no longer gives you access".to_owned());
         }
-        account.check(policy.now_ms)?;
+        account.check(policy.now_ms).map_err(|error| error.to_string())?;
         Ok(account.clone())
     }
 

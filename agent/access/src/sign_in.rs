@@ -173,7 +173,8 @@ impl SignIn {
             self.report_failure(account, Some(source), &why);
             return Err(SignInError::Wrong);
         };
-        if let Err(why) = account.check(now.wall_ms) {
+        if let Err(error) = account.check(now.wall_ms) {
+            let why = error.to_string();
             self.report_failure(Some(account), Some(source), &why);
             return Err(SignInError::Barred(why));
         }

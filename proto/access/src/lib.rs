@@ -73,7 +73,8 @@ pub use self::rules::inheritance::inherited_grants;
 pub use self::rules::policy::{Host, Policy};
 pub use self::rules::pool_membership::{GuestPools, PoolChange};
 pub use self::rules::ticket::{
-    Bearer, COOKIE_NAME, IDLE_MAX, SESSION_LIFETIME_MAX, Ticket, TicketError, Times,
+    Bearer, COOKIE_NAME, IDLE_MAX, InactiveAccountError, SESSION_LIFETIME_MAX, Ticket, TicketError,
+    Times,
 };
 pub use self::rules::unmatched::{KnownObjects, is_mistyped_path, unmatched_path_warning};
 pub use self::rules::vmid_reuse::reused_vmid_edits;

@@ -236,7 +236,7 @@ impl Ticket {
                 let gone = |why: &str| TicketError::NoAccount(why.to_owned());
                 let account =
                     policy.access.account(id).ok_or_else(|| gone("there is no such user"))?;
-                account.check(now_ms).map_err(TicketError::NoAccount)?;
+                account.check(now_ms).map_err(|error| TicketError::NoAccount(error.to_string()))?;
                 let realms = policy.access.realms();
                 if realms.refusal(id).is_some() {
                     return Err(gone("your realm no longer gives you access"));
@@ -286,18 +286,28 @@ impl Ticket {
     }
 }
 
+/// Why a user may not sign in.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum InactiveAccountError {
+    #[error("the user {name} is disabled")]
+    Disabled { name: String },
+    #[error("the user {name} has expired")]
+    Expired { name: String },
+}
+
 impl Account {
     /// Checks that the user may sign in, or stay signed in, at `now_ms`.
     ///
     /// # Errors
-    /// A message if the user is disabled or has expired.
-    pub fn check(&self, now_ms: u64) -> Result<(), String> {
+    /// If the user is disabled or has expired.
+    pub fn check(&self, now_ms: u64) -> Result<(), InactiveAccountError> {
         let name = &self.name.shown;
         if self.disabled {
-            return Err(format!("the user {name} is disabled"));
+            return Err(InactiveAccountError::Disabled { name: name.clone() });
         }
         if self.has_expired(now_ms) {
-            return Err(format!("the user {name} has expired"));
+            return Err(InactiveAccountError::Expired { name: name.clone() });
         }
         Ok(())
     }
