@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::Egress;
 use super::download_url::{DownloadUrl, UrlError};
+use super::error::ConnectionError;
 use super::http::{Connection, Route, build_request, parse_url};
 use super::local_address::{is_local, is_localhost};
 use super::origin::Origin;
@@ -35,6 +36,7 @@ pub struct DownloadRules {
 
 /// Why a download has failed.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum DownloadError {
     #[error(
         "{0} is a loopback or link-local address: upload the file instead, or have root set \
@@ -42,7 +44,7 @@ pub enum DownloadError {
     )]
     LocalAddress(String),
     #[error("{0}")]
-    Connection(String),
+    Connection(#[from] ConnectionError),
     #[error("the server did not answer in time: check the address, or try again later")]
     TimedOut,
     #[error("the server answered {0}: check the address")]
@@ -123,17 +125,12 @@ impl Egress {
         rules: DownloadRules,
     ) -> Result<(Response<Incoming>, Connection), DownloadError> {
         let request = url.to_request();
-        let uri = parse_url(&request).map_err(DownloadError::Connection)?;
-        let origin = Origin::of(&uri).map_err(DownloadError::Connection)?;
+        let uri = parse_url(&request)?;
+        let origin = Origin::of(&uri)?;
         let route = self.permitted_route(&uri, &origin, rules).await?;
-        let exchange = async {
-            let mut connection = self
-                .connect_by_route(route, origin, None, true)
-                .await
-                .map_err(|error| error.to_string())?;
-            Ok((connection.send(build_request(&request, &uri)?, &uri).await?, connection))
-        };
-        exchange.await.map_err(DownloadError::Connection)
+        let mut connection = self.connect_by_route(route, origin, None, true).await?;
+        let response = connection.send(build_request(&request, &uri)?, &uri).await?;
+        Ok((response, connection))
     }
 
     /// A direct route has the very addresses that were checked, so DNS rebinding cannot change it.
@@ -143,7 +140,7 @@ impl Egress {
         origin @ Origin { host, port, .. }: &Origin,
         rules: DownloadRules,
     ) -> Result<Route, DownloadError> {
-        let route = self.find_route(uri, origin).await.map_err(DownloadError::Connection)?;
+        let route = self.find_route(uri, origin).await?;
         let addresses = match &route {
             _ if rules.allows_local => return Ok(route),
             Route::Direct(addresses) => addresses.clone(),

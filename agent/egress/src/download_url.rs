@@ -26,6 +26,7 @@ pub enum UrlError {
 }
 
 impl DownloadUrl {
+    /// Parses a URL, and checks that a download may use it.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         Self::validate(Url::parse(text))
     }

@@ -9,18 +9,19 @@ pub enum ConnectionError {
     /// The certificate is wrong in another way, such as its name or its dates.
     #[error("{0}")]
     InvalidCertificate(String),
+    /// The TLS handshake has failed for a reason other than the certificate.
     #[error("{0}")]
-    Other(String),
-}
-
-impl From<String> for ConnectionError {
-    fn from(message: String) -> Self {
-        Self::Other(message)
-    }
-}
-
-impl From<&str> for ConnectionError {
-    fn from(message: &str) -> Self {
-        Self::Other(message.to_owned())
-    }
+    Tls(String),
+    /// The address or a header is malformed, so nothing was sent.
+    #[error("{0}")]
+    InvalidRequest(String),
+    /// The server's name does not resolve, or no connection can be opened.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The proxy is misconfigured or unreachable, or has refused the request.
+    #[error("{0}")]
+    Proxy(String),
+    /// No usable response has arrived. The server may still have received the request.
+    #[error("{0}")]
+    NoResponse(String),
 }

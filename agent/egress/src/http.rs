@@ -49,7 +49,7 @@ impl Connection {
         &mut self,
         mut request: Request<Full<Bytes>>,
         url: &Uri,
-    ) -> Result<Response<Incoming>, String> {
+    ) -> Result<Response<Incoming>, ConnectionError> {
         if let Some(proxy) = &self.forwarder {
             *request.uri_mut() = url.clone();
             let credentials = proxy.basic_auth().map(|value| (PROXY_AUTHORIZATION, value.clone()));
@@ -70,18 +70,10 @@ impl Egress {
     ///
     /// # Errors
     /// The request is malformed, the server is unreachable or untrusted, or the status is not 2xx.
-    pub async fn send_request(&self, request: &WebRequest) -> Result<(), String> {
-        self.deliver_request(request).await.map_err(|error| error.why)
-    }
-
-    /// Like [`send_request`](Self::send_request), with an error that says how to retry.
     pub async fn deliver_request(&self, request: &WebRequest) -> Result<(), DeliveryError> {
         let url = parse_url(request)?;
         let http_request = build_request(request, &url)?;
-        let mut connection = self
-            .connect_http(&url, None, request.is_verified)
-            .await
-            .map_err(|error| error.to_string())?;
+        let mut connection = self.connect_http(&url, None, request.is_verified).await?;
         let response = connection.send(http_request, &url).await?;
         let status = response.status();
         let kind = match (status.as_u16(), retry_after(response.headers())) {
@@ -96,11 +88,8 @@ impl Egress {
     }
 
     /// Connects to the server of a request, without sending it.
-    pub async fn connect_for(&self, request: &WebRequest) -> Result<(), String> {
-        self.connect_http(&parse_url(request)?, None, request.is_verified)
-            .await
-            .map_err(|error| error.to_string())
-            .map(drop)
+    pub async fn connect_for(&self, request: &WebRequest) -> Result<(), ConnectionError> {
+        self.connect_http(&parse_url(request)?, None, request.is_verified).await.map(drop)
     }
 
     /// Connects to the origin of `url`, through the proxy if one applies. `roots` replaces the
@@ -116,7 +105,11 @@ impl Egress {
         self.connect_by_route(route, origin, roots, is_verified).await
     }
 
-    pub(super) async fn find_route(&self, url: &Uri, origin: &Origin) -> Result<Route, String> {
+    pub(super) async fn find_route(
+        &self,
+        url: &Uri,
+        origin: &Origin,
+    ) -> Result<Route, ConnectionError> {
         match self.proxy_for(url).await? {
             Some(proxy) => Ok(Route::Proxy(Box::new(proxy))),
             None => self.resolve_host(&origin.host, origin.port).await.map(Route::Direct),
@@ -160,12 +153,14 @@ impl Egress {
     }
 }
 
-pub(super) fn parse_url(request: &WebRequest) -> Result<Uri, String> {
-    request.url.parse().map_err(|error| format!("the address is invalid: {error}"))
+pub(super) fn parse_url(request: &WebRequest) -> Result<Uri, ConnectionError> {
+    request.url.parse().map_err(|error| {
+        ConnectionError::InvalidRequest(format!("the address is invalid: {error}"))
+    })
 }
 
-pub(super) fn no_response_error(error: impl std::fmt::Display) -> String {
-    format!("the server gave no answer: {error}")
+pub(super) fn no_response_error(error: impl std::fmt::Display) -> ConnectionError {
+    ConnectionError::NoResponse(format!("the server gave no answer: {error}"))
 }
 
 /// Parses `Retry-After`, which is a date or a number of seconds (RFC 9110, section 10.2.3). Some
@@ -178,12 +173,16 @@ pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     }
 }
 
-pub fn build_request(request: &WebRequest, url: &Uri) -> Result<Request<Full<Bytes>>, String> {
+/// Builds the HTTP request for `url`, which is the parsed address of `request`.
+pub fn build_request(
+    request: &WebRequest,
+    url: &Uri,
+) -> Result<Request<Full<Bytes>>, ConnectionError> {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     if authority.contains('@') {
-        return Err(
-            "the address contains a user name: use an Authorization header instead".to_owned()
-        );
+        return Err(ConnectionError::InvalidRequest(
+            "the address contains a user name: use an Authorization header instead".to_owned(),
+        ));
     }
     let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut head = Request::builder()
@@ -195,7 +194,9 @@ pub fn build_request(request: &WebRequest, url: &Uri) -> Result<Request<Full<Byt
     if request.is_compressed {
         head = head.header(CONTENT_ENCODING, "gzip");
         let mut packed = GzEncoder::new(request.body.as_bytes(), Compression::fast());
-        packed.read_to_end(&mut body).map_err(|error| error.to_string())?;
+        packed
+            .read_to_end(&mut body)
+            .map_err(|error| ConnectionError::InvalidRequest(error.to_string()))?;
     } else {
         body.extend(request.body.as_bytes());
     }
@@ -203,17 +204,22 @@ pub fn build_request(request: &WebRequest, url: &Uri) -> Result<Request<Full<Byt
     if body.is_empty() && matches!(&*request.method, "POST" | "PUT" | "PATCH") {
         head = head.header(CONTENT_LENGTH, 0);
     }
-    let mut http_request = head
-        .body(body.into())
-        .map_err(|error| format!("the request is invalid, and was not sent: {error}"))?;
+    let mut http_request = head.body(body.into()).map_err(|error| {
+        ConnectionError::InvalidRequest(format!(
+            "the request is invalid, and was not sent: {error}"
+        ))
+    })?;
     for (name, value) in &request.headers {
         let header =
             HeaderName::try_from(name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok());
-        let (name, value) = header.ok_or("a header has a character that HTTP does not allow")?;
-        http_request
-            .headers_mut()
-            .try_insert(name, value)
-            .map_err(|_| "there are too many headers")?;
+        let (name, value) = header.ok_or_else(|| {
+            ConnectionError::InvalidRequest(
+                "a header has a character that HTTP does not allow".to_owned(),
+            )
+        })?;
+        http_request.headers_mut().try_insert(name, value).map_err(|_| {
+            ConnectionError::InvalidRequest("there are too many headers".to_owned())
+        })?;
     }
     Ok(http_request)
 }

@@ -66,13 +66,21 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Io for S {}
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct DeliveryError {
+    /// The message for the user.
     pub why: String,
+    /// The cause, which decides how to retry.
     pub kind: FailureKind,
 }
 
 impl From<String> for DeliveryError {
     fn from(why: String) -> Self {
         Self { why, kind: FailureKind::Unreachable }
+    }
+}
+
+impl From<ConnectionError> for DeliveryError {
+    fn from(error: ConnectionError) -> Self {
+        error.to_string().into()
     }
 }
 
@@ -121,10 +129,9 @@ impl Egress {
         plain_hint: &str,
     ) -> Result<TlsStream<TcpStream>, ConnectionError> {
         self.roots.handshake(stream, host, true).await.map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {
-                format!("the server closed the connection during the TLS handshake: {plain_hint}")
-                    .into()
-            }
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => ConnectionError::Tls(format!(
+                "the server closed the connection during the TLS handshake: {plain_hint}"
+            )),
             _ => tls::describe_failure(&error, plain_hint),
         })
     }
@@ -133,12 +140,16 @@ impl Egress {
     ///
     /// # Errors
     /// The server is unreachable or closes the connection.
-    pub async fn send_text(&self, host: &str, port: u16, text: &str) -> Result<(), String> {
+    pub async fn send_text(
+        &self,
+        host: &str,
+        port: u16,
+        text: &str,
+    ) -> Result<(), ConnectionError> {
         let mut stream = self.connect_tcp(host, port).await?;
-        stream
-            .write_all(text.as_bytes())
-            .await
-            .map_err(|error| format!("the server closed the connection: {error}"))
+        stream.write_all(text.as_bytes()).await.map_err(|error| {
+            ConnectionError::NoResponse(format!("the server closed the connection: {error}"))
+        })
     }
 
     /// Sends UDP packets. Delivery is not confirmed.
@@ -150,7 +161,7 @@ impl Egress {
         host: &str,
         port: u16,
         packets: &[String],
-    ) -> Result<(), String> {
+    ) -> Result<(), ConnectionError> {
         let to = self.resolve_host(host, port).await?[0];
         let sending = async {
             let socket = match to {
@@ -187,18 +198,23 @@ impl Egress {
         host: &str,
         port: u16,
         name: &str,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, ConnectionError> {
         let stream = self.handshake_unverified(self.connect_tcp(host, port).await?, name).await;
-        let stream = stream.map_err(|error| format!("TLS with the server failed: {error}"))?;
-        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        Ok(leaf.ok_or("the server presented no certificate")?.to_vec())
+        let stream = stream.map_err(|error| {
+            ConnectionError::Tls(format!("TLS with the server failed: {error}"))
+        })?;
+        match stream.get_ref().1.peer_certificates() {
+            Some([leaf, ..]) => Ok(leaf.to_vec()),
+            _ => Err(ConnectionError::Tls("the server presented no certificate".to_owned())),
+        }
     }
 
-    pub async fn connect_tcp(&self, host: &str, port: u16) -> Result<TcpStream, String> {
+    /// Connects to the first address of `host` that answers, without a proxy.
+    pub async fn connect_tcp(&self, host: &str, port: u16) -> Result<TcpStream, ConnectionError> {
         Self::connect_to_any(self.resolve_host(host, port).await?).await
     }
 
-    async fn connect_to_any(addresses: Vec<SocketAddr>) -> Result<TcpStream, String> {
+    async fn connect_to_any(addresses: Vec<SocketAddr>) -> Result<TcpStream, ConnectionError> {
         let attempt = |(nth, address): (u32, SocketAddr)| {
             Box::pin(async move {
                 sleep(ATTEMPT_DELAY * nth).await;
@@ -212,7 +228,11 @@ impl Egress {
     }
 
     /// Resolves `host` to at least one address.
-    async fn resolve_host(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+    async fn resolve_host(
+        &self,
+        host: &str,
+        port: u16,
+    ) -> Result<Vec<SocketAddr>, ConnectionError> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
@@ -222,14 +242,18 @@ impl Egress {
             let _permit = permit;
             (host, port).to_socket_addrs()
         });
-        match found.await.map_err(|error| error.to_string())? {
+        match found.await.map_err(|error| ConnectionError::Unreachable(error.to_string()))? {
             Ok(found) if found.len() > 0 => Ok(found.take(ADDRESSES_MAX).collect()),
-            Ok(_) => Err("the name of the server has no address".to_owned()),
-            Err(error) => Err(format!("the name of the server does not resolve: {error}")),
+            Ok(_) => Err(ConnectionError::Unreachable(
+                "the name of the server has no address".to_owned(),
+            )),
+            Err(error) => Err(ConnectionError::Unreachable(format!(
+                "the name of the server does not resolve: {error}"
+            ))),
         }
     }
 }
 
-fn unreachable_error(error: std::io::Error) -> String {
-    format!("the server cannot be reached: {error}")
+fn unreachable_error(error: std::io::Error) -> ConnectionError {
+    ConnectionError::Unreachable(format!("the server cannot be reached: {error}"))
 }

@@ -2,6 +2,8 @@
 
 use hyper::Uri;
 
+use super::ConnectionError;
+
 /// The scheme, host and port of a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Origin {
@@ -11,11 +13,15 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub(super) fn of(url: &Uri) -> Result<Self, String> {
+    pub(super) fn of(url: &Uri) -> Result<Self, ConnectionError> {
         let is_https = match url.scheme_str() {
             Some("https") => true,
             Some("http") => false,
-            _ => return Err("the address does not begin with https:// or http://".to_owned()),
+            _ => {
+                return Err(ConnectionError::InvalidRequest(
+                    "the address does not begin with https:// or http://".to_owned(),
+                ));
+            }
         };
         let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         Ok(Self { is_https, host, port: url.port_u16().unwrap_or(if is_https { 443 } else { 80 }) })

@@ -18,7 +18,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::origin::Origin;
-use super::{Egress, Http, Stream};
+use super::{ConnectionError, Egress, Http, Stream};
 
 /// The proxy settings that apply to this node.
 #[derive(Debug, Default)]
@@ -63,15 +63,15 @@ impl ProxySettings {
         }
     }
 
-    fn proxy_for(self, url: &Uri) -> Result<Option<Intercept>, String> {
+    fn proxy_for(self, url: &Uri) -> Result<Option<Intercept>, ConnectionError> {
         let proxy = if url.scheme_str() == Some("https") { self.https } else { self.http };
         let proxy = encode_credentials(proxy.trim());
         let Ok(matcher) = Matcher::builder().all(proxy).no(self.no_proxy).build_strict() else {
-            return Err(
+            return Err(ConnectionError::Proxy(
                 "the proxy's address is not valid: write http://[USER:PASSWORD@]HOST:PORT \
                         in `http_proxy` of the options or in the agent's environment"
                     .to_owned(),
-            );
+            ));
         };
         // A proxy on another host cannot reach this host's loopback interface.
         Ok(matcher.intercept(url).filter(|proxy| !is_loopback(url) || is_loopback(proxy.uri())))
@@ -95,25 +95,30 @@ fn is_loopback(url: &Uri) -> bool {
 
 impl Egress {
     /// Returns the proxy through which a request to `url` must go.
-    pub(super) async fn proxy_for(&self, url: &Uri) -> Result<Option<Intercept>, String> {
+    pub(super) async fn proxy_for(&self, url: &Uri) -> Result<Option<Intercept>, ConnectionError> {
         let of_cluster = match &self.replica {
             Some(replica) => replica
                 .read(ProxySettings::from_replica)
                 .await
-                .map_err(|error| error.to_string())?,
+                .map_err(|error| ConnectionError::Proxy(error.to_string()))?,
             None => None,
         };
         of_cluster.unwrap_or_default().with_environment(|name| env::var(name).ok()).proxy_for(url)
     }
 
     /// Connects to the proxy itself.
-    pub(super) async fn connect_to_proxy(&self, proxy: &Intercept) -> Result<Stream, String> {
+    pub(super) async fn connect_to_proxy(
+        &self,
+        proxy: &Intercept,
+    ) -> Result<Stream, ConnectionError> {
         let connecting = async {
             let origin = Origin::of(proxy.uri())?;
             let stream = Box::new(self.connect_tcp(&origin.host, origin.port).await?);
-            self.secure(stream, &origin, None, true).await.map_err(|error| error.to_string())
+            self.secure(stream, &origin, None, true).await
         };
-        connecting.await.map_err(|why| format!("{}: {why}", describe(proxy)))
+        connecting
+            .await
+            .map_err(|why| ConnectionError::Proxy(format!("{}: {why}", describe(proxy))))
     }
 
     /// Opens a tunnel to `origin` (RFC 9110, section 9.3.6). The proxy resolves the name.
@@ -121,34 +126,37 @@ impl Egress {
         &self,
         proxy: &Intercept,
         origin: &Origin,
-    ) -> Result<Stream, String> {
-        let failed = |error: &dyn std::fmt::Display| format!("{} failed: {error}", describe(proxy));
+    ) -> Result<Stream, ConnectionError> {
         let authority = origin.authority();
         let mut request = Request::connect(&authority).header(HOST, &authority);
         if let Some(credentials) = proxy.basic_auth() {
             request = request.header(PROXY_AUTHORIZATION, credentials);
         }
-        let request = request.body(Default::default()).map_err(|error| failed(&error))?;
+        let request = request.body(Default::default()).map_err(|error| failure(proxy, error))?;
         let stream = self.connect_to_proxy(proxy).await?;
-        let mut http = Http::handshake(stream).await.map_err(|error| failed(&error))?;
-        let response = http.send(request).await.map_err(|error| failed(&error))?;
+        let mut http = Http::handshake(stream).await.map_err(|error| failure(proxy, error))?;
+        let response = http.send(request).await.map_err(|error| failure(proxy, error))?;
         if !response.status().is_success() {
             return Err(refusal(proxy, response.status()));
         }
-        let tunnel = hyper::upgrade::on(response).await.map_err(|error| failed(&error))?;
+        let tunnel = hyper::upgrade::on(response).await.map_err(|error| failure(proxy, error))?;
         Ok(Box::new(TokioIo::new(tunnel)))
     }
 }
 
 /// Describes an error status from the proxy.
-pub(super) fn refusal(proxy: &Intercept, status: StatusCode) -> String {
+pub(super) fn refusal(proxy: &Intercept, status: StatusCode) -> ConnectionError {
     let remedy = match status {
         StatusCode::PROXY_AUTHENTICATION_REQUIRED | StatusCode::UNAUTHORIZED => {
             "specify its user and password as http://USER:PASSWORD@HOST:PORT"
         }
         _ => "allow this server there, or list it in `no_proxy` of the options",
     };
-    format!("{} answered {status}: {remedy}", describe(proxy))
+    ConnectionError::Proxy(format!("{} answered {status}: {remedy}", describe(proxy)))
+}
+
+fn failure(proxy: &Intercept, error: impl std::fmt::Display) -> ConnectionError {
+    ConnectionError::Proxy(format!("{} failed: {error}", describe(proxy)))
 }
 
 /// Names the proxy. Its URL no longer has the credentials.
@@ -192,6 +200,6 @@ mod tests {
             assert_eq!(proxy.basic_auth().unwrap(), "Basic dTpwXnc=");
         }
         assert!(proxy_for("http://u:ä@/@proxy.test").unwrap().is_some());
-        assert!(proxy_for("http://proxy test").unwrap_err().contains("not valid"));
+        assert!(proxy_for("http://proxy test").unwrap_err().to_string().contains("not valid"));
     }
 }

@@ -55,11 +55,6 @@ impl Session {
     /// # Errors
     /// The server is unreachable or untrusted, or closes the connection. It could still have
     /// received the request.
-    pub async fn send(&mut self, request: &WebRequest) -> Result<Response<Bytes>, String> {
-        self.exchange(request).await.map_err(|error| error.to_string())
-    }
-
-    /// Like [`send`](Self::send), with an error on which the caller can branch.
     pub async fn exchange(
         &mut self,
         request: &WebRequest,
@@ -67,7 +62,9 @@ impl Session {
         let url = parse_url(request)?;
         let origin =
             Origin::of(&url).ok().filter(|origin| origin.is_https || self.allows_plain_http);
-        let origin = origin.ok_or("the address does not begin with https://")?;
+        let origin = origin.ok_or_else(|| {
+            ConnectionError::InvalidRequest("the address does not begin with https://".to_owned())
+        })?;
         let mut connection = match self.idle.take() {
             Some(idle) if idle.origin == origin && !idle.is_closed() => idle,
             _ => self.egress.connect_http(&url, self.roots.clone(), true).await?,
@@ -75,10 +72,10 @@ impl Session {
         let (head, body) = connection.send(build_request(request, &url)?, &url).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|error| {
             match error.is::<LengthLimitError>() {
-                true => format!(
+                true => ConnectionError::NoResponse(format!(
                     "the server's response exceeds the limit of {} KiB",
                     RESPONSE_BYTES_MAX / 1024
-                ),
+                )),
                 false => no_response_error(error),
             }
         })?;

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
 use super::mail_name::hello_name;
-use super::{DeliveryError, Egress, tls};
+use super::{ConnectionError, DeliveryError, Egress, tls};
 
 /// Timeout for the server's greeting. Postfix's postscreen delays it by six seconds.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(12);
@@ -36,6 +36,7 @@ const READ_BYTES_MAX: u64 = 256 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the mail server refused the recipient {address}: {reply}")]
 pub struct RefusedRecipient {
+    /// The recipient's mail address.
     pub address: String,
     reply: String,
     /// Whether a later attempt may succeed, as with greylisting.
@@ -98,10 +99,10 @@ impl Egress {
         &self,
         stream: TcpStream,
         to: &Smtp,
-    ) -> Result<TlsStream<TcpStream>, String> {
+    ) -> Result<TlsStream<TcpStream>, ConnectionError> {
         let plain_hint = "set mode=starttls, as port 587 and most servers on port 25 expect";
         let secured = self.roots.handshake(stream, &to.server, true).await;
-        secured.map_err(|error| tls::describe_failure(&error, plain_hint).to_string())
+        secured.map_err(|error| tls::describe_failure(&error, plain_hint))
     }
 }
 

@@ -107,9 +107,9 @@ pub(super) fn describe_failure(error: &io::Error, plain_hint: &str) -> Connectio
     let untrusted = "the server's certificate is not trusted: add it, or that of its CA, to the \
                      host's trust store, for example under `trust/`";
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(Error::InvalidMessage(_)) => {
-            format!("the server does not speak TLS on this port: {plain_hint}").into()
-        }
+        Some(Error::InvalidMessage(_)) => ConnectionError::Tls(format!(
+            "the server does not speak TLS on this port: {plain_hint}"
+        )),
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
             ConnectionError::UnknownIssuer(format!(
                 "TLS with the server failed (UnknownIssuer): {untrusted}"
@@ -118,7 +118,7 @@ pub(super) fn describe_failure(error: &io::Error, plain_hint: &str) -> Connectio
         Some(Error::InvalidCertificate(_) | Error::NoCertificatesPresented) => {
             ConnectionError::InvalidCertificate(format!("TLS with the server failed: {error}"))
         }
-        _ => format!("TLS with the server failed: {error}").into(),
+        _ => ConnectionError::Tls(format!("TLS with the server failed: {error}")),
     }
 }
 

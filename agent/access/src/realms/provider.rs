@@ -136,7 +136,7 @@ impl Provider {
                  one; also compare its dates with this node's clock"
                     .to_owned()
             }
-            ConnectionError::Other(why) => return self.connection_failure(address, why),
+            _ => return self.connection_failure(address, &error.to_string()),
         };
         RealmErrorKind::Certificate.error(format!("{address}: {error}"), remedy)
     }

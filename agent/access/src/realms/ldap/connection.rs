@@ -71,16 +71,15 @@ impl Server {
         if self.uses_start_tls && !start_tls(&mut stream).await.unwrap_or(false) {
             let why = "the server does not offer StartTLS on this port: enable TLS there, or \
                        use ldaps://";
-            return Err(why.into());
+            return Err(ConnectionError::Tls(why.to_owned()));
         }
         let stream = egress.secure_tcp(stream, &self.host, "for StartTLS, use ldap://").await?;
 
-        let (relay_end, client_end) = UnixStream::pair().map_err(|error| error.to_string())?;
-        let client_end = client_end.into_std().map_err(|error| error.to_string())?;
+        let (relay_end, client_end) = UnixStream::pair().map_err(relay_error)?;
+        let client_end = client_end.into_std().map_err(relay_error)?;
         let settings = LdapConnSettings::new().set_std_stream(StdStream::Unix(client_end));
-        let (driver, ldap) = LdapConnAsync::with_settings(settings, "ldapi://pair")
-            .await
-            .map_err(|error| error.to_string())?;
+        let (driver, ldap) =
+            LdapConnAsync::with_settings(settings, "ldapi://pair").await.map_err(relay_error)?;
 
         let task = spawn(async move {
             let (from_server, mut to_server) = split(stream);
@@ -132,6 +131,10 @@ fn split_element(bytes: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
         length = length.checked_mul(256)? + usize::from(*byte);
     }
     rest.split_at_checked(length)
+}
+
+fn relay_error(error: impl ToString) -> ConnectionError {
+    ConnectionError::Unreachable(error.to_string())
 }
 
 #[cfg(test)]
