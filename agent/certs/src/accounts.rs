@@ -15,46 +15,27 @@ use peerage_settings::is_secret;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
-use super::{CertContext, x509};
+use super::{CertContext, CertError, x509};
 use crate::acme::{AccountKey, AcmeError, Client, ExternalAccountBinding};
 
 /// Timeout for the online members to confirm that they have stored a new account key.
 const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
 const OPEN_ORDERS_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// An error from an operation with a CA.
-#[derive(Debug, thiserror::Error)]
-pub enum OrderError {
-    /// The request to the CA failed.
-    #[error(transparent)]
-    Ca(#[from] AcmeError),
-    /// The operation failed on the cluster's side, not at the CA.
-    #[error("{0}")]
-    Here(String),
-}
-
-impl From<String> for OrderError {
-    fn from(message: String) -> Self {
-        Self::Here(message)
-    }
-}
-
-impl From<OrderError> for String {
-    fn from(error: OrderError) -> Self {
-        error.to_string()
-    }
-}
-
 impl CertContext {
     /// Decrypts the key of an account.
-    pub async fn account_key(&self, name: &str, account: &Account) -> Result<AccountKey, String> {
+    pub async fn account_key(
+        &self,
+        name: &str,
+        account: &Account,
+    ) -> Result<AccountKey, CertError> {
         AccountKey::read(
             &self.decrypt_secret(&account_path(name), "key", account.key.as_ref()).await?,
         )
     }
 
     /// Opens a session with an account's CA.
-    pub async fn client(&self, name: &str) -> Result<Client, OrderError> {
+    pub async fn client(&self, name: &str) -> Result<Client, CertError> {
         let account = self.find_account_settings(name)?;
         self.client_with_key(name, &account, self.account_key(name, &account).await?).await
     }
@@ -64,7 +45,7 @@ impl CertContext {
         name: &str,
         account: &Account,
         key: AccountKey,
-    ) -> Result<Client, OrderError> {
+    ) -> Result<Client, CertError> {
         let own = name.to_owned();
         let expected = account.clone();
         let is_current =
@@ -84,12 +65,12 @@ impl CertContext {
 
     /// Completes an account's pending registration and key rollover, unless the CA has requested a
     /// pause.
-    pub async fn reconcile_account(&self, name: &str) -> Result<(), OrderError> {
+    pub async fn reconcile_account(&self, name: &str) -> Result<(), CertError> {
         let _turn = self.account_lock.lock().await;
         if self.find_account_settings(name)?.has_pending_setup()
             && let Some((_, message)) = self.fleet().pause_of(name, CaRequestKind::Account)
         {
-            return Err(format!("requests to the CA are paused: {message}").into());
+            return Err(CertError::Account(format!("requests to the CA are paused: {message}")));
         }
         let settled = self.complete_account_setup(name).await;
         if let Err(error) = &settled {
@@ -103,9 +84,9 @@ impl CertContext {
         &self,
         name: &str,
         kind: CaRequestKind,
-        error: &OrderError,
-    ) -> Result<(), String> {
-        let OrderError::Ca(error) = error else { return Ok(()) };
+        error: &CertError,
+    ) -> Result<(), CertError> {
+        let CertError::Ca(error) = error else { return Ok(()) };
         let Some(wait) = error.retry_delay() else { return Ok(()) };
         let name = name.to_owned();
         let message = error.to_string();
@@ -116,7 +97,7 @@ impl CertContext {
         .map(drop)
     }
 
-    async fn complete_account_setup(&self, name: &str) -> Result<(), OrderError> {
+    async fn complete_account_setup(&self, name: &str) -> Result<(), CertError> {
         let account = self.find_account_settings(name)?;
         if account.key.is_none() {
             self.update_account(name, &account, [("key", Some(x509::generate(KeyType::P256)?))])
@@ -141,7 +122,7 @@ impl CertContext {
         name: &str,
         account: &Account,
         error: &AcmeError,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         if ["accountDoesNotExist", "malformed", "unauthorized"]
             .iter()
             .any(|kind| error.is_problem(kind))
@@ -153,11 +134,13 @@ impl CertContext {
         Ok(())
     }
 
-    async fn register_account(&self, name: &str, account: &Account) -> Result<(), OrderError> {
+    async fn register_account(&self, name: &str, account: &Account) -> Result<(), CertError> {
         let mut client = self.client(name).await?;
         if let (None, Some(terms)) = (&account.terms, &client.directory.meta.terms_of_service) {
             let how = format!("to agree, run `peerage acme account add {name} --agree-tos`");
-            return Err(format!("nobody has agreed to the terms at {terms}: {how}").into());
+            return Err(CertError::Account(format!(
+                "nobody has agreed to the terms at {terms}: {how}"
+            )));
         }
         let mut binding = None;
         if let Some(id) = &account.eab_kid {
@@ -167,10 +150,10 @@ impl CertContext {
             binding = Some(ExternalAccountBinding::new(id, &key)?);
         }
         let url = client.register(&account.contact, binding).await?;
-        Ok(self.update_account(name, account, [("url", Some(url))]).await?)
+        self.update_account(name, account, [("url", Some(url))]).await
     }
 
-    async fn roll_over_key(&self, name: &str, account: &Account) -> Result<(), OrderError> {
+    async fn roll_over_key(&self, name: &str, account: &Account) -> Result<(), CertError> {
         let key =
             self.decrypt_secret(&account_path(name), "next-key", account.next_key.as_ref()).await?;
         let mut new = self.client_with_key(name, account, AccountKey::read(&key)?).await?;
@@ -184,19 +167,20 @@ impl CertContext {
                 self.wait_for_state(|fleet| !fleet.has_open_orders(name)),
             )
             .await;
-            quiet.map_err(|_| "the account still has open orders".to_owned())?;
+            quiet
+                .map_err(|_| CertError::Account("the account still has open orders".to_owned()))?;
             match self.client(name).await?.change_key(&new.key).await {
                 // Fail only if the CA does not know the new key. The change can succeed despite an
                 // error, if the reply was lost or another node did it first.
-                Err(error) if new.find_account().await?.is_none() => Err(OrderError::Ca(error)),
+                Err(error) if new.find_account().await?.is_none() => Err(CertError::Ca(error)),
                 _ => Ok(()),
             }
         };
         match changed.await {
-            Ok(()) => Ok(self
-                .update_account(name, account, [("key", Some(key)), ("next-key", None)])
-                .await?),
-            Err(OrderError::Ca(refusal)) if !refusal.is_transient() => {
+            Ok(()) => {
+                self.update_account(name, account, [("key", Some(key)), ("next-key", None)]).await
+            }
+            Err(CertError::Ca(refusal)) if !refusal.is_transient() => {
                 // Discard the new key only if the CA confirms that it does not know it.
                 if new.find_account().await?.is_none() {
                     self.update_account(name, account, [("next-key", None)]).await?;
@@ -208,7 +192,7 @@ impl CertContext {
     }
 
     /// Waits until all online members have stored the new key.
-    async fn replicate_next_key(&self, name: &str) -> Result<(), String> {
+    async fn replicate_next_key(&self, name: &str) -> Result<(), CertError> {
         let path = Path::setting(&account_path(name)).ok();
         let members = &self.membership.members;
         let asked = self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
@@ -221,12 +205,17 @@ impl CertContext {
             again().ok_or(())
         });
         let Ok(((), AcknowledgedWrite { receipts: Some(receipts), .. })) = asked.await else {
-            return Err("the certificate's new key cannot be sent to the members".to_owned());
+            return Err(CertError::Account(
+                "the certificate's new key cannot be sent to the members".to_owned(),
+            ));
         };
         let deadline = Instant::now() + RECEIPTS_TIMEOUT;
         receipts.wait_for_confirmations(deadline, |have| members.alive().is_subset(have)).await;
         match members.alive().difference(&receipts.nodes()).next() {
-            Some(node) => Err(format!("{} lacks the new key", members.roster().name_of(node))),
+            Some(node) => Err(CertError::Account(format!(
+                "{} lacks the new key",
+                members.roster().name_of(node)
+            ))),
             None => Ok(()),
         }
     }
@@ -238,7 +227,7 @@ impl CertContext {
         name: &str,
         expected: &Account,
         fields: [(&'static str, Option<String>); N],
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         let name = name.to_owned();
         let expected = expected.clone();
         let written = self.commit_edits(move |replica, fleet| {
@@ -271,8 +260,8 @@ impl CertContext {
         written.await.map(drop)
     }
 
-    fn find_account_settings(&self, name: &str) -> Result<Account, String> {
-        self.fleet().catalog.account(name).cloned()
+    fn find_account_settings(&self, name: &str) -> Result<Account, CertError> {
+        Ok(self.fleet().catalog.account(name)?.clone())
     }
 }
 

@@ -10,7 +10,7 @@ use peerage_certs_proto::{
 use peerage_host::clock::rfc3339;
 
 use super::x509::{self, Chain};
-use super::{CertContext, KeyAndChain, OrderError, ca};
+use super::{CertContext, CertError, KeyAndChain, ca};
 
 /// Default interval between requests for a certificate's renewal window (RFC 9773, section 4.3).
 const WINDOW_CHECK_DEFAULT: Duration = Duration::from_secs(6 * 3600);
@@ -24,7 +24,7 @@ impl CertContext {
         &self,
         case: &CertCase<'_>,
         action: NextAction,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         let done = match action {
             NextAction::Rest(_) => Ok(()),
             NextAction::MakeKey => self.generate_next_key(case).await,
@@ -35,17 +35,17 @@ impl CertContext {
             NextAction::Sign => self.issue_from_internal_ca(case).await,
             NextAction::Revoke => self.revoke_certificate(case).await,
         };
-        if let (Err(message), None) = (&done, case.last_failure()) {
+        if let (Err(error), None) = (&done, case.last_failure()) {
             // Record no retry delay. These attempts never reach the CA, so the job's own backoff is
             // enough.
-            let mut failure = case.failure_entry(message, self.now_ms(), 0);
+            let mut failure = case.failure_entry(&error.to_string(), self.now_ms(), 0);
             failure.retry_ms = failure.at_ms;
             self.write_record(&case.slot, vec![Entry::Trouble(Some(failure))]).await?;
         }
         done
     }
 
-    async fn generate_next_key(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn generate_next_key(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let pair = KeyAndChain {
             key: self.vault.generate_key(case.spec.key_type).await?,
             chain: String::new(),
@@ -57,7 +57,7 @@ impl CertContext {
             .map(drop)
     }
 
-    async fn share_key_with_recipients(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn share_key_with_recipients(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let (before, pair) = self.current_certificate(case).await?;
         let mut issued = Box::new(before.clone());
         let before = before.clone();
@@ -70,7 +70,7 @@ impl CertContext {
         self.update_record(&case.slot, if_same).await.map(drop)
     }
 
-    async fn enqueue_order(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn enqueue_order(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let intent = |now: &CertCase| {
             let key = now.next_key().filter(|_| now.next_action() == NextAction::Enqueue)?;
             Some(vec![Entry::Order(Some(now.queued_order(key, rand::random())))])
@@ -78,7 +78,7 @@ impl CertContext {
         self.update_record(&case.slot, intent).await.map(drop)
     }
 
-    async fn cancel_order(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn cancel_order(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let close = |now: &CertCase| {
             let mut order =
                 now.record.order.clone().filter(|_| now.next_action() == NextAction::Cancel)?;
@@ -88,7 +88,7 @@ impl CertContext {
         self.update_record(&case.slot, close).await.map(drop)
     }
 
-    async fn issue_from_internal_ca(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn issue_from_internal_ca(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let Source::Internal { lifetime, .. } = case.source()? else { return Ok(()) };
         let authority = case.fleet.catalog.authority()?;
         let ca_key = match &authority.next_key {
@@ -96,9 +96,9 @@ impl CertContext {
             None => self.decrypt_secret(AUTHORITY, "key", Some(&authority.key)).await?,
         };
         let key = self.vault.generate_key(case.spec.key_type).await?;
-        let names = case.names.as_ref()?;
+        let names = case.names.clone()?;
         let chain =
-            ca::sign_leaf_certificate((authority, &ca_key), &key, names, self.now_ms(), lifetime)?;
+            ca::sign_leaf_certificate((authority, &ca_key), &key, &names, self.now_ms(), lifetime)?;
         self.commit_issued_certificate(case, Chain::checked(&chain, &key)?, key).await
     }
 
@@ -108,7 +108,7 @@ impl CertContext {
         case: &CertCase<'_>,
         chain: Chain,
         key: String,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         let Chain { leaf, pem, .. } = chain;
         let until = rfc3339(leaf.until_ms);
         let what = format!("was issued by {}: serial {}, until {until}", leaf.issuer, leaf.serial);
@@ -131,19 +131,20 @@ impl CertContext {
         Ok(())
     }
 
-    async fn revoke_certificate(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn revoke_certificate(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let Some(revocation) = case.record.revocation.clone() else { return Ok(()) };
         let revoking = async {
             let leaf =
                 x509::certificates(&self.current_certificate(case).await?.1.chain)?.swap_remove(0);
-            let account =
-                issuing_account(case).ok_or("the certificate has no ACME account".to_owned())?;
-            Ok::<_, OrderError>(self.client(account).await?.revoke(&leaf, revocation.reason).await?)
+            let account = issuing_account(case).ok_or_else(|| {
+                CertError::Account("the certificate has no ACME account".to_owned())
+            })?;
+            Ok::<_, CertError>(self.client(account).await?.revoke(&leaf, revocation.reason).await?)
         };
         let (outcome, what) = match revoking.await {
             Ok(()) => (Outcome::Done, format!("was revoked: serial {}", revocation.serial)),
-            Err(OrderError::Ca(error)) if error.is_transient() => {
-                return Err(format!("it is not revoked yet: {error}"));
+            Err(CertError::Ca(error)) if error.is_transient() => {
+                return Err(CertError::Order(format!("it is not revoked yet: {error}")));
             }
             Err(why) => (Outcome::Failed(why.to_string()), format!("was not revoked: {why}")),
         };
@@ -170,7 +171,7 @@ impl CertContext {
             return Some(left);
         }
         let asking = async {
-            Ok::<_, OrderError>(self.client(account).await?.fetch_renewal_window(id).await?)
+            Ok::<_, CertError>(self.client(account).await?.fetch_renewal_window(id).await?)
         };
         let (range, again) = match asking.await {
             Ok(Some(suggested)) => suggested,
@@ -190,16 +191,16 @@ impl CertContext {
     pub(super) async fn current_certificate<'f>(
         &self,
         case: &CertCase<'f>,
-    ) -> Result<(&'f Issued, KeyAndChain), String> {
-        let issued = case.record.issued.as_ref().ok_or("it is not issued yet")?;
-        let pair = self.vault.load_key_and_chain(&case.slot, &issued.key).await?;
-        Ok((
-            issued,
-            pair.ok_or(
-                "this node does not have the certificate's key: `peerage cert \
-             renew` creates a new one",
-            )?,
-        ))
+    ) -> Result<(&'f Issued, KeyAndChain), CertError> {
+        let Some(issued) = &case.record.issued else {
+            return Err(CertError::Unavailable("it is not issued yet".to_owned()));
+        };
+        let Some(pair) = self.vault.load_key_and_chain(&case.slot, &issued.key).await? else {
+            let why = "this node does not have the certificate's key: `peerage cert renew` creates \
+                       a new one";
+            return Err(CertError::Unavailable(why.to_owned()));
+        };
+        Ok((issued, pair))
     }
 }
 

@@ -3,8 +3,10 @@
 
 use peerage_access_proto::approval;
 use peerage_certs_proto::Catalog;
-use peerage_crdt::{Path, Replica};
+use peerage_crdt::Path;
 use peerage_node::membership::Membership;
+
+use crate::CertError;
 
 /// Checks that the destination to which the secrets of `path` would be sent is approved, and is
 /// still the one that the calling job read. `is_current` makes that comparison. It gets a catalog
@@ -14,12 +16,16 @@ pub(crate) async fn check_secret_destination(
     path: String,
     records: Vec<Path>,
     is_current: impl FnOnce(&Catalog) -> bool + Send + 'static,
-) -> Result<(), String> {
-    let path = Path::setting(&path).map_err(|error| error.to_string())?;
-    let check = move |replica: &Replica| {
-        approval::check(replica, &path).map_err(|error| format!("{path}: {error}"))?;
+) -> Result<(), CertError> {
+    let path = Path::setting(&path).map_err(|error| CertError::Unapproved(error.to_string()))?;
+    let checked = membership.replica.read(move |replica| {
+        approval::check(replica, &path)
+            .map_err(|error| CertError::Unapproved(format!("{path}: {error}")))?;
         let catalog = Catalog::default().with_changes(replica, records.iter().chain([&path]));
-        is_current(&catalog).then_some(()).ok_or_else(|| format!("{path} has just been changed"))
-    };
-    membership.replica.read(check).await.map_err(|error| error.to_string())?
+        if !is_current(&catalog) {
+            return Err(CertError::Unapproved(format!("{path} has just been changed")));
+        }
+        Ok(())
+    });
+    checked.await?
 }

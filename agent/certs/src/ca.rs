@@ -1,5 +1,4 @@
-//! The cluster's internal CA: creates roots and signs leaf certificates. Errors are user-facing
-//! messages.
+//! The cluster's internal CA: creates roots and signs leaf certificates.
 
 use peerage_certs_proto::Authority;
 use rcgen::{
@@ -9,6 +8,7 @@ use rcgen::{
 use time::OffsetDateTime;
 
 use super::x509::{self, generation_error};
+use crate::CertError;
 
 /// Lifetime of a root, in seconds.
 const ROOT_SECONDS: u64 = 10 * 365 * 24 * 3600;
@@ -27,7 +27,7 @@ pub struct Root {
 impl Root {
     /// Generates a root constrained to these domains and networks, or unconstrained if `permitted`
     /// is empty.
-    pub fn new(datacenter: &str, permitted: &[String], now_ms: u64) -> Result<Self, String> {
+    pub fn new(datacenter: &str, permitted: &[String], now_ms: u64) -> Result<Self, CertError> {
         // Add a random suffix: two roots of one cluster need different names, or clients confuse
         // them.
         let name = format!("peerage {datacenter:.40} CA {:08x}", rand::random::<u32>());
@@ -52,12 +52,12 @@ impl Root {
     }
 
     /// Returns the self-signed certificate, in PEM.
-    pub fn certificate(&self) -> Result<String, String> {
+    pub fn certificate(&self) -> Result<String, CertError> {
         Ok(self.parameters.self_signed(&self.key).map_err(generation_error)?.pem())
     }
 
     /// Returns the certificate cross-signed by the previous root, in PEM.
-    pub fn cross_signed(&self, old_root: &str, old_key: &str) -> Result<String, String> {
+    pub fn cross_signed(&self, old_root: &str, old_key: &str) -> Result<String, CertError> {
         Ok(self
             .parameters
             .signed_by(&self.key, &load_issuer(old_root, old_key)?)
@@ -74,16 +74,20 @@ pub(super) fn sign_leaf_certificate(
     names: &[String],
     now_ms: u64,
     seconds: u64,
-) -> Result<String, String> {
+) -> Result<String, CertError> {
     let root = authority.next_certificate.as_ref().unwrap_or(&authority.certificate);
     let validity = x509::leaf(&x509::certificates(root)?[0])?;
     if validity.from_ms > now_ms {
-        return Err("the root of the internal CA is not valid yet: correct this node's clock, or \
+        return Err(CertError::Generation(
+            "the root of the internal CA is not valid yet: correct this node's clock, or \
                     run `peerage ca rotate` if the clock is right"
-            .into());
+                .to_owned(),
+        ));
     }
     if validity.until_ms < now_ms + seconds * 1000 {
-        return Err("the root of the internal CA expires soon: run `peerage ca rotate`".into());
+        return Err(CertError::Generation(
+            "the root of the internal CA expires soon: run `peerage ca rotate`".to_owned(),
+        ));
     }
     // Prefix the common name so that it does not look like a host name. Some clients would check
     // that against the name constraints.
@@ -97,9 +101,11 @@ pub(super) fn sign_leaf_certificate(
     Ok(leaf.pem() + authority.cross_certificate.as_ref().unwrap_or(root))
 }
 
-fn load_issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, String> {
+fn load_issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, CertError> {
     x509::Chain::checked(root, key).map_err(|why| {
-        format!("the internal CA is damaged ({why}): see `peerage settings history ca`")
+        CertError::Generation(format!(
+            "the internal CA is damaged ({why}): see `peerage settings history ca`"
+        ))
     })?;
     Issuer::from_ca_cert_pem(root, KeyPair::from_pem(key).map_err(generation_error)?)
         .map_err(generation_error)
@@ -110,7 +116,7 @@ fn certificate_params(
     subject: &str,
     now_ms: u64,
     seconds: u64,
-) -> Result<CertificateParams, String> {
+) -> Result<CertificateParams, CertError> {
     let moment =
         |at: u64| OffsetDateTime::from_unix_timestamp(at.cast_signed()).map_err(generation_error);
     let from =

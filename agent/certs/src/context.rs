@@ -21,14 +21,14 @@ use tokio::time::{Instant, timeout_at};
 use tracing::info;
 
 use super::vault::Vault;
+use crate::CertError;
 use crate::challenges::Prover;
 
 /// Timeout for receiving the key that decrypts a secret. A new member, or one that has just learned
 /// of the cluster's first secret, gets the key slightly after the secret.
 const KEY_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The context in which this node runs the certificate jobs of one cluster. Errors are user-facing
-/// messages.
+/// The context in which this node runs the certificate jobs of one cluster.
 pub struct CertContext {
     /// Publishes challenges.
     pub prover: Prover,
@@ -105,9 +105,10 @@ impl CertContext {
         path: &str,
         field: &str,
         sealed: Option<&Value>,
-    ) -> Result<String, String> {
+    ) -> Result<String, CertError> {
         let place = Path::setting(path).ok().zip(Field::named(field).ok()).zip(sealed.cloned());
-        let place = place.ok_or_else(|| format!("{path} has no {field} yet"))?;
+        let place =
+            place.ok_or_else(|| CertError::Unavailable(format!("{path} has no {field} yet")))?;
         let replica = &self.membership.replica;
         let deadline = Instant::now() + KEY_WAIT_TIMEOUT;
         let mut views = replica.views();
@@ -115,7 +116,7 @@ impl CertContext {
             views.mark_unchanged();
             let ((at, name), sealed) = place.clone();
             let opened = replica.read(move |replica| replica.open(&at, &name, &sealed)).await;
-            let may_come = match opened.map_err(|error| error.to_string())? {
+            let may_come = match opened? {
                 Ok(Value::String(text)) => return Ok(text),
                 Err(DecryptError::NoKey(holders)) => {
                     self.fleet().present().any(|node| holders.contains(&node))
@@ -123,10 +124,10 @@ impl CertContext {
                 _ => false,
             };
             if !may_come || !matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(()))) {
-                return Err(format!(
+                return Err(CertError::Unavailable(format!(
                     "this node cannot decrypt the {field} of {path}: `peerage settings get {path} \
                      --reveal` shows why"
-                ));
+                )));
             }
         }
     }
@@ -135,7 +136,7 @@ impl CertContext {
     pub(super) async fn commit_edits(
         &self,
         decide: impl FnOnce(&Replica, &Fleet) -> Option<Edits> + Send + 'static,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, CertError> {
         let fleet = self.fleet();
         let decide = move |replica: &Replica, views: &Views| {
             let fleet =
@@ -143,7 +144,7 @@ impl CertContext {
             decide(replica, &fleet).map(|edits| ((), edits)).ok_or(())
         };
         match self.membership.replica.transact(Actor::agent(), false, decide).await {
-            Err(TransactionError::Failed(error)) => Err(error.to_string()),
+            Err(TransactionError::Failed(error)) => Err(error.into()),
             written => Ok(written.is_ok()),
         }
     }
@@ -154,7 +155,7 @@ impl CertContext {
         &self,
         slot: &Slot,
         decide: impl FnOnce(&CertCase) -> Option<Vec<Entry>> + Send + 'static,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, CertError> {
         let slot = slot.clone();
         self.commit_edits(move |_, fleet| Some(vec![slot.edit(decide(&fleet.case(&slot)?)?)])).await
     }
@@ -164,7 +165,7 @@ impl CertContext {
         &self,
         slot: &Slot,
         entries: Vec<Entry>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         let edit = slot.edit(entries);
         self.commit_edits(move |_, _| Some(vec![edit])).await.map(drop)
     }

@@ -10,7 +10,7 @@ use peerage_types::address::Address;
 use tokio::time::{sleep, timeout};
 
 use super::x509::{self, Chain};
-use super::{CertContext, KeyAndChain};
+use super::{CertContext, CertError, KeyAndChain};
 use crate::approval;
 
 /// Timeout for a program to start serving a new certificate after its reload.
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl CertContext {
     /// Deploys the current certificate, and commits the outcome if it has changed.
-    pub(super) async fn deploy_certificate(&self, case: &CertCase<'_>) -> Result<(), String> {
+    pub(super) async fn deploy_certificate(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let (Some(subject), Some(issued)) = (case.deployment_hash(), &case.record.issued) else {
             return Ok(());
         };
@@ -33,7 +33,7 @@ impl CertContext {
             self.write_record(&own, vec![Entry::Renew(asked_ms)]).await?;
         }
         let outcome = self.install_and_verify(case).await;
-        let fault = outcome.clone().err();
+        let fault = outcome.as_ref().err().map(ToString::to_string);
         let serial = &issued.leaf.serial;
         // Compare only success or failure, not the error text. A failing command's message can
         // differ each time, which must not cause a commit each time.
@@ -64,7 +64,7 @@ impl CertContext {
         &self,
         case: &CertCase<'_>,
         key_id: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         let slot = case.slot.clone();
         let spec = case.spec.clone();
         let key_id = key_id.to_owned();
@@ -77,14 +77,16 @@ impl CertContext {
         approval::check_secret_destination(&self.membership, path, records, is_current).await
     }
 
-    async fn install_and_verify(&self, case: &CertCase<'_>) -> Result<(), String> {
+    async fn install_and_verify(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let Files { folder, owner, group, mode, adopt, reload, check } = case.spec.files.clone();
         let (issued, KeyAndChain { key, chain }) = self.current_certificate(case).await?;
         let Chain { leaf, pem: chain, .. } = Chain::checked(&chain, &key)?;
         if (&leaf.serial, leaf.until_ms) != (&issued.leaf.serial, issued.leaf.until_ms) {
-            return Err("the stored details of the certificate do not match its chain: run \
+            return Err(CertError::InvalidCertificate(
+                "the stored details of the certificate do not match its chain: run \
                  `peerage cert renew`"
-                .to_owned());
+                    .to_owned(),
+            ));
         }
         let mut is_new =
             case.deployment_status(case.fleet.me).is_none_or(|status| status.fault.is_some());
@@ -93,24 +95,22 @@ impl CertContext {
                 self.check_deployment_approved(case, &issued.key.id).await?;
             }
             let mode = u32::from_str_radix(&mode, 8)
-                .map_err(|_| format!("{mode} is not a valid file mode"))?;
+                .map_err(|_| CertError::Deploy(format!("{mode} is not a valid file mode")))?;
             let serial = leaf.serial.clone();
             let files = CertFiles { folder, serial, key, chain, mode, owner, group, adopt };
-            is_new |= self
-                .helper
-                .request(&Request::Deploy(files))
-                .await
-                .map_err(|error| error.to_string())?;
+            is_new |=
+                self.helper.request(&Request::Deploy(files)).await.map_err(CertError::helper)?;
         }
         if let Some(command) = reload.filter(|_| is_new) {
             let input = format!("{}\n", case.slot.name);
             let run = Request::Run { command, input, has_secrets: false, loads: None };
             mask_secrets(&self.membership, self.helper.run(&run).await)
                 .await
-                .map_err(|error| error.to_string())?;
+                .map_err(CertError::helper)?;
         }
         let Some(port) = check else { return Ok(()) };
-        let at: Address = port.parse().map_err(|error| format!("{port}: {error}"))?;
+        let at: Address =
+            port.parse().map_err(|error| CertError::Deploy(format!("{port}: {error}")))?;
         let is_domain = |name: &&String| name.parse::<std::net::IpAddr>().is_err();
         let name = leaf.names.iter().filter(is_domain).min_by_key(|name| name.starts_with('*'));
         let name = name.map_or_else(|| at.host(), |name| name.replace('*', "www"));
@@ -118,19 +118,23 @@ impl CertContext {
         let asking = async {
             loop {
                 let served = self.outside.fetch_certificate(&at.host(), at.port(), &name).await;
-                match served.and_then(|der| x509::leaf(&der)) {
-                    Ok(served) if served.serial == leaf.serial => return,
-                    Ok(served) => {
+                match served.map(|der| x509::leaf(&der)) {
+                    Ok(Ok(served)) if served.serial == leaf.serial => return,
+                    Ok(Ok(served)) => {
                         why = format!("it serves the certificate with the serial {}", served.serial)
                     }
-                    Err(error) => why = error,
+                    Ok(Err(error)) => why = error.to_string(),
+                    Err(error) => why = error.to_string(),
                 }
                 sleep(POLL_INTERVAL).await;
             }
         };
         let verified = timeout(SERVE_TIMEOUT, asking).await;
         verified.map_err(|_| {
-            format!("{port} does not serve the certificate with the serial {}: {why}", leaf.serial)
+            CertError::Deploy(format!(
+                "{port} does not serve the certificate with the serial {}: {why}",
+                leaf.serial
+            ))
         })
     }
 }

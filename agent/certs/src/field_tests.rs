@@ -154,9 +154,12 @@ fn apply(section: &str, path: &str, fields: &Fields) -> Result<(), String> {
         }
         "trust" => {
             let text = rendered(HostConfigKind::Trust);
-            let parsed = x509::certificates(&text)?;
+            let parsed = x509::certificates(&text).map_err(|error| error.to_string())?;
             assert_eq!(parsed.len(), text.matches("BEGIN").count());
-            parsed.iter().try_for_each(|der| x509::leaf(der).map(drop))
+            parsed
+                .iter()
+                .try_for_each(|der| x509::leaf(der).map(drop))
+                .map_err(|error| error.to_string())
         }
         "certs" if !fields.contains_key("nodes") => {
             let mode = deserialize_document::<Spec>(path, fields.clone())?.files.mode;
@@ -190,8 +193,8 @@ fn message() -> NotificationMessage {
 fn prepare_notification(target: Target) -> Result<(), String> {
     let message = message();
     match target {
-        Target::Sendmail(mail) => compose(&mail, &[message]).map(drop),
-        Target::Smtp(smtp) => compose(&smtp.mail, &[message]).map(drop),
+        Target::Sendmail(mail) => compose(&mail, &[message]).map(drop).map_err(|error| error.why),
+        Target::Smtp(smtp) => compose(&smtp.mail, &[message]).map(drop).map_err(|error| error.why),
         Target::Gotify(gotify) => build_request(&gotify.request(&message)),
         Target::Webhook(webhook) => build_request(&webhook.request(&message)?),
     }
@@ -199,7 +202,7 @@ fn prepare_notification(target: Target) -> Result<(), String> {
 
 fn build_request(request: &WebRequest) -> Result<(), String> {
     let url = request.url.parse().map_err(|error| format!("{}: {error}", request.url))?;
-    http::build_request(request, &url).map(drop)
+    http::build_request(request, &url).map(drop).map_err(|error| error.to_string())
 }
 
 /// Returns what is wrong with the handling of each candidate value in each field of one type.

@@ -10,6 +10,8 @@ use peerage_types::backoff::Backoff;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
 
+use crate::CertError;
+
 /// Backoff after a failed job.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
@@ -39,7 +41,7 @@ impl CertJob {
 }
 
 /// A job's result: the delay before it can run again, or its error.
-pub(super) type CertJobResult = Result<Duration, String>;
+pub(super) type CertJobResult = Result<Duration, CertError>;
 
 /// The certificate jobs of a node.
 #[derive(Default)]
@@ -115,7 +117,10 @@ impl CertJobPool {
             return std::future::pending().await;
         }
         while let Some(ended) = next {
-            let (id, done) = ended.unwrap_or_else(|error| (error.id(), Err(error.to_string())));
+            let (id, done) = match ended {
+                Ok((id, done)) => (id, done.map_err(|error| error.to_string())),
+                Err(error) => (error.id(), Err(error.to_string())),
+            };
             if let Some(state) = self.running.remove(&id).and_then(|job| self.states.get_mut(&job))
             {
                 let cooldown = done.clone().unwrap_or_else(|_| RETRY_BACKOFF.wait(state.failures));

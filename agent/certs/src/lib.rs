@@ -13,6 +13,7 @@ pub mod challenges;
 mod context;
 mod deploy;
 mod dns_providers;
+mod error;
 #[cfg(test)]
 mod field_tests;
 mod jobs;
@@ -27,8 +28,8 @@ use std::future::pending;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use accounts::OrderError;
 pub use context::CertContext;
+pub use error::CertError;
 use peerage_base::task::spawn;
 use peerage_helper::HelperClient;
 use peerage_mesh::Session;

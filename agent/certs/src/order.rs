@@ -13,7 +13,7 @@ use peerage_types::time::HumanDuration;
 use tokio::time::sleep;
 
 use super::x509::{self, Chain};
-use super::{CertContext, OrderError};
+use super::{CertContext, CertError};
 use crate::acme::{self, Client, OfferedChallenge, Status};
 use crate::challenges::{Claim, Proof};
 
@@ -41,7 +41,7 @@ struct OrderAttempt<'a> {
 impl CertContext {
     /// Runs an ACME order that has been granted a permit, until it succeeds, fails, or is no longer
     /// assigned to this node.
-    pub(super) async fn run_order(&self, case: &CertCase<'_>) -> Result<(), String> {
+    pub(super) async fn run_order(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let (Issuer::Acme { account: name, plugin, profile }, Some(order), Some(next)) =
             (&case.spec.issuer, case.record.order.clone(), case.next_key())
         else {
@@ -76,7 +76,7 @@ impl CertContext {
         ));
         let outcome = tokio::select! {
             outcome = attempt.obtain_certificate(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
-            () = sleep(time_limit) => Some(Err(format!("it took longer than {}", HumanDuration(time_limit)).into())),
+            () = sleep(time_limit) => Some(Err(CertError::Order(format!("it took longer than {}", HumanDuration(time_limit))))),
             () = self.wait_for_state(is_over) => None,
         };
         match &outcome {
@@ -90,7 +90,7 @@ impl CertContext {
         match outcome {
             Some(Ok(chain)) => self.commit_issued_certificate(case, chain, pair.key).await,
             Some(Err(failure)) => {
-                if let OrderError::Ca(error) = &failure {
+                if let CertError::Ca(error) = &failure {
                     self.repair_account(name, account, error).await?;
                 }
                 attempt.record_failure(&failure).await
@@ -107,7 +107,7 @@ impl OrderAttempt<'_> {
         plugin: &str,
         profile: Option<&str>,
         key: &str,
-    ) -> Result<Chain, OrderError> {
+    ) -> Result<Chain, CertError> {
         let mut client = self.context.client(account).await?;
         let names = self.case.names.clone()?;
         let claim = Claim {
@@ -136,20 +136,22 @@ impl OrderAttempt<'_> {
         }
         let order = client.wait_while(order, Status::Processing).await?;
         if order.status != Status::Valid {
-            return Err(self.failure_reason(&mut client, &order).await?.into());
+            return Err(CertError::Order(self.failure_reason(&mut client, &order).await?));
         }
         let chain = Chain::checked(&client.chain(&order).await?, key);
         (self.order.url, self.limits_consumed) = (None, self.case.buckets_of_issuance());
         let chain = chain?;
         if let Some(name) = names.iter().find(|name| !chain.leaf.names.contains(name)) {
-            return Err(format!("the CA left {name} out of the certificate").into());
+            return Err(CertError::InvalidCertificate(format!(
+                "the CA left {name} out of the certificate"
+            )));
         }
         // Reject a certificate that has already used up 90% of its lifetime, because it would be
         // renewed in an endless loop.
         if chain.leaf.at_ms(900) < self.context.now_ms() {
-            return Err("the new certificate is about to expire: check this node's clock"
-                .to_owned()
-                .into());
+            return Err(CertError::InvalidCertificate(
+                "the new certificate is about to expire: check this node's clock".to_owned(),
+            ));
         }
         Ok(chain)
     }
@@ -158,7 +160,7 @@ impl OrderAttempt<'_> {
     async fn resume_recorded_order(
         &self,
         client: &mut Client,
-    ) -> Result<Option<acme::Order>, OrderError> {
+    ) -> Result<Option<acme::Order>, CertError> {
         let Some(url) = &self.order.url else { return Ok(None) };
         match client.order(url).await {
             Err(error) if error.is_transient() => Err(error.into()),
@@ -167,7 +169,7 @@ impl OrderAttempt<'_> {
     }
 
     /// Commits the URL of a new order.
-    async fn record_new_order(&mut self, order: acme::Order) -> Result<acme::Order, String> {
+    async fn record_new_order(&mut self, order: acme::Order) -> Result<acme::Order, CertError> {
         self.order.url = Some(order.url.clone());
         let taken = self.case.buckets().into_iter().filter(|(limit, _)| *limit == Limit::Orders);
         self.commit_step(
@@ -185,7 +187,7 @@ impl OrderAttempt<'_> {
         client: &mut Client,
         mut order: acme::Order,
         names: &[String],
-    ) -> Result<acme::Order, OrderError> {
+    ) -> Result<acme::Order, CertError> {
         let mut left = self.pending_challenges(client, &order, names).await?;
         loop {
             let round = left.drain(..left.len().min(self.plugin.challenges_at_once()));
@@ -198,7 +200,7 @@ impl OrderAttempt<'_> {
             let failed;
             (order, failed) = client.wait_for_validation(order, &offers, left.is_empty()).await?;
             if let Some(why) = failed.and_then(|authorization| authorization.failure()) {
-                return Err(why.into());
+                return Err(CertError::Order(why));
             }
             if left.is_empty() || order.status != Status::Pending {
                 return Ok(order);
@@ -212,7 +214,7 @@ impl OrderAttempt<'_> {
         client: &mut Client,
         order: &acme::Order,
         names: &[String],
-    ) -> Result<Vec<(Challenge, OfferedChallenge)>, OrderError> {
+    ) -> Result<Vec<(Challenge, OfferedChallenge)>, CertError> {
         let kind = self.plugin.challenge_type();
         let mut open = Vec::new();
         let all = client.authorizations(order).await?;
@@ -221,20 +223,20 @@ impl OrderAttempt<'_> {
         {
             let name = authorization.name();
             if !names.iter().any(|name| name.trim_start_matches("*.") == authorization.host()) {
-                return Err(format!(
+                return Err(CertError::Order(format!(
                     "the CA requested validation of {name:?}, which was not ordered"
-                )
-                .into());
+                )));
             }
             let offer = authorization.challenges.iter().find(|offer| offer.kind == kind);
-            let offer = offer.ok_or_else(|| format!("the CA offers no {kind} for {name}"))?;
+            let offer = offer
+                .ok_or_else(|| CertError::Order(format!("the CA offers no {kind} for {name}")))?;
             open.push((Challenge { name, token: offer.token.clone() }, offer.clone()));
         }
         Ok(open)
     }
 
     /// Commits the challenges to publish, and withdraws those of an earlier round or attempt.
-    async fn record_challenges(&mut self, open: Vec<Challenge>) -> Result<(), String> {
+    async fn record_challenges(&mut self, open: Vec<Challenge>) -> Result<(), CertError> {
         self.order.challenges.retain(|earlier| !open.contains(earlier));
         self.withdraw_challenges().await;
         self.order.challenges = open;
@@ -243,7 +245,7 @@ impl OrderAttempt<'_> {
 
     /// Publishes the challenges, checks that they are visible (the pre-flight check), and commits
     /// the findings.
-    async fn publish_and_check_challenges(&mut self) -> Result<(), String> {
+    async fn publish_and_check_challenges(&mut self) -> Result<(), CertError> {
         let (Some(proof), challenges) = (&self.proof, &self.order.challenges) else {
             return Ok(());
         };
@@ -266,9 +268,9 @@ impl OrderAttempt<'_> {
         if let Some(fault) = fault {
             if self.plugin.self_check == SelfCheck::Require {
                 self.commit_step(Step::Challenged, findings).await?;
-                return Err(format!(
+                return Err(CertError::Order(format!(
                     "the pre-flight check failed, so the CA was not contacted: {fault}"
-                ));
+                )));
             }
             self.context.emit_event(
                 &self.case.slot.name,
@@ -283,7 +285,7 @@ impl OrderAttempt<'_> {
         &mut self,
         client: &mut Client,
         order: &acme::Order,
-    ) -> Result<String, OrderError> {
+    ) -> Result<String, CertError> {
         self.order.url = None;
         let mut reasons = Vec::new();
         for authorization in client.authorizations(order).await? {
@@ -300,16 +302,20 @@ impl OrderAttempt<'_> {
     }
 
     /// Records the order's progress in the replica, unless another attempt has taken over.
-    async fn commit_step(&mut self, step: Step, extra_entry: Option<Entry>) -> Result<(), String> {
+    async fn commit_step(
+        &mut self,
+        step: Step,
+        extra_entry: Option<Entry>,
+    ) -> Result<(), CertError> {
         (self.order.step, self.order.at_ms) = (step, self.context.now_ms());
         let number = self.order.attempt;
         let entries =
             [Entry::Order(Some(self.order.clone()))].into_iter().chain(extra_entry).collect();
         let if_own = move |now: &CertCase| is_current_attempt(now, number).then_some(entries);
         let is_written = self.context.update_record(&self.case.slot, if_own).await?;
-        is_written
-            .then_some(())
-            .ok_or_else(|| "another node has taken over the certificate order".to_owned())
+        is_written.then_some(()).ok_or_else(|| {
+            CertError::Order("another node has taken over the certificate order".to_owned())
+        })
     }
 
     async fn withdraw_challenges(&self) {
@@ -335,13 +341,13 @@ impl OrderAttempt<'_> {
     }
 
     /// Ends the attempt, and commits its error and the time of the next attempt.
-    async fn record_failure(self, failure: &OrderError) -> Result<(), String> {
+    async fn record_failure(self, failure: &CertError) -> Result<(), CertError> {
         let Self { context, case, mut order, limits_consumed: wasted, directory, .. } = self;
         let now_ms = context.now_ms();
         let number = order.attempt.take();
         let directory = directory.to_owned();
         let pause_ms = match failure {
-            OrderError::Ca(error)
+            CertError::Ca(error)
                 if error.is_transient() || error.is_problem("accountDoesNotExist") =>
             {
                 let usual = Duration::from_secs(case.spec.retry.min(PAUSE_SECONDS));

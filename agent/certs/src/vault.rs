@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::x509;
+use crate::CertError;
 
 /// Minimum age of an unreferenced key file before it is removed. A new file is briefly
 /// unreferenced, because it is written before its record.
@@ -34,7 +35,7 @@ pub struct KeyAndChain {
     pub chain: String,
 }
 
-/// This node's store of certificate keys. Errors are user-facing messages.
+/// This node's store of certificate keys.
 pub struct Vault {
     folder: PathBuf,
     replica: ReplicaHandle,
@@ -47,7 +48,7 @@ impl Vault {
         Self { folder, replica, keygen_lock: Mutex::default() }
     }
 
-    pub(super) async fn generate_key(&self, kind: KeyType) -> Result<String, String> {
+    pub(super) async fn generate_key(&self, kind: KeyType) -> Result<String, CertError> {
         let _turn = self.keygen_lock.lock().await;
         spawn_blocking(move || x509::generate(kind)).await.map_err(x509::generation_error)?
     }
@@ -57,7 +58,7 @@ impl Vault {
         &self,
         case: &CertCase<'_>,
         pair: KeyAndChain,
-    ) -> Result<(Key, Material), String> {
+    ) -> Result<(Key, Material), CertError> {
         let id = x509::key_id(&pair.key)?;
         let kind = Some(case.spec.key_type);
         let key = Key { id, kind, nodes: case.recipients() };
@@ -70,7 +71,7 @@ impl Vault {
             .replica
             .read(|replica| (replica.datacenter(), replica.keyring().own().public()))
             .await;
-        let (datacenter, own) = own.map_err(|error| error.to_string())?;
+        let (datacenter, own) = own?;
         let nodes = key.nodes.iter().filter_map(|node| match *node == case.fleet.me {
             true => Some((*node, own)),
             false => Some((*node, case.fleet.roster.member(node)?.sealing?)),
@@ -95,7 +96,7 @@ impl Vault {
         &self,
         slot: &Slot,
         key: &Key,
-    ) -> Result<Option<KeyAndChain>, String> {
+    ) -> Result<Option<KeyAndChain>, CertError> {
         let id = key.id.clone();
         let path = slot.path();
         if slot.node.is_some() {
@@ -107,7 +108,7 @@ impl Vault {
             let key = key?.open(place, &replica.node_id(), replica.keyring().own())?;
             Some(KeyAndChain { key, chain: chain.unwrap_or_default() })
         };
-        self.replica.read(open).await.map_err(|error| error.to_string())
+        Ok(self.replica.read(open).await?)
     }
 
     /// Removes the files of all keys except `ids`. A file with an unexpired certificate is kept
@@ -116,7 +117,7 @@ impl Vault {
         &self,
         ids: BTreeSet<String>,
         now_ms: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         let sweep = move |folder: &Path| {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
                 let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
@@ -140,10 +141,10 @@ impl Vault {
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, CertError> {
         let folder = self.folder.clone();
         let done = spawn_blocking(move || work(&folder)).await.map_err(io::Error::from).flatten();
-        done.map_err(|error| format!("{}: {error}", self.folder.display()))
+        done.map_err(|error| CertError::Unavailable(format!("{}: {error}", self.folder.display())))
     }
 }
 

@@ -30,6 +30,7 @@ use tracing::{info, warn};
 
 use super::sni::SniResolver;
 use super::{vault, x509};
+use crate::CertError;
 
 /// Store metadata key of the self-signed certificate and its private key.
 pub const META_WEB: &str = "web";
@@ -154,14 +155,15 @@ impl WebCertificate {
 
     /// Uses these certificates instead of the self-signed one for new connections. Open connections
     /// are not affected.
-    pub(super) fn use_certificates(&self, pairs: &[vault::KeyAndChain]) -> Result<(), String> {
+    pub(super) fn use_certificates(&self, pairs: &[vault::KeyAndChain]) -> Result<(), CertError> {
         let mut all = Vec::new();
         for pair in pairs {
             let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes())
                 .map_err(x509::generation_error)?;
             all.push((x509::certificates(&pair.chain)?, key));
         }
-        let assigned = build_tls_config(all).map_err(|error| error.to_string())?;
+        let assigned = build_tls_config(all)
+            .map_err(|error| CertError::InvalidCertificate(error.to_string()))?;
         self.0.assigned.send_replace(Some(assigned.into()));
         Ok(())
     }

@@ -1,5 +1,4 @@
-//! Keys, certificate requests and certificates (RFC 5280) as PEM strings. Errors are user-facing
-//! messages.
+//! Keys, certificate requests and certificates (RFC 5280) as PEM strings.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,11 +15,13 @@ use x509_parser::error::X509Error;
 use x509_parser::prelude::{GeneralName, ParsedExtension, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
+use crate::CertError;
+
 /// Maximum number of certificates in a chain.
 const CHAIN_MAX: usize = 10;
 
 /// Generates a PKCS #8 private key. An RSA key can take seconds.
-pub fn generate(kind: KeyType) -> Result<String, String> {
+pub fn generate(kind: KeyType) -> Result<String, CertError> {
     let ecdsa = |curve| Ok(KeyPair::generate_for(curve).map_err(generation_error)?.serialize_pem());
     let bits = match kind {
         KeyType::P256 => return ecdsa(&rcgen::PKCS_ECDSA_P256_SHA256),
@@ -34,14 +35,19 @@ pub fn generate(kind: KeyType) -> Result<String, String> {
 }
 
 /// Returns the id of a private key: the first half of the SHA-256 of its public key.
-pub fn key_id(key: &str) -> Result<String, String> {
+pub fn key_id(key: &str) -> Result<String, CertError> {
     let der = PrivateKeyDer::from_pem_slice(key.as_bytes());
-    let der =
-        der.map_err(|_| "the key is not a private key in PEM format, or it is password-protected")?;
+    let der = der.map_err(|_| {
+        CertError::InvalidKey(
+            "the key is not a private key in PEM format, or it is password-protected".to_owned(),
+        )
+    })?;
     let key = rustls::crypto::ring::sign::any_supported_type(&der).ok();
     let id = key.and_then(|key| Some(public_key_id(&key.public_key()?)));
     id.ok_or_else(|| {
-        "the key is not RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519".to_owned()
+        CertError::InvalidKey(
+            "the key is not RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519".to_owned(),
+        )
     })
 }
 
@@ -50,7 +56,7 @@ fn public_key_id(public_key: &[u8]) -> String {
 }
 
 /// Builds a certificate signing request (RFC 2986), in DER.
-pub(super) fn build_signing_request(key: &str, names: &[String]) -> Result<Vec<u8>, String> {
+pub(super) fn build_signing_request(key: &str, names: &[String]) -> Result<Vec<u8>, CertError> {
     let mut parameters = CertificateParams::new(names).map_err(generation_error)?;
     parameters.distinguished_name = DistinguishedName::new();
     let request = parameters.serialize_request(&KeyPair::from_pem(key).map_err(generation_error)?);
@@ -69,19 +75,21 @@ pub struct Chain {
 
 impl Chain {
     /// Parses a chain, and verifies its signatures and that the leaf matches `key`.
-    pub fn checked(chain: &str, key: &str) -> Result<Self, String> {
+    pub fn checked(chain: &str, key: &str) -> Result<Self, CertError> {
         let all = certificates(chain)?;
         let parsed =
             all.iter().map(|der| parse_der_certificate(der)).collect::<Result<Vec<_>, _>>()?;
         if public_key_id(parsed[0].public_key().raw) != key_id(key)? {
-            return Err("the first certificate does not match the private key".to_owned());
+            return Err(CertError::InvalidCertificate(
+                "the first certificate does not match the private key".to_owned(),
+            ));
         }
         for pair in parsed.windows(2) {
             let verdict = pair[0].verify_signature(Some(pair[1].public_key()));
             if verdict.is_err_and(|error| error != X509Error::SignatureUnsupportedAlgorithm) {
-                return Err(
-                    "the chain is broken: each certificate must be signed by the next".into()
-                );
+                return Err(CertError::InvalidCertificate(
+                    "the chain is broken: each certificate must be signed by the next".to_owned(),
+                ));
             }
         }
         let key_type = match parsed[0].public_key().parsed() {
@@ -97,14 +105,17 @@ impl Chain {
 }
 
 /// Parses the certificates in a PEM string. There must be at least one.
-pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
     let all = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
-    all.filter(|all| (1..=CHAIN_MAX).contains(&all.len()))
-        .ok_or_else(|| format!("expected 1 to {CHAIN_MAX} certificates in PEM format"))
+    all.filter(|all| (1..=CHAIN_MAX).contains(&all.len())).ok_or_else(|| {
+        CertError::InvalidCertificate(format!(
+            "expected 1 to {CHAIN_MAX} certificates in PEM format"
+        ))
+    })
 }
 
 /// Parses the relevant fields of a DER certificate.
-pub fn leaf(der: &[u8]) -> Result<Leaf, String> {
+pub fn leaf(der: &[u8]) -> Result<Leaf, CertError> {
     let certificate = parse_der_certificate(der)?;
     let mut names = BTreeSet::new();
     let mut renewal_id = None;
@@ -153,15 +164,19 @@ fn subject_alt_name(name: &GeneralName) -> Option<String> {
     }
 }
 
-fn parse_der_certificate(der: &[u8]) -> Result<X509Certificate<'_>, String> {
-    let parsed = x509_parser::parse_x509_certificate(der);
-    Ok(parsed.map_err(|error| format!("a certificate cannot be read: {error}"))?.1)
+fn parse_der_certificate(der: &[u8]) -> Result<X509Certificate<'_>, CertError> {
+    match x509_parser::parse_x509_certificate(der) {
+        Ok((_, certificate)) => Ok(certificate),
+        Err(error) => {
+            Err(CertError::InvalidCertificate(format!("a certificate cannot be read: {error}")))
+        }
+    }
 }
 
 pub(super) fn encode_pem(label: &str, der: &[u8]) -> String {
     pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
-pub(super) fn generation_error(error: impl std::fmt::Display) -> String {
-    format!("a key or a certificate cannot be generated: {error}")
+pub(super) fn generation_error(error: impl std::fmt::Display) -> CertError {
+    CertError::Generation(format!("a key or a certificate cannot be generated: {error}"))
 }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::key::build_jws;
 use super::{AccountKey, AcmeError, Client};
+use crate::CertError;
 
 /// External account binding (EAB) credentials, which tie a new ACME account to an existing account
 /// at the CA.
@@ -19,10 +20,14 @@ impl ExternalAccountBinding {
     ///
     /// # Errors
     /// If the key is in neither encoding.
-    pub fn new(id: &str, key: &str) -> Result<Self, String> {
+    pub fn new(id: &str, key: &str) -> Result<Self, CertError> {
         let key = key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
         let key = BASE64URL_NOPAD.decode(key.as_bytes());
-        let key = key.map_err(|_| "the EAB key is not in base64: copy it as the CA shows it")?;
+        let key = key.map_err(|_| {
+            CertError::InvalidKey(
+                "the EAB key is not in base64: copy it as the CA shows it".to_owned(),
+            )
+        })?;
         Ok(Self { id: id.to_owned(), key: hmac::Key::new(hmac::HMAC_SHA256, &key) })
     }
 }

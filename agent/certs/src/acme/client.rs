@@ -134,7 +134,9 @@ impl Client {
         };
         match timeout(RESPONSE_TIMEOUT, self.session.exchange(&request)).await {
             Ok(response) => response,
-            Err(_) => Err(format!("it did not respond for {RESPONSE_TIMEOUT:?}").into()),
+            Err(_) => Err(ConnectionError::NoResponse(format!(
+                "it did not respond for {RESPONSE_TIMEOUT:?}"
+            ))),
         }
     }
 

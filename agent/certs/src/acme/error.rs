@@ -65,12 +65,6 @@ impl AcmeError {
     }
 }
 
-impl From<AcmeError> for String {
-    fn from(error: AcmeError) -> Self {
-        error.to_string()
-    }
-}
-
 /// A problem document (RFC 7807).
 #[derive(Debug, Clone, Deserialize)]
 pub struct Problem {

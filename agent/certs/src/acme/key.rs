@@ -8,6 +8,8 @@ use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::CertError;
+
 /// The private key of an ACME account.
 #[derive(Debug)]
 pub struct AccountKey(EcdsaKeyPair);
@@ -17,13 +19,16 @@ impl AccountKey {
     ///
     /// # Errors
     /// If the input is anything else.
-    pub fn read(pem: &str) -> Result<Self, String> {
+    pub fn read(pem: &str) -> Result<Self, CertError> {
         let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok();
         let pair = der.and_then(|der| {
             EcdsaKeyPair::from_pkcs8(&ES256, der.secret_pkcs8_der(), &SystemRandom::new()).ok()
         });
-        pair.map(Self)
-            .ok_or_else(|| "the account key is not a P-256 key in PKCS #8 PEM format".to_owned())
+        pair.map(Self).ok_or_else(|| {
+            CertError::InvalidKey(
+                "the account key is not a P-256 key in PKCS #8 PEM format".to_owned(),
+            )
+        })
     }
 
     /// Returns the JWK thumbprint of the public key (RFC 7638).

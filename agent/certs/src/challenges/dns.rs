@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::transport::exchange_dns_message;
+use crate::CertError;
 
 const PORT: u16 = 53;
 
@@ -39,6 +40,16 @@ pub(super) enum DnsError {
     Failed(SocketAddr, ResponseCode),
     #[error("more than {CNAMES_MAX} CNAME records follow each other: look for a loop")]
     Loop,
+    #[error("{host} has no A or AAAA record: add one that points to a node")]
+    NoAddress { host: String },
+    #[error("{text} is not a valid DNS name: {error}")]
+    InvalidName { text: String, error: String },
+}
+
+impl From<DnsError> for CertError {
+    fn from(error: DnsError) -> Self {
+        Self::Challenge(error.to_string())
+    }
 }
 
 /// A resolver that uses a plugin's name servers. It caches delegations, so create a new one for
@@ -95,7 +106,7 @@ impl ChallengeResolver {
     }
 
     /// Resolves a host to at least one address, IPv6 first as a CA prefers.
-    pub(super) async fn resolve_addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    pub(super) async fn resolve_addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
         if let Ok(ip) = host.parse() {
             return Ok(vec![ip]);
         }
@@ -104,10 +115,10 @@ impl ChallengeResolver {
             self.resolve_records(&name, RecordType::AAAA),
             self.resolve_records(&name, RecordType::A)
         );
-        let ((_, six), (_, four)) = both.map_err(|error| error.to_string())?;
+        let ((_, six), (_, four)) = both?;
         let addresses: Vec<_> = six.iter().chain(&four).filter_map(RData::ip_addr).collect();
         if addresses.is_empty() {
-            return Err(format!("{host} has no A or AAAA record: add one that points to a node"));
+            return Err(DnsError::NoAddress { host: host.to_owned() });
         }
         Ok(addresses)
     }
@@ -221,15 +232,17 @@ pub(super) fn name_and_ancestors(name: &Name) -> Vec<Name> {
     (1..=name.iter().count()).rev().map(|labels| name.trim_to(labels)).collect()
 }
 
-pub(super) fn parse_name(text: &str) -> Result<Name, String> {
-    let mut name = Name::from_ascii(text)
-        .map_err(|error| format!("{text} is not a valid DNS name: {error}"))?;
+pub(super) fn parse_name(text: &str) -> Result<Name, DnsError> {
+    let mut name = Name::from_ascii(text).map_err(|error| DnsError::InvalidName {
+        text: text.to_owned(),
+        error: error.to_string(),
+    })?;
     name.set_fqdn(true);
     Ok(name)
 }
 
 /// Returns the name at which a CA looks up a domain's TXT record.
-pub(super) fn challenge_name(domain: &str) -> Result<Name, String> {
+pub(super) fn challenge_name(domain: &str) -> Result<Name, DnsError> {
     parse_name(&format!("_acme-challenge.{domain}"))
 }
 

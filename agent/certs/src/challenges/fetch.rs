@@ -16,7 +16,7 @@ use peerage_types::address::bracketed;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::dns::ChallengeResolver;
+use super::dns::{ChallengeResolver, DnsError};
 use super::transport::is_ipv6_unroutable;
 
 const REDIRECTS_MAX: usize = 10;
@@ -40,6 +40,12 @@ pub(super) enum PreflightError {
 impl<T: Into<String>> From<T> for PreflightError {
     fn from(why: T) -> Self {
         Self::Wrong(why.into())
+    }
+}
+
+impl From<DnsError> for PreflightError {
+    fn from(error: DnsError) -> Self {
+        Self::Wrong(error.to_string())
     }
 }
 
@@ -106,7 +112,7 @@ async fn follow_redirect(
     dns: &ChallengeResolver,
     url: &Uri,
     same_server: Option<IpAddr>,
-) -> Result<ChallengeHttpResponse, String> {
+) -> Result<ChallengeHttpResponse, PreflightError> {
     let (host, port) = host_and_port(url);
     let addresses = match same_server {
         Some(ip) => vec![ip],
@@ -125,7 +131,7 @@ async fn follow_redirect(
 async fn http_get(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     url: &Uri,
-) -> Result<ChallengeHttpResponse, String> {
+) -> Result<ChallengeHttpResponse, PreflightError> {
     let request = Request::get(url.path_and_query().map_or("/", |path| path.as_str()))
         .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
         .header(USER_AGENT, concat!("peerage/", env!("CARGO_PKG_VERSION")))
@@ -144,7 +150,7 @@ async fn http_get(
             Ok(ChallengeHttpResponse::Redirect(location.into()))
         }
         (status, _) => {
-            Err(format!("the server answered {status}: check how it serves {WELL_KNOWN}"))
+            Err(format!("the server answered {status}: check how it serves {WELL_KNOWN}").into())
         }
     }
 }

@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::listener::{Http01Listener, LeasedHosts};
+use crate::CertError;
 
 /// Extra time that an http-01 lease lasts after the pre-flight check, so that the CA can validate
 /// the challenge.
@@ -88,13 +89,13 @@ impl Leases {
         plugin: &Plugin,
         leased_hosts: LeasedHosts,
         tokens: Vec<String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         let endpoint = match &plugin.method {
             Method::Standalone => ChallengeEndpoint::Standalone,
             Method::Proxy { listen } => ChallengeEndpoint::Proxy(*listen),
             Method::Webroot { path } => ChallengeEndpoint::Webroot(path.clone()),
             Method::Rfc2136 { .. } | Method::Exec { .. } => {
-                return Err("the plugin only supports dns-01".into());
+                return Err(CertError::Plugin("the plugin only supports dns-01".to_owned()));
             }
         };
         let mut table = self.table.lock().await;
@@ -127,9 +128,9 @@ impl Leases {
         let ChallengeEndpoint::Webroot(root) = &lease.endpoint else { return Ok(()) };
         for token in tokens {
             if lease.files.len() >= FILES_MAX {
-                return Err(format!(
+                return Err(CertError::Challenge(format!(
                     "a certificate order may write at most {FILES_MAX} challenge files"
-                ));
+                )));
             }
             let text = key_authorization(&token, &lease.hosts.thumbprint);
             lease.files.insert(token.clone());
@@ -194,17 +195,22 @@ impl Leases {
     async fn start_listener(
         &self,
         endpoint: &ChallengeEndpoint,
-    ) -> Result<Option<Http01Listener>, String> {
+    ) -> Result<Option<Http01Listener>, CertError> {
         let socket = match endpoint {
             ChallengeEndpoint::Webroot(_) => return Ok(None),
-            ChallengeEndpoint::Standalone => {
-                TcpListener::from_std(with_helper_timeout(self.helper.listen()).await?).map_err(
-                    |error| format!("the socket that the helper passed cannot be used: {error}"),
-                )?
-            }
+            ChallengeEndpoint::Standalone => TcpListener::from_std(
+                with_helper_timeout(self.helper.listen()).await?,
+            )
+            .map_err(|error| {
+                CertError::Challenge(format!(
+                    "the socket that the helper passed cannot be used: {error}"
+                ))
+            })?,
             ChallengeEndpoint::Proxy(address) => {
                 TcpListener::bind(address).await.map_err(|error| {
-                    format!("it cannot listen on {address}: {error}; change `listen` of the plugin")
+                    CertError::Challenge(format!(
+                        "it cannot listen on {address}: {error}; change `listen` of the plugin"
+                    ))
                 })?
             }
         };
@@ -232,7 +238,7 @@ impl Leases {
         root: &Path,
         token: String,
         text: Option<String>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, CertError> {
         with_helper_timeout(self.helper.request(&Request::Webroot {
             root: root.to_owned(),
             token,
@@ -243,12 +249,14 @@ impl Leases {
 }
 
 impl LeaseTable {
-    fn check_can_add_lease(&self, id: LeaseId) -> Result<(), &'static str> {
+    fn check_can_add_lease(&self, id: LeaseId) -> Result<(), CertError> {
         let of_asker = self.leases.iter().filter(|lease| lease.id.0 == id.0).count();
         if self.closed.contains(&id) {
-            Err("the certificate order has ended")
+            Err(CertError::Challenge("the certificate order has ended".to_owned()))
         } else if self.leases.len() >= LEASES_MAX || of_asker >= LEASES_EACH_MAX {
-            Err("it is serving challenges for too many orders: try again later")
+            Err(CertError::Challenge(
+                "it is serving challenges for too many orders: try again later".to_owned(),
+            ))
         } else {
             Ok(())
         }
@@ -267,8 +275,11 @@ impl LeaseTable {
 }
 
 async fn with_helper_timeout<T>(
-    request: impl Future<Output = Result<T, HelperError>>,
-) -> Result<T, String> {
+    request: impl Future<Output = Result<T, impl ToString>>,
+) -> Result<T, CertError> {
     let silent = "its privileged helper does not answer: see `systemctl status peerage-hands`";
-    timeout(HELPER_TIMEOUT, request).await.map_err(|_| silent)?.map_err(|error| error.to_string())
+    timeout(HELPER_TIMEOUT, request)
+        .await
+        .map_err(|_| CertError::helper(silent))?
+        .map_err(CertError::helper)
 }

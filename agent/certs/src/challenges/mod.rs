@@ -37,6 +37,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::CertError;
+
 const KIND: StreamKind = StreamKind::Challenge;
 
 /// Maximum number of concurrent challenge requests from peers.
@@ -91,7 +93,7 @@ impl Prover {
     ///
     /// # Errors
     /// If the plugin cannot prove these names from this node, or no node can serve the challenges.
-    pub async fn open(&self, claim: Claim) -> Result<Proof, String> {
+    pub async fn open(&self, claim: Claim) -> Result<Proof, CertError> {
         Proof::begin_proof(self.clone(), self.find_plugin(&claim.plugin)?, claim).await
     }
 
@@ -116,14 +118,15 @@ impl Prover {
     }
 
     async fn handle_request(&self, from: NodeId, request: ChallengeRequest) -> Reply {
-        self.execute_request(from, request).await.unwrap_or_else(Reply::Refused).bounded()
+        let reply = self.execute_request(from, request).await;
+        reply.unwrap_or_else(|error| Reply::Refused(error.to_string())).bounded()
     }
 
     async fn execute_request(
         &self,
         from: NodeId,
         request: ChallengeRequest,
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, CertError> {
         let is_ours = |plugin: &Plugin| !plugin.is_dns() && plugin.is_for(&self.membership.me);
         match request {
             ChallengeRequest::Lease { id, plugin, hosts, thumbprint, tokens } => {
@@ -144,7 +147,9 @@ impl Prover {
                     return Ok(Reply::Seen(Vec::new()));
                 }
                 let turn = timeout(preflight::CHECK_TIMEOUT, self.checks.acquire()).await;
-                let _turn = turn.map_err(|_| "it is running too many pre-flight checks")?;
+                let _turn = turn.map_err(|_| {
+                    CertError::Challenge("it is running too many pre-flight checks".to_owned())
+                })?;
                 return Ok(Reply::Seen(
                     preflight::check_all_challenges(&plugin, &claim, &challenges).await,
                 ));
@@ -179,26 +184,26 @@ impl Prover {
         reply.unwrap_or_else(|why| Reply::Refused(why.into()))
     }
 
-    fn find_plugin(&self, name: &str) -> Result<Plugin, String> {
-        self.membership.replica.views().borrow().certs.plugin(name).cloned()
+    fn find_plugin(&self, name: &str) -> Result<Plugin, CertError> {
+        Ok(self.membership.replica.views().borrow().certs.plugin(name)?.clone())
     }
 
     async fn wait_for_plugin(
         &self,
         name: &str,
         is_suitable: impl Fn(&Plugin) -> bool,
-    ) -> Result<Plugin, String> {
+    ) -> Result<Plugin, CertError> {
         let mut views = self.membership.replica.views();
         let arrival = views.wait_for(|views| views.certs.plugin(name).is_ok_and(&is_suitable));
         drop(timeout(PLUGIN_TIMEOUT, arrival).await);
-        Some(self.find_plugin(name)?)
-            .filter(is_suitable)
-            .ok_or_else(|| plugin_not_for_node_message(name))
+        Some(self.find_plugin(name)?).filter(is_suitable).ok_or_else(|| wrong_node_error(name))
     }
 }
 
-fn plugin_not_for_node_message(plugin: &str) -> String {
-    format!("the plugin {plugin} is not for this node: see its fields `nodes` and `disable`")
+fn wrong_node_error(plugin: &str) -> CertError {
+    CertError::Plugin(format!(
+        "the plugin {plugin} is not for this node: see its fields `nodes` and `disable`"
+    ))
 }
 
 /// Strips the `*.` of a wildcard name.

@@ -79,17 +79,14 @@ impl PreflightChecker<'_> {
             true => ("TXT", self.check_dns(challenge).await),
             false => ("A and AAAA", self.check_http(challenge).await),
         };
-        let mut checked = checked.unwrap_or_else(|why| vec![(lookup.to_owned(), Err(why.into()))]);
+        let mut checked = checked.unwrap_or_else(|error| vec![(lookup.to_owned(), Err(error))]);
         if !self.claim.caa_identities.is_empty() && challenge.name.parse::<IpAddr>().is_err() {
-            checked.push((
-                "CAA".to_owned(),
-                self.check_caa(&challenge.name).await.map_err(PreflightError::Wrong),
-            ));
+            checked.push(("CAA".to_owned(), self.check_caa(&challenge.name).await));
         }
         checked
     }
 
-    async fn check_http(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, String> {
+    async fn check_http(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, PreflightError> {
         let ask = |ip| async move {
             let address = SocketAddr::new(ip, self.plugin.port);
             let fetching =
@@ -104,10 +101,10 @@ impl PreflightChecker<'_> {
         Ok(join_all(addresses.into_iter().take(ADDRESSES_MAX).map(ask)).await)
     }
 
-    async fn check_dns(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, String> {
+    async fn check_dns(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, PreflightError> {
         let name = challenge_name(strip_wildcard(&challenge.name))?;
         let followed = self.dns.resolve_records(&name, RecordType::CNAME).await;
-        let (record_name, _) = followed.map_err(|error| error.to_string())?;
+        let (record_name, _) = followed?;
         if let Some(alias) = &self.plugin.alias
             && challenge_name(alias)? != record_name
         {
@@ -115,7 +112,8 @@ impl PreflightChecker<'_> {
             let alias = display_name(&challenge_name(alias)?);
             return Err(format!(
                 "{name} does not point to the alias: add a CNAME record to {alias}"
-            ));
+            )
+            .into());
         }
         let value = txt_value(&challenge.token, &self.claim.thumbprint);
         let servers = self.dns.authoritative_servers(&record_name).await;
@@ -135,18 +133,18 @@ impl PreflightChecker<'_> {
     }
 
     /// Evaluates the closest CAA records at or above a name (RFC 8659, section 3).
-    async fn check_caa(&self, name: &str) -> Result<(), String> {
+    async fn check_caa(&self, name: &str) -> Result<(), PreflightError> {
         for domain in name_and_ancestors(&parse_name(strip_wildcard(name))?) {
             let found: Vec<_> = match self.dns.resolve_records(&domain, RecordType::CAA).await {
                 Ok((_, found)) => found.into_iter().filter_map(to_caa_record).collect(),
                 // Stop if the parent domain is not served, as with the servers of a private zone.
                 Err(DnsError::NotServed(_)) => break,
-                Err(error) => return Err(format!("{}: {error}", display_name(&domain))),
+                Err(error) => return Err(format!("{}: {error}", display_name(&domain)).into()),
             };
             if !found.is_empty() {
                 let verdict =
                     Caa::check_records(&found, name, self.claim, self.plugin.challenge_type());
-                return verdict.map_err(|why| format!("{}: {why}", display_name(&domain)));
+                return verdict.map_err(|why| format!("{}: {why}", display_name(&domain)).into());
             }
         }
         Ok(())
@@ -168,7 +166,7 @@ async fn check_txt(server: SocketAddr, record_name: &Name, value: &str) -> Targe
         Err(DnsError::NoResponse(_, error)) if is_ipv6_unroutable(server, &error) => {
             Err(PreflightError::NoRoute)
         }
-        Err(error) => Err(error.to_string().into()),
+        Err(error) => Err(error.into()),
     };
     (format!("TXT at {server}"), outcome)
 }

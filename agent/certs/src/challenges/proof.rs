@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::preflight::{CHECK_TIMEOUT, check_all_challenges};
 use super::records::TxtRecords;
-use super::{Claim, Prover, plugin_not_for_node_message};
+use super::{Claim, Prover, wrong_node_error};
+use crate::CertError;
 
 /// Timeout for a peer to confirm that it serves http-01 challenges. The peer continues its setup
 /// even after the timeout.
@@ -60,20 +61,20 @@ impl Proof {
         prover: Prover,
         plugin: Plugin,
         claim: Claim,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, CertError> {
         if !plugin.can_order(&prover.membership.me) {
-            return Err(plugin_not_for_node_message(&claim.plugin));
+            return Err(wrong_node_error(&claim.plugin));
         }
         for name in &claim.names {
             if plugin.is_dns() && name.parse::<IpAddr>().is_ok() {
-                return Err(format!(
+                return Err(CertError::Plugin(format!(
                     "dns-01 cannot validate the IP address {name}: use an http-01 plugin"
-                ));
+                )));
             }
             if !plugin.is_dns() && name.starts_with("*.") {
-                return Err(format!(
+                return Err(CertError::Plugin(format!(
                     "http-01 cannot validate the wildcard {name}: use a dns-01 plugin"
-                ));
+                )));
             }
         }
         let records =
@@ -96,9 +97,11 @@ impl Proof {
     /// # Errors
     /// If no node can serve them, or the DNS update fails. Some may be published, so call
     /// [`withdraw`](Self::withdraw).
-    pub async fn publish(&self, challenges: &[Challenge]) -> Result<(), String> {
+    pub async fn publish(&self, challenges: &[Challenge]) -> Result<(), CertError> {
         if let Some(Challenge { name, .. }) = challenges.iter().find(|one| !is_token(&one.token)) {
-            return Err(format!("the CA's token for {name} is not base64url"));
+            return Err(CertError::Challenge(format!(
+                "the CA's token for {name} is not base64url"
+            )));
         }
         if let Some(records) = &self.records {
             return records.add_records(challenges).await;
@@ -153,7 +156,7 @@ impl Proof {
         self.send_to_nodes(&lessees, &ChallengeRequest::Close(self.id), SHORT_TIMEOUT).await;
     }
 
-    async fn request_leases(&self, challenges: &[Challenge]) -> Result<(), String> {
+    async fn request_leases(&self, challenges: &[Challenge]) -> Result<(), CertError> {
         let Claim { plugin, names: hosts, thumbprint, .. } = self.claim.clone();
         let tokens = self.webroot_tokens(challenges);
         let request = ChallengeRequest::Lease { id: self.id, plugin, hosts, thumbprint, tokens };
@@ -165,10 +168,10 @@ impl Proof {
         }
         let why =
             self.refusal_summary().await.unwrap_or_else(|| "none of its `nodes` is online".into());
-        Err(format!(
+        Err(CertError::Challenge(format!(
             "no node can serve the http-01 challenge with the plugin {}: {why}",
             self.claim.plugin
-        ))
+        )))
     }
 
     /// Returns the nodes that should serve http-01, sorted by id.

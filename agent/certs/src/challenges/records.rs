@@ -10,7 +10,7 @@ use hyper::Response;
 use peerage_certs_proto::challenge::txt_value;
 use peerage_certs_proto::{Catalog, Challenge, DnsProvider, FollowCname, Method, PLUGINS, Plugin};
 use peerage_crdt::{Field, Path};
-use peerage_egress::{Egress, Session};
+use peerage_egress::{ConnectionError, Egress, Session};
 use peerage_helper::HelperClient;
 use peerage_helper_proto::{DnsChange, Request};
 use peerage_node::membership::Membership;
@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use super::dns::{ChallengeResolver, DnsError, challenge_name, display_name, parse_name};
 use super::update::Primary;
 use super::{Claim, strip_wildcard};
+use crate::CertError;
 use crate::approval;
 use crate::dns_providers::{Transport, TxtChange, change_txt_record};
 
@@ -55,12 +56,16 @@ enum TxtWriter {
 }
 
 impl Transport for Session {
-    async fn send(&mut self, request: &WebRequest) -> Result<Response<Bytes>, String> {
+    async fn send(&mut self, request: &WebRequest) -> Result<Response<Bytes>, ConnectionError> {
         // Not every request to a provider could be repeated safely.
         self.disconnect();
-        let late =
-            |_| Err(format!("the server did not answer within {} s", PROVIDER_TIMEOUT.as_secs()));
-        timeout(PROVIDER_TIMEOUT, Self::send(self, request)).await.unwrap_or_else(late)
+        match timeout(PROVIDER_TIMEOUT, self.exchange(request)).await {
+            Ok(response) => response,
+            Err(_) => Err(ConnectionError::NoResponse(format!(
+                "the server did not answer within {} s",
+                PROVIDER_TIMEOUT.as_secs()
+            ))),
+        }
     }
 }
 
@@ -71,7 +76,7 @@ impl TxtRecords {
         helper: &HelperClient,
         plugin: &Plugin,
         claim: &Claim,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>, CertError> {
         if plugin.is_dns() {
             let name = claim.plugin.clone();
             let method = plugin.method.clone();
@@ -122,7 +127,7 @@ impl TxtRecords {
     }
 
     /// Adds the values one by one, because many hooks read and rewrite all values of a name.
-    pub(super) async fn add_records(&self, challenges: &[Challenge]) -> Result<(), String> {
+    pub(super) async fn add_records(&self, challenges: &[Challenge]) -> Result<(), CertError> {
         let mut written = self.written.lock().await;
         for challenge in challenges {
             if let Entry::Vacant(entry) = written.entry(domain_and_token(challenge)) {
@@ -149,9 +154,9 @@ impl TxtRecords {
         }
     }
 
-    async fn record_name(&self, challenge: &Challenge) -> Result<Name, String> {
+    async fn record_name(&self, challenge: &Challenge) -> Result<Name, CertError> {
         if let Some(alias) = &self.alias {
-            return challenge_name(alias);
+            return Ok(challenge_name(alias)?);
         }
         let name = challenge_name(strip_wildcard(&challenge.name))?;
         if self.follow_cname == FollowCname::Never {
@@ -165,7 +170,9 @@ impl TxtRecords {
                 Ok(name)
             }
             Ok((target, _)) => Ok(target),
-            Err(error @ DnsError::Loop) => Err(format!("{}: {error}", display_name(&name))),
+            Err(error @ DnsError::Loop) => {
+                Err(CertError::Challenge(format!("{}: {error}", display_name(&name))))
+            }
             // If the lookup fails, assume no CNAME. Most names have none, and a node that cannot
             // query DNS might still be able to update it.
             Err(_) => Ok(name),
@@ -193,7 +200,7 @@ impl TxtRecords {
         challenge: &Challenge,
         fqdn_name: &Name,
         is_added: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         let value = txt_value(&challenge.token, &self.thumbprint);
         match &self.writer {
             TxtWriter::Update(primary) => {
@@ -212,14 +219,10 @@ impl TxtRecords {
                     environment: environment.clone(),
                 });
                 let Some((provider, egress)) = built_in else {
-                    return helper
-                        .request(&request)
-                        .await
-                        .map(drop)
-                        .map_err(|error| error.to_string());
+                    return helper.request(&request).await.map(drop).map_err(CertError::helper);
                 };
-                let disabled = helper.request_if_enabled(&request, &format!("dns.{hook}")).await;
-                if disabled.map_err(|error| error.to_string())?.is_none() {
+                let outcome = helper.request_if_enabled(&request, &format!("dns.{hook}")).await;
+                if outcome.map_err(CertError::helper)?.is_none() {
                     return Ok(());
                 }
                 let change = if is_added { TxtChange::Add } else { TxtChange::Remove };
@@ -228,7 +231,7 @@ impl TxtRecords {
                 let changing =
                     change_txt_record(*provider, environment, session, change, &fqdn, &value, now);
                 // Boxed, because the future holds the state of every provider.
-                Box::pin(changing).await.map_err(|error| error.to_string())
+                Box::pin(changing).await.map_err(CertError::challenge)
             }
         }
     }
@@ -242,12 +245,12 @@ async fn resolve_server(
     membership: &Membership,
     host: &str,
     port: u16,
-) -> Result<Vec<SocketAddr>, String> {
+) -> Result<Vec<SocketAddr>, CertError> {
     if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    let name = host.parse::<HostName>().map_err(|error| error.to_string())?;
-    let found = membership.mesh.names().resolve(&name).await.map_err(|error| error.to_string())?;
+    let name = host.parse::<HostName>().map_err(CertError::plugin)?;
+    let found = membership.mesh.names().resolve(&name).await.map_err(CertError::plugin)?;
     Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }
 
@@ -257,21 +260,21 @@ async fn decrypt_field<T: DeserializeOwned>(
     plugin: &str,
     name: &str,
     stored: &Value,
-) -> Result<T, String> {
+) -> Result<T, CertError> {
     let mut value = stored.clone();
     if is_sealed(&value) {
-        let path =
-            format!("{PLUGINS}{plugin}").parse::<Path>().map_err(|error| error.to_string())?;
-        let field = Field::named(name).map_err(|error| error.to_string())?;
+        let path = format!("{PLUGINS}{plugin}").parse::<Path>().map_err(CertError::plugin)?;
+        let field = Field::named(name).map_err(CertError::plugin)?;
         let opened = membership.replica.read(move |replica| replica.open(&path, &field, &value));
-        value = opened.await.map_err(|error| error.to_string())?.map_err(|_| {
-            format!(
+        value = opened.await?.map_err(|_| {
+            CertError::Unavailable(format!(
                 "this node cannot decrypt `{name}` of the plugin {plugin} yet: it is waiting for \
                  the key from another member"
-            )
+            ))
         })?;
     }
     // Discard serde's error message, because it would quote the secret.
-    serde_json::from_value(value)
-        .map_err(|_| format!("`{name}` of the plugin {plugin} is malformed: set it again"))
+    serde_json::from_value(value).map_err(|_| {
+        CertError::Plugin(format!("`{name}` of the plugin {plugin} is malformed: set it again"))
+    })
 }

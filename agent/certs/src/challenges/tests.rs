@@ -15,6 +15,7 @@ use super::dns::parse_resolv_conf;
 use super::fetch::resolve_redirect;
 use super::leases::{LEASES_EACH_MAX, Leases, VALIDATION_MAX};
 use super::listener::{CONNECTIONS_MAX, Http01Listener, LeasedHosts};
+use crate::CertError;
 
 #[tokio::test]
 async fn listener_serves_any_token_only_for_leased_hosts() {
@@ -128,7 +129,7 @@ impl ProxyFixture {
         }
     }
 
-    async fn grant_lease(&self, member: u8, id: u64, thumbprint: &str) -> Result<(), String> {
+    async fn grant_lease(&self, member: u8, id: u64, thumbprint: &str) -> Result<(), CertError> {
         let answers = leased_hosts("a.test", thumbprint);
         self.leases.grant_lease((test_node_id(member), id), &self.plugin, answers, Vec::new()).await
     }

@@ -12,6 +12,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
 
 use super::dns::{DnsError, display_name, mnemonic, name_and_ancestors, parse_name, query_server};
 use super::transport::exchange_dns_message;
+use crate::CertError;
 
 const TTL_SECONDS: u32 = 60;
 
@@ -34,18 +35,21 @@ impl Primary {
         key_name: &str,
         algorithm: &str,
         key: &str,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, CertError> {
         let key = BASE64.decode(key.trim().as_bytes());
-        let key =
-            key.map_err(|_| "`key` of the plugin is not base64: give the secret of the TSIG key")?;
-        let algorithm = Name::from_ascii(algorithm).map_err(|error| error.to_string())?;
+        let key = key.map_err(|_| {
+            CertError::Plugin(
+                "`key` of the plugin is not base64: give the secret of the TSIG key".to_owned(),
+            )
+        })?;
+        let algorithm = Name::from_ascii(algorithm).map_err(CertError::plugin)?;
         let signer = TSigner::new(
             key,
             TsigAlgorithm::from_name(algorithm),
             parse_name(key_name)?,
             FUDGE_SECONDS,
         );
-        Ok(Self { addresses, signer: signer.map_err(|error| error.to_string())? })
+        Ok(Self { addresses, signer: signer.map_err(CertError::plugin)? })
     }
 
     /// Adds a TXT value to a name, or deletes it. Both operations are idempotent.
@@ -54,20 +58,24 @@ impl Primary {
         name: &Name,
         value: String,
         is_added: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), CertError> {
         let (server, zone) = self.find_zone(name).await?;
-        let value = TXT::try_from(value).map_err(|error| error.to_string())?;
+        let value = TXT::try_from(value).map_err(CertError::challenge)?;
         let record = Record::from_rdata(name.clone(), TTL_SECONDS, RData::TXT(value));
         let mut message = match is_added {
             true => update_message::append(record.into(), zone, false, false),
             false => update_message::delete_by_rdata(record.into(), zone, false),
         };
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let verifier = message.finalize(&self.signer, now).map_err(|error| error.to_string())?;
-        let message = message.to_vec().map_err(|error| error.to_string())?;
+        let verifier = message.finalize(&self.signer, now).map_err(CertError::challenge)?;
+        let message = message.to_vec().map_err(CertError::challenge)?;
 
-        let failed =
-            |why: &str| format!("the update of {} at {server} failed: {why}", display_name(name));
+        let failed = |why: &str| {
+            CertError::Challenge(format!(
+                "the update of {} at {server} failed: {why}",
+                display_name(name)
+            ))
+        };
         let bytes = exchange_dns_message(server, &message, UPDATE_TIMEOUT).await;
         let bytes = bytes.map_err(|error| failed(&error.to_string()))?;
         let reply = Message::from_vec(&bytes).map_err(|_| failed("the reply is malformed"))?;
@@ -80,7 +88,7 @@ impl Primary {
     }
 
     /// Returns the first address that responds, and the zone that contains the name on that server.
-    async fn find_zone(&self, name: &Name) -> Result<(SocketAddr, Name), String> {
+    async fn find_zone(&self, name: &Name) -> Result<(SocketAddr, Name), CertError> {
         let mut why = "the DNS server has no SOA record for this name".to_owned();
         for server in &self.addresses {
             match find_zone_on_server(*server, name).await {
@@ -92,10 +100,10 @@ impl Primary {
                 Err(error) => why = error.to_string(),
             }
         }
-        Err(format!(
+        Err(CertError::Plugin(format!(
             "the zone of {} is not found: {why}; check `server` of the plugin",
             display_name(name)
-        ))
+        )))
     }
 }
 

@@ -163,8 +163,8 @@ impl<'a, T: Transport> Client<'a, T> {
             if let Some(authenticate) = &self.authenticator {
                 authenticate(&mut request, self.created.elapsed());
             }
-            let response = self.transport.send(&request).await.map_err(|reason| {
-                let reason = self.sanitize(&reason.replace(&request.url, "the API"));
+            let response = self.transport.send(&request).await.map_err(|error| {
+                let reason = self.sanitize(&error.to_string().replace(&request.url, "the API"));
                 ProviderError::Transport { provider: provider.title(), reason }
             })?;
             let reply = Reply::new(&response, self.dialect);

@@ -27,6 +27,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use hyper::Response;
 use peerage_certs_proto::{DnsProvider, ProviderDataError};
+use peerage_egress::ConnectionError;
 use peerage_types::web_request::WebRequest;
 
 use self::txt::TxtUpdate;
@@ -37,7 +38,7 @@ pub(crate) trait Transport: Send {
     fn send(
         &mut self,
         request: &WebRequest,
-    ) -> impl Future<Output = Result<Response<Bytes>, String>> + Send;
+    ) -> impl Future<Output = Result<Response<Bytes>, ConnectionError>> + Send;
 }
 
 /// What to do with one TXT value.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hyper::Response;
 use hyper::header::RETRY_AFTER;
 use peerage_certs_proto::DnsProvider;
+use peerage_egress::ConnectionError;
 use serde_json::json;
 
 use super::conformance::{FIRST, target};
@@ -13,7 +14,7 @@ use super::mock::{BASE_URL, Mock, NAME, SECRET, respond};
 use crate::dns_providers::ProviderError;
 use crate::dns_providers::client::{MAX_ATTEMPTS, encode};
 
-fn throttled(retry_after: &str) -> Result<Response<Bytes>, String> {
+fn throttled(retry_after: &str) -> Result<Response<Bytes>, ConnectionError> {
     let mut response = respond(429, json!({ "detail": "Request was throttled." }));
     response.headers_mut().insert(RETRY_AFTER, retry_after.parse().unwrap());
     Ok(response)
@@ -121,7 +122,8 @@ async fn transport_error_shows_neither_url_nor_token() {
     let mut mock = Mock::new(DnsProvider::DuckDns);
     let token = encode(SECRET);
     let url = format!("{BASE_URL}/update?domains=mine&token={token}&txt={FIRST}");
-    mock.faults.insert(0, Err(format!("cannot reach {url} with {token}")));
+    mock.faults
+        .insert(0, Err(ConnectionError::Unreachable(format!("cannot reach {url} with {token}"))));
     let error = mock.add("mine.duckdns.org", FIRST).await.unwrap_err().to_string();
     assert_eq!(error, "the request to DuckDNS failed: cannot reach the API with ***");
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use hyper::Response;
 use peerage_certs_proto::DnsProvider;
+use peerage_egress::ConnectionError;
 use peerage_types::web_request::WebRequest;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -101,7 +102,7 @@ pub(super) struct Mock {
     pub(super) records: Vec<Record>,
     pub(super) requests: Vec<WebRequest>,
     /// Responses that replace those of the API, by the index of the request.
-    pub(super) faults: BTreeMap<usize, Result<Response<Bytes>, String>>,
+    pub(super) faults: BTreeMap<usize, Result<Response<Bytes>, ConnectionError>>,
     /// The only zone for which the credentials are valid, if they are scoped.
     pub(super) scope: Option<&'static str>,
     /// Whether a change has been stored but not yet published to the name servers.
@@ -229,7 +230,7 @@ impl Mock {
 }
 
 impl Transport for Mock {
-    async fn send(&mut self, raw: &WebRequest) -> Result<Response<Bytes>, String> {
+    async fn send(&mut self, raw: &WebRequest) -> Result<Response<Bytes>, ConnectionError> {
         let fault = self.faults.remove(&self.requests.len());
         self.requests.push(raw.clone());
         if let Some(fault) = fault {

@@ -1,6 +1,7 @@
 //! Behaviour that is specific to one provider.
 
 use peerage_certs_proto::DnsProvider;
+use peerage_egress::ConnectionError;
 use serde_json::json;
 
 use super::conformance::FIRST;
@@ -98,7 +99,7 @@ async fn hetzner_action_is_not_polled_forever() {
 #[tokio::test(start_paused = true)]
 async fn ovh_repeats_a_failed_refresh() {
     let mut mock = Mock::new(DnsProvider::Ovh);
-    mock.faults.insert(4, Err("timed out".to_owned()));
+    mock.faults.insert(4, Err(ConnectionError::NoResponse("timed out".to_owned())));
     mock.add(NAME, FIRST).await.unwrap_err();
     assert!(mock.is_unpublished);
     mock.add(NAME, FIRST).await.unwrap();

@@ -7,7 +7,7 @@ use peerage_api::certs::{
 };
 use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
 use peerage_certs::acme::{AccountKey, AcmeError, Client, ExternalAccountBinding};
-use peerage_certs::{OrderError, x509};
+use peerage_certs::{CertError, x509};
 use peerage_certs_proto::{
     ACCOUNTS, Account, DIRECTORIES, KeyType, check_ca_is_open, open_directories,
 };
@@ -119,7 +119,7 @@ impl Serve<AddAccount> for Agent {
 
         match context.reconcile_account(&name).await {
             Ok(()) => Ok(self.account_to_api(caller, &name).await?),
-            Err(OrderError::Ca(error)) if !error.is_transient() && before.directory.is_empty() => {
+            Err(CertError::Ca(error)) if !error.is_transient() && before.directory.is_empty() => {
                 self.remove_document(caller, ACCOUNTS, name).await?;
                 Err(failed_error(error))
             }
