@@ -71,16 +71,21 @@ impl BuiltInRole {
 
 impl CustomRole {
     fn from_record(id: RoleId, record: &Record) -> Self {
-        let privileges = |all: bool| {
-            let elements = record.list_elements(MAY).filter(|(_, is_sure)| all || *is_sure);
-            PrivilegeSet::of(elements.filter_map(|(name, _)| name.parse().ok()))
-        };
+        let mut sure = Vec::new();
+        let mut maybe = Vec::new();
+        for (name, is_sure) in record.list_elements(MAY) {
+            let Ok(privilege) = name.parse() else { continue };
+            maybe.push(privilege);
+            if is_sure {
+                sure.push(privilege);
+            }
+        }
         Self {
             id,
             name: Name::new(record.text(NAME).unwrap_or_default(), record.written_at(NAME)),
             comment: record.text(COMMENT),
-            sure: privileges(false),
-            maybe: privileges(true),
+            sure: PrivilegeSet::of(sure),
+            maybe: PrivilegeSet::of(maybe),
             removed: record.is_set_by_any(REMOVED),
         }
     }
@@ -106,11 +111,12 @@ impl CustomRole {
         }
         let had = before.map(|role| role.maybe).unwrap_or_default();
         if let Some(privileges) = privileges {
-            let name = |privilege| parse_field(&format!("{MAY}{privilege}"));
-            edit.set.extend(privileges.members().map(|privilege| (name(privilege), json!(true))));
-            edit.unset.extend(
-                had.members().filter(|privilege| !privileges.contains(*privilege)).map(name),
-            );
+            for privilege in privileges.members() {
+                edit.set.insert(parse_field(&format!("{MAY}{privilege}")), json!(true));
+            }
+            for privilege in had.members().filter(|privilege| !privileges.contains(*privilege)) {
+                edit.unset.insert(parse_field(&format!("{MAY}{privilege}")));
+            }
         }
         edit
     }
@@ -356,19 +362,20 @@ impl Access {
     fn group_display_name(&self, id: &GroupId) -> Option<String> {
         let group = self.groups.get(id)?;
         let name = &group.name.shown;
-        let still_counts = || self.deny_rules_of(Subject::Group(*id)).next().is_some();
-        match group.removed {
-            false => Some(name.clone()),
-            true => still_counts().then(|| format!("{name}~{}", id.short())),
+        if !group.removed {
+            return Some(name.clone());
         }
+        let has_deny_rules = self.deny_rules_of(Subject::Group(*id)).next().is_some();
+        has_deny_rules.then(|| format!("{name}~{}", id.short()))
     }
 
     /// Looks up a group by name or ID, preferring those in `of`.
     pub fn group_among(&self, of: &Groups, text: &str) -> Option<GroupId> {
-        let is_it =
-            |id: &&GroupId| self.group_display_name(id).is_some_and(|name| same_name(&name, text));
-        let listed = of.maybe.iter().find(is_it).copied();
-        listed.or_else(|| self.group_named(text).map(|group| group.id))
+        let listed = of
+            .maybe
+            .iter()
+            .find(|id| self.group_display_name(id).is_some_and(|name| same_name(&name, text)));
+        listed.copied().or_else(|| self.group_named(text).map(|group| group.id))
     }
 
     /// Returns the length of the longest nesting chain through this group. Exceeds
@@ -472,11 +479,12 @@ impl Access {
         if let Ok(id) = text.parse() {
             return self.grant_including_revoked(&id).filter(|grant| !grant.ended);
         }
-        let is_it = |grant: &&Grant| {
-            let id = grant.id.map(|id| id.to_string()).unwrap_or_default();
-            text.len() >= ID_PREFIX_MIN && id.starts_with(text)
-        };
-        let mut alike = self.grants().filter(is_it);
+        if text.len() < ID_PREFIX_MIN {
+            return None;
+        }
+        let mut alike = self
+            .grants()
+            .filter(|grant| grant.id.is_some_and(|id| id.to_string().starts_with(text)));
         alike.next().filter(|_| alike.next().is_none())
     }
 
@@ -487,16 +495,19 @@ impl Access {
     /// grant on a narrower path only adds to the default, because permission to grant on one path
     /// must not affect other paths.
     pub fn defaults_of(&self, host: NodeId) -> impl Iterator<Item = &'static Grant> {
-        let names = move |grant: &Arc<Grant>, rank: Rank| match grant.to {
-            Grantee::Local(of, on) => {
-                let is_whole = !grant.forbid && grant.place.is_root();
-                is_whole && of == rank && on.is_none_or(|on| on == host)
-            }
-            _ => false,
-        };
         Grant::defaults().iter().filter(move |default| match default.to {
-            Grantee::Local(rank, _) => !self.grants.values().any(|grant| names(grant, rank)),
+            Grantee::Local(rank, _) => !self.is_default_replaced(rank, host),
             _ => false,
+        })
+    }
+
+    fn is_default_replaced(&self, rank: Rank, host: NodeId) -> bool {
+        self.grants.values().any(|grant| {
+            let Grantee::Local(class, on) = grant.to else { return false };
+            !grant.forbid
+                && grant.place.is_root()
+                && class == rank
+                && on.is_none_or(|on| on == host)
         })
     }
 
@@ -573,27 +584,10 @@ impl Access {
     pub fn replace_node_edits(replica: &Replica, from: NodeId, to: NodeId) -> Vec<(Path, Edit)> {
         let from = from.to_string();
         let to = to.to_string();
-        let renamed = |(path, document): (&Path, &Document)| {
-            let name = match Subject::at(path)? {
-                Subject::Grant(_) => super::grant::GRANT,
-                Subject::Token(_) => super::token::TOKEN,
-                _ => return None,
-            };
-            let mut value_json = Record::from_document(document)?.value(name)?.clone();
-            // Take out the ID of the node on which the record was created, so that the replacement
-            // below does not change it.
-            let made_on = value_json.as_object_mut()?.remove(MADE_ON);
-            let text = value_json.to_string();
-            // Plain text replacement is safe: 64 hex digits cannot match anything else.
-            let text = text.contains(&from).then(|| text.replace(&from, &to))?;
-            let mut value_json: serde_json::Value = serde_json::from_str(&text).ok()?;
-            value_json.as_object_mut()?.extend(made_on.map(|node| (MADE_ON.to_owned(), node)));
-            Some((
-                path.clone(),
-                Edit { set: [(parse_field(name), value_json)].into(), ..Edit::default() },
-            ))
-        };
-        replica.documents(ROOT).filter_map(renamed).collect()
+        replica
+            .documents(ROOT)
+            .filter_map(|(path, document)| replace_node_edit(path, document, &from, &to))
+            .collect()
     }
 
     /// Returns the deny rules that name a role, a group or one of its parent groups. A role or
@@ -623,7 +617,21 @@ impl Access {
         stamp: &AuditStamp,
     ) -> Vec<(Path, Edit)> {
         let subject_record = read_record(replica, subject).unwrap_or_default();
-        let is_for_it = |grant: &&Grant| match (subject, grant.to) {
+        let grants = self
+            .grants()
+            .filter(|grant| self.is_revoked_with(grant, subject))
+            .filter_map(|grant| grant.id);
+        let grants = grants.map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(stamp)));
+        let tokens = self.tokens().filter(|token| subject == Subject::User(token.user));
+        let tokens =
+            tokens.map(|token| (Subject::Token(token.id).path(), Token::revoke_edit(stamp)));
+        let itself = (subject.path(), AccountUpdate::remove_edit(&subject_record, stamp));
+        std::iter::once(itself).chain(grants).chain(tokens).collect()
+    }
+
+    /// Whether removing `subject` also revokes `grant`.
+    fn is_revoked_with(&self, grant: &Grant, subject: Subject) -> bool {
+        match (subject, grant.to) {
             // Revoking a deny rule would restore the rights that it denies.
             (Subject::Group(_) | Subject::Role(_), _) if grant.forbid => false,
             (Subject::User(id), Grantee::User(to)) => id == to,
@@ -632,14 +640,7 @@ impl Access {
                 self.token(&to).is_some_and(|token| token.user == id)
             }
             _ => matches!(subject, Subject::Role(id) if grant.role == RoleRef::Custom(id)),
-        };
-        let grants = self.grants().filter(is_for_it).filter_map(|grant| grant.id);
-        let grants = grants.map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(stamp)));
-        let tokens = self.tokens().filter(|token| subject == Subject::User(token.user));
-        let tokens =
-            tokens.map(|token| (Subject::Token(token.id).path(), Token::revoke_edit(stamp)));
-        let itself = (subject.path(), AccountUpdate::remove_edit(&subject_record, stamp));
-        std::iter::once(itself).chain(grants).chain(tokens).collect()
+        }
     }
 }
 
@@ -649,7 +650,31 @@ fn unique_name(role: BuiltInRole) -> String {
 }
 
 fn read_record(replica: &Replica, subject: Subject) -> Option<Record> {
-    Record::from_document(replica.document(&subject.path())?)
+    Record::load(replica, &subject.path())
+}
+
+/// Returns the edit that replaces the node ID `from` in a grant or token, if it occurs there.
+fn replace_node_edit(
+    path: &Path,
+    document: &Document,
+    from: &str,
+    to: &str,
+) -> Option<(Path, Edit)> {
+    let name = match Subject::at(path)? {
+        Subject::Grant(_) => super::grant::GRANT,
+        Subject::Token(_) => super::token::TOKEN,
+        _ => return None,
+    };
+    let mut value_json = Record::from_document(document)?.value(name)?.clone();
+    // Take out the ID of the node on which the record was created, so that the replacement
+    // below does not change it.
+    let made_on = value_json.as_object_mut()?.remove(MADE_ON);
+    let text = value_json.to_string();
+    // Plain text replacement is safe: 64 hex digits cannot match anything else.
+    let text = text.contains(from).then(|| text.replace(from, to))?;
+    let mut value_json: serde_json::Value = serde_json::from_str(&text).ok()?;
+    value_json.as_object_mut()?.extend(made_on.map(|node| (MADE_ON.to_owned(), node)));
+    Some((path.clone(), Edit { set: [(parse_field(name), value_json)].into(), ..Edit::default() }))
 }
 
 #[cfg(test)]

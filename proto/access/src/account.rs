@@ -57,27 +57,42 @@ impl Groups {
     /// to [`NESTING_MAX`] levels. Possible ones (`maybe`) are followed without limit, because
     /// concurrent edits can produce a longer chain and deny rules must cover all of it.
     fn with_ancestors(&self, groups: &BTreeMap<GroupId, Arc<Group>>) -> Self {
-        let is_there = |id: &GroupId| groups.get(id).is_some_and(|group| !group.removed);
-        type Outer<'a> = &'a dyn Fn(&Group) -> BTreeSet<GroupId>;
-        let all = |first: &BTreeSet<GroupId>, most: usize, outer: Outer<'_>| {
-            let mut all = first.clone();
-            let mut edge = first.clone();
-            for _ in 1..most {
-                if edge.is_empty() {
-                    break;
-                }
-                let found = edge.iter().filter_map(|id| groups.get(id)).flat_map(|g| outer(g));
-                edge = found.filter(|id| !all.contains(id)).collect();
-                all.extend(edge.iter().copied());
-            }
-            all
-        };
-        let living = |ids: &BTreeSet<GroupId>| ids.iter().copied().filter(is_there).collect();
-        Self {
-            sure: all(&living(&self.sure), NESTING_MAX, &|group| living(&group.groups.sure)),
-            maybe: all(&self.maybe, groups.len() + 1, &|group| group.groups.maybe.clone()),
-        }
+        let sure =
+            reachable_groups(groups, existing_groups(groups, &self.sure), NESTING_MAX, |group| {
+                existing_groups(groups, &group.groups.sure)
+            });
+        let maybe = reachable_groups(groups, self.maybe.clone(), groups.len() + 1, |group| {
+            group.groups.maybe.clone()
+        });
+        Self { sure, maybe }
     }
+}
+
+fn existing_groups(
+    groups: &BTreeMap<GroupId, Arc<Group>>,
+    ids: &BTreeSet<GroupId>,
+) -> BTreeSet<GroupId> {
+    ids.iter().copied().filter(|id| groups.get(id).is_some_and(|group| !group.removed)).collect()
+}
+
+/// Searches breadth-first for at most `levels` levels, of which `start` is the first.
+fn reachable_groups(
+    groups: &BTreeMap<GroupId, Arc<Group>>,
+    start: BTreeSet<GroupId>,
+    levels: usize,
+    parents: impl Fn(&Group) -> BTreeSet<GroupId>,
+) -> BTreeSet<GroupId> {
+    let mut all = start.clone();
+    let mut edge = start;
+    for _ in 1..levels {
+        if edge.is_empty() {
+            break;
+        }
+        let found = edge.iter().filter_map(|id| groups.get(id)).flat_map(|group| parents(group));
+        edge = found.filter(|id| !all.contains(id)).collect();
+        all.extend(&edge);
+    }
+    all
 }
 
 /// A cluster user.
@@ -229,20 +244,21 @@ pub(super) fn group_with_ancestors(
 /// Returns the length of the longest nesting chain through this group. Exceeds [`NESTING_MAX`] if
 /// there is a cycle. The cost grows with the number of groups, not the number of chains.
 pub(super) fn nesting_depth(groups: &BTreeMap<GroupId, Arc<Group>>, id: GroupId) -> usize {
-    type Ids = BTreeSet<GroupId>;
-    let steps = |next: &dyn Fn(&Ids) -> Ids| {
-        let rounds = std::iter::successors(Some(Ids::from([id])), |edge| Some(next(edge)));
-        rounds.skip(1).take(NESTING_MAX).take_while(|edge| !edge.is_empty()).count()
-    };
-    let outer = |edge: &Ids| {
-        let of_edge = edge.iter().filter_map(|id| groups.get(id));
-        of_edge.flat_map(|group| group.groups.maybe.iter().copied()).collect()
-    };
-    let inner = |edge: &Ids| {
-        let is_in = |group: &Group| !group.groups.maybe.is_disjoint(edge);
-        groups.iter().filter(|(_, group)| is_in(group)).map(|(id, _)| *id).collect()
-    };
-    1 + steps(&outer) + steps(&inner)
+    let above = count_levels(id, |level| {
+        let members = level.iter().filter_map(|id| groups.get(id));
+        members.flat_map(|group| group.groups.maybe.iter().copied()).collect()
+    });
+    let below = count_levels(id, |level| {
+        let members = groups.iter().filter(|(_, group)| !group.groups.maybe.is_disjoint(level));
+        members.map(|(id, _)| *id).collect()
+    });
+    1 + above + below
+}
+
+/// Counts the levels of groups that `next` leads to from `start`, up to [`NESTING_MAX`].
+fn count_levels(start: GroupId, next: impl Fn(&BTreeSet<GroupId>) -> BTreeSet<GroupId>) -> usize {
+    let levels = std::iter::successors(Some(BTreeSet::from([start])), |level| Some(next(level)));
+    levels.skip(1).take(NESTING_MAX).take_while(|level| !level.is_empty()).count()
 }
 
 /// An update to a user or group. `None` leaves a field unchanged; an empty string clears it.
@@ -278,11 +294,6 @@ impl AccountUpdate {
     /// Returns the edit that applies this update to `record`.
     pub(super) fn to_edit(&self, record: &Record) -> Edit {
         let mut edit = Edit::default();
-        let mut put = |name: &str, value: Option<serde_json::Value>| match value {
-            Some(value) => drop(edit.set.insert(parse_field(name), value)),
-            None if record.is_set_by_any(name) => drop(edit.unset.insert(parse_field(name))),
-            None => {}
-        };
         let texts = [
             (NAME, &self.name),
             (COMMENT, &self.comment),
@@ -292,18 +303,21 @@ impl AccountUpdate {
         ];
         for (name, text) in texts {
             if let Some(text) = text {
-                put(name, (!text.is_empty()).then(|| json!(text)));
+                set_or_unset(&mut edit, record, name, (!text.is_empty()).then(|| json!(text)));
             }
         }
         if let Some(expires_ms) = self.expires_ms {
-            put(EXPIRES, expires_ms.map(|at| json!(at)));
+            set_or_unset(&mut edit, record, EXPIRES, expires_ms.map(|at| json!(at)));
         }
         if let Some(enabled) = self.enabled {
-            put(DISABLED, (!enabled).then_some(json!(true)));
+            set_or_unset(&mut edit, record, DISABLED, (!enabled).then_some(json!(true)));
         }
-        let quits = self.quits.iter().filter(|group| !self.enters.contains(group));
-        quits.for_each(|group| put(&format!("{IN}{group}"), None));
-        self.enters.iter().for_each(|group| put(&format!("{IN}{group}"), Some(json!(true))));
+        for group in self.quits.iter().filter(|group| !self.enters.contains(group)) {
+            set_or_unset(&mut edit, record, &format!("{IN}{group}"), None);
+        }
+        for group in &self.enters {
+            set_or_unset(&mut edit, record, &format!("{IN}{group}"), Some(json!(true)));
+        }
         edit
     }
 
@@ -320,5 +334,14 @@ impl AccountUpdate {
             unset: known.chain(codes).chain(record.existing_fields(&LINK_FIELDS)).collect(),
             ..Edit::default()
         }
+    }
+}
+
+/// Sets a field, or for `None` unsets it if any writer has set it.
+fn set_or_unset(edit: &mut Edit, record: &Record, name: &str, value: Option<serde_json::Value>) {
+    match value {
+        Some(value) => drop(edit.set.insert(parse_field(name), value)),
+        None if record.is_set_by_any(name) => drop(edit.unset.insert(parse_field(name))),
+        None => {}
     }
 }

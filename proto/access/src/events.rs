@@ -30,19 +30,21 @@ impl Access {
     /// Describes an RBAC change for the event feed, or returns `None` if it is not worth reporting.
     /// `self` must already include the change.
     pub fn describe_change(&self, change: &SignedChange, roster: &Roster) -> Option<String> {
-        let fields = || change.set.keys().chain(&change.unset).map(|field| field.as_str());
-        let sets = |name: &str| change.set.contains_key(name);
         let realm = change.path.as_str().strip_prefix(REALM_RECORDS);
         let what = if change.set.get("removed").is_some_and(|value| value != REALM_MARK)
             || realm.is_some() && change.set.is_empty()
         {
             "removed".to_owned()
-        } else if sets("revoked") {
+        } else if change.set.contains_key("revoked") {
             "revoked".to_owned()
-        } else if sets("added") || (sets("token") && sets("name")) {
+        } else if change.set.contains_key("added")
+            || (change.set.contains_key("token") && change.set.contains_key("name"))
+        {
             "added".to_owned()
         } else {
-            let labels: BTreeSet<&str> = fields().filter_map(field_label).collect();
+            let fields = change.set.keys().chain(&change.unset);
+            let labels: BTreeSet<&str> =
+                fields.filter_map(|field| field_label(field.as_str())).collect();
             if labels.is_empty() {
                 return None;
             }
@@ -65,8 +67,10 @@ impl Access {
             Subject::Token(id) => format!("the token {} was {what}", self.name_of_token(&id)),
             Subject::Grant(id) => {
                 let description = self.grant_including_revoked(&id)?.describe(self, roster);
-                match sets(SUSPENDED) {
-                    _ if sets("removed") => format!("permission removed: {description}"),
+                match change.set.contains_key(SUSPENDED) {
+                    _ if change.set.contains_key("removed") => {
+                        format!("permission removed: {description}")
+                    }
                     true => format!("permission suspended: {description}"),
                     false => description,
                 }

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use peerage_crdt::Edit;
 use peerage_types::id::{GrantId, GroupId, NodeId, TokenId, UserId};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::caller::Rank;
 use super::record::{AuditStamp, Record, parse_field};
@@ -47,22 +47,24 @@ impl FromStr for Grantee {
     type Err = ParseGranteeError;
 
     fn from_str(text: &str) -> Result<Self, ParseGranteeError> {
-        let invalid = || ParseGranteeError(text.chars().take(80).collect());
-        let (kind, rest) = text.split_once(':').ok_or_else(invalid)?;
-        let (name, node) = match rest.split_once('@') {
-            Some((name, node)) if kind == "local" => {
-                (name, Some(node.parse().map_err(|_| invalid())?))
-            }
-            _ => (rest, None),
-        };
-        let rank = || Rank::ALL.into_iter().find(|rank| rank.as_str() == name);
-        match kind {
-            "user" => name.parse().map(Self::User).map_err(|_| invalid()),
-            "group" => name.parse().map(Self::Group).map_err(|_| invalid()),
-            "token" => name.parse().map(Self::Token).map_err(|_| invalid()),
-            "local" => rank().map(|rank| Self::Local(rank, node)).ok_or_else(invalid),
-            _ => Err(invalid()),
+        parse_grantee(text).ok_or_else(|| ParseGranteeError(text.chars().take(80).collect()))
+    }
+}
+
+fn parse_grantee(text: &str) -> Option<Grantee> {
+    match text.split_once(':')? {
+        ("user", id) => id.parse().ok().map(Grantee::User),
+        ("group", id) => id.parse().ok().map(Grantee::Group),
+        ("token", id) => id.parse().ok().map(Grantee::Token),
+        ("local", rest) => {
+            let (name, node) = match rest.split_once('@') {
+                Some((name, node)) => (name, Some(node.parse().ok()?)),
+                None => (rest, None),
+            };
+            let rank = Rank::ALL.into_iter().find(|rank| rank.as_str() == name)?;
+            Some(Grantee::Local(rank, node))
         }
+        _ => None,
     }
 }
 
@@ -178,31 +180,30 @@ impl Grant {
     /// parse.
     pub(super) fn from_record(id: GrantId, record: &Record) -> Option<Self> {
         let stored = record.value(GRANT)?;
-        let text = |name: &str| stored.get(name).and_then(Value::as_str);
-        let flag = |name: &str| stored.get(name).and_then(Value::as_bool).unwrap_or(false);
+        let forbid = stored["forbid"] == true;
         Some(Self {
             id: Some(id),
-            to: text("to")?.parse().ok()?,
-            role: text("role")?.parse().ok()?,
-            place: ResourcePath::parse_stored(text("path")?)?,
-            propagate: flag("propagate"),
-            forbid: flag("forbid"),
+            to: stored["to"].as_str()?.parse().ok()?,
+            role: stored["role"].as_str()?.parse().ok()?,
+            place: ResourcePath::parse_stored(stored["path"].as_str()?)?,
+            propagate: stored["propagate"] == true,
+            forbid,
             until_ms: match stored.get("until_ms") {
                 // Fail closed: an unreadable expiry ends a grant, but not a deny rule.
-                Some(until) => until.as_u64().or((!flag("forbid")).then_some(0)),
+                Some(until) => until.as_u64().or((!forbid).then_some(0)),
                 None => None,
             },
             // Fail closed: if the end of a suspension cannot be parsed, a grant stays suspended,
             // and a deny rule stays in effect.
             rests_until_ms: {
                 let rests = record.concurrent_numbers(SUSPENDED, "until_ms");
-                match flag("forbid") {
+                match forbid {
                     true => rests.map(|until| until.unwrap_or(0)).min(),
                     false => rests.map(|until| until.unwrap_or(u64::MAX)).max(),
                 }
             },
-            reason: text("reason").map(str::to_owned),
-            who: text("who").map(str::to_owned),
+            reason: stored["reason"].as_str().map(str::to_owned),
+            who: stored["who"].as_str().map(str::to_owned),
             ended: record.is_set_by_any(REMOVED),
         })
     }

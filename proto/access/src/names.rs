@@ -66,6 +66,11 @@ impl Name {
     pub(super) fn new(assigned: String, since: Hlc) -> Self {
         Self { shown: assigned.clone(), given: assigned, since }
     }
+
+    /// Whether another entry took the name first.
+    pub(super) fn has_suffix(&self) -> bool {
+        self.shown != self.given
+    }
 }
 
 /// A user, group, role or token, whose display name must be unique among entries of the same type.

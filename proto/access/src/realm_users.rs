@@ -266,8 +266,8 @@ impl RealmUsers<'_> {
         let mut link = before.after(groups, may_be_stale, self.stamp.at_ms);
         link.signed_in_ms = self.signed_in_ms();
 
-        let is_mapped = |group: &String| self.realm.rules.iter().any(|rule| rule.from == *group);
-        let has_lost_group = before.groups.sure.difference(&link.groups.sure).any(is_mapped);
+        let has_lost_group =
+            before.groups.sure.difference(&link.groups.sure).any(|group| self.is_mapped(group));
         // A return ends sessions too: the other side of a partition may have begun one.
         let has_left_or_returned = before.left_ms != link.left_ms;
         let sessions =
@@ -283,8 +283,8 @@ impl RealmUsers<'_> {
         let is_long_gone = by_primary
             .left_ms
             .is_some_and(|left_ms| self.stamp.at_ms.saturating_sub(left_ms) >= REVOCATION_DELAY_MS);
-        let has_lost_last_group =
-            by_primary.groups.maybe.iter().any(is_mapped) && link.groups.maybe.is_empty();
+        let has_lost_last_group = by_primary.groups.maybe.iter().any(|group| self.is_mapped(group))
+            && link.groups.maybe.is_empty();
 
         let mut edits = Edits::new();
         if (is_long_gone || has_lost_last_group) && !may_be_stale {
@@ -403,10 +403,18 @@ impl RealmUsers<'_> {
 
     /// Whether the rules manage a group, and `answer` says for certain if the user is a member.
     fn is_decided(&self, group: &GroupId, answer: &ProviderGroups) -> bool {
-        let maps_to_group = |names: &BTreeSet<String>| {
-            self.realm.rules.iter().any(|rule| rule.to == *group && names.contains(&rule.from))
-        };
-        self.realm.manages(group) && maps_to_group(&answer.sure) == maps_to_group(&answer.maybe)
+        self.realm.manages(group)
+            && self.maps_to(group, &answer.sure) == self.maps_to(group, &answer.maybe)
+    }
+
+    /// Whether a rule names this group of the provider.
+    fn is_mapped(&self, name: &str) -> bool {
+        self.realm.rules.iter().any(|rule| rule.from == name)
+    }
+
+    /// Whether a rule maps one of the provider's groups `names` to `group`.
+    fn maps_to(&self, group: &GroupId, names: &BTreeSet<String>) -> bool {
+        self.realm.rules.iter().any(|rule| rule.to == *group && names.contains(&rule.from))
     }
 
     fn edit(&self, user: UserId, update: &AccountUpdate) -> (Path, Edit) {

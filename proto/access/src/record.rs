@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_crdt::{Actor, Document, Edit, Field, Path};
+use peerage_crdt::{Actor, Document, Edit, Field, Path, Replica};
 use peerage_types::id::{GrantId, GroupId, NodeId, RoleId, TokenId, UserId};
 use peerage_types::time::Hlc;
 use serde_json::{Value, json};
@@ -109,6 +109,10 @@ impl Record {
         (!fields.is_empty()).then_some(Self { fields })
     }
 
+    pub(super) fn load(replica: &Replica, path: &Path) -> Option<Self> {
+        Self::from_document(replica.document(path)?)
+    }
+
     /// Returns the record as it would be after `edit` is written at time `at`.
     pub(super) fn with_edit(mut self, edit: &Edit, at: Hlc) -> Self {
         for (field, value) in &edit.set {
@@ -154,11 +158,11 @@ impl Record {
     ) -> impl Iterator<Item = (String, BTreeSet<String>)> {
         let fields = self.fields.iter().filter(move |(field, _)| field.starts_with(prefix));
         fields.map(|(field, entry)| {
-            let text = |value: &Option<Value>| match value {
+            let strings = entry.values.iter().filter_map(|value| match value {
                 Some(value) => value.as_str().map(str::to_owned),
                 None => Some(String::new()),
-            };
-            (field.clone(), entry.values.iter().filter_map(text).collect())
+            });
+            (field.clone(), strings.collect())
         })
     }
 

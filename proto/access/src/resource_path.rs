@@ -235,8 +235,8 @@ impl ResourcePath {
         else {
             return Vec::new();
         };
-        let on = |host| ResolvedResource::Guest(Some(host), name, key);
-        hosts.hosts_of(&node, engine, key).into_iter().map(on).collect()
+        let hosts = hosts.hosts_of(&node, engine, key).into_iter();
+        hosts.map(|host| ResolvedResource::Guest(Some(host), name, key)).collect()
     }
 
     /// Returns the resource that this path denotes.

@@ -13,7 +13,6 @@ use peerage_types::id::{GroupId, NodeId};
 use super::access_map::{Access, CustomRole};
 use super::account::{Account, AccountUpdate, Group, Groups};
 use super::grant::{Grant, Grantee};
-use super::names::Name;
 use super::realm::RealmTrust;
 use super::record::{AuditStamp, Subject};
 use super::role::{BuiltInRole, RoleRef};
@@ -40,9 +39,8 @@ impl Access {
         let mut plan = AccessRestorePlan::default();
         // If several entries have the same name, write the one that currently displays it first, so
         // that it keeps the name.
-        let is_later = |name: &Name| name.shown != name.given;
         let mut groups: Vec<&Group> = self.groups().collect();
-        groups.sort_by_key(|group| is_later(&group.name));
+        groups.sort_by_key(|group| group.name.has_suffix());
         let restored_groups: BTreeSet<GroupId> = groups.iter().map(|group| group.id).collect();
         for group in groups {
             let update = AccountUpdate {
@@ -58,7 +56,7 @@ impl Access {
             plan.edits.push((Subject::Group(group.id).path(), update.create_edit(stamp)));
         }
         let mut accounts: Vec<&Account> = self.accounts().collect();
-        accounts.sort_by_key(|account| is_later(&account.name));
+        accounts.sort_by_key(|account| account.name.has_suffix());
         for account in accounts {
             let update = AccountUpdate {
                 name: Some(account.name.given.clone()),
@@ -87,7 +85,7 @@ impl Access {
             plan.edits.push((path, stamp.stamp_creation(edit)));
         }
         let mut roles: Vec<&CustomRole> = self.custom_roles().collect();
-        roles.sort_by_key(|role| is_later(&role.name));
+        roles.sort_by_key(|role| role.name.has_suffix());
         for role in roles {
             if role.sure != role.maybe {
                 let name = &role.name.shown;

@@ -23,11 +23,14 @@ pub fn replacement_edits(
     edits.extend(access.pools().replace_node_edits(old, new));
     edits.extend(retarget_edits(replica, &old.to_string(), &new.to_string()));
 
-    let tags_path = |node: NodeId| system_record::path(&format!("{TAG_RECORDS}{node}"));
     if let Some(edit) = replica.document(&tags_path(old)).and_then(copy_edit) {
         edits.push((tags_path(new), edit));
     }
     edits
+}
+
+fn tags_path(node: NodeId) -> Path {
+    system_record::path(&format!("{TAG_RECORDS}{node}"))
 }
 
 /// Returns the edits that restore the tags, and the hosts of each VM, from a backup into the new

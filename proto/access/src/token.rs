@@ -162,16 +162,14 @@ pub struct Token {
 impl Token {
     pub(super) fn from_record(id: TokenId, record: &Record) -> Option<Self> {
         let stored = record.value(TOKEN)?;
-        let text = |name: &str| stored.get(name).and_then(Value::as_str);
-        let number = |name: &str| stored.get(name).and_then(Value::as_u64);
         let scopes = stored.get("scopes").and_then(Value::as_array).into_iter().flatten();
         Some(Self {
             id,
             name: Name::new(record.text(NAME).unwrap_or_default(), record.written_at(NAME)),
-            user: text("user")?.parse().ok()?,
-            hash: text("hash")?.to_owned(),
+            user: stored["user"].as_str()?.parse().ok()?,
+            hash: stored["hash"].as_str()?.to_owned(),
             scopes: scopes.filter_map(|scope| Scope::parse_stored(scope.as_str()?)).collect(),
-            made_ms: number("at_ms").unwrap_or(0),
+            made_ms: stored["at_ms"].as_u64().unwrap_or(0),
             // Fail closed: an unreadable expiry counts as expired.
             expires_ms: stored.get("expires_ms").map(|at| at.as_u64().unwrap_or(0)),
             used_ms: record.latest_time(USED),

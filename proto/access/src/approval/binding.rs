@@ -160,8 +160,10 @@ impl<'r> GuardedDocument<'r> {
     /// Returns whether every destination field that `edit` does not touch was last written by
     /// `author` or by version 0.1.
     pub(super) fn untouched_destination_is_by(&self, edit: &Edit, author: &str) -> bool {
-        let is_kept = |name: &&&str| !edit.set.contains_key(**name) && !edit.unset.contains(**name);
-        let kept = self.destination.iter().filter(is_kept);
+        let kept = self
+            .destination
+            .iter()
+            .filter(|name| !edit.set.contains_key(**name) && !edit.unset.contains(**name));
         kept.flat_map(|name| self.document.into_iter().flat_map(|document| document.siblings(name)))
             .all(|change| change.actor.who == author || change.dot.writer.is_legacy())
     }

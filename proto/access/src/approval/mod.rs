@@ -142,24 +142,31 @@ pub fn export_approval_records(
     replica: &Replica,
     resealed: impl Fn(&Path, &Field) -> Option<Value>,
 ) -> Vec<(Path, Edit)> {
-    let record = |path: &Path| {
-        check(replica, path).ok()?;
-        let guarded = GuardedDocument::load(replica, path)?;
-        let document = guarded.document?;
-        let mut fields = effective_fields(path, document);
-        for (field, value) in &mut fields {
-            // The last valid state can hold an older secret, and only that one is approved.
-            if document.value(field.as_str()) == Some(value)
-                && let Some(new) = resealed(path, field)
-            {
-                *value = new;
-            }
+    paths_needing_approval(replica)
+        .filter_map(|path| export_approval_record(replica, path, &resealed))
+        .collect()
+}
+
+fn export_approval_record(
+    replica: &Replica,
+    path: &Path,
+    resealed: impl Fn(&Path, &Field) -> Option<Value>,
+) -> Option<(Path, Edit)> {
+    check(replica, path).ok()?;
+    let guarded = GuardedDocument::load(replica, path)?;
+    let document = guarded.document?;
+    let mut fields = effective_fields(path, document);
+    for (field, value) in &mut fields {
+        // The last valid state can hold an older secret, and only that one is approved.
+        if document.value(field.as_str()) == Some(value)
+            && let Some(new) = resealed(path, field)
+        {
+            *value = new;
         }
-        let bindings = guarded.bindings(&fields);
-        let prefixes = approved_prefix_bindings(replica, path).into_keys();
-        set_bindings_edit(path, &bindings.into_keys().chain(prefixes).collect())
-    };
-    paths_needing_approval(replica).filter_map(record).collect()
+    }
+    let bindings = guarded.bindings(&fields);
+    let prefixes = approved_prefix_bindings(replica, path).into_keys();
+    set_bindings_edit(path, &bindings.into_keys().chain(prefixes).collect())
 }
 
 /// Returns whether a path is that of an approval record.
@@ -183,8 +190,9 @@ fn paths_needing_approval(replica: &Replica) -> impl Iterator<Item = &Path> {
 }
 
 fn effective_fields(path: &Path, document: &Document) -> Fields {
-    let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
-    last_valid_state(path, document).unwrap_or_else(|| stored().collect())
+    last_valid_state(path, document).unwrap_or_else(|| {
+        document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect()
+    })
 }
 
 /// Returns the path of a document's approval record. Returns `None` if that path would be too long,

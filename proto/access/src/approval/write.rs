@@ -198,8 +198,9 @@ fn was_approved(replica: &Replica, path: &Path, binding: &Binding) -> bool {
 /// Returns the edit that unsets all fields of a record, so that garbage collection can drop it.
 fn clear_record_edit(replica: &Replica, path: &Path) -> Option<(Path, Edit)> {
     let record = approval_record(replica, path)?;
-    let is_set = |name: &&str| record.siblings(name).any(|change| change.set.contains_key(*name));
-    let unset =
-        [super::APPROVED, super::CONFIRMED].into_iter().filter(is_set).map(super::parse_field);
+    let unset = [super::APPROVED, super::CONFIRMED]
+        .into_iter()
+        .filter(|name| record.siblings(name).any(|change| change.set.contains_key(*name)))
+        .map(super::parse_field);
     Some((record_path(path)?, Edit { unset: unset.collect(), ..Edit::default() }))
 }

@@ -120,8 +120,10 @@ impl Attempts {
             }
         }
         for tried in &keys {
-            let full = || TokenBucket::full(tried.rate_limit(), now);
-            self.buckets.entry(tried.clone()).or_insert_with(full).take();
+            self.buckets
+                .entry(tried.clone())
+                .or_insert_with(|| TokenBucket::full(tried.rate_limit(), now))
+                .take();
         }
         self.evict_fullest_buckets(now);
         Ok(Attempt(keys))
@@ -141,18 +143,20 @@ impl Attempts {
         if self.buckets.len() <= BUCKETS_MAX {
             return;
         }
-        let share = |tried: &AttemptKey, bucket: &TokenBucket| {
-            let of = tried.rate_limit();
-            let mut bucket = *bucket;
-            bucket.refill(of, now);
-            bucket.fill_ratio(of)
-        };
-        let mut shares: Vec<f64> = self.buckets.iter().map(|(key, b)| share(key, b)).collect();
+        let mut shares: Vec<f64> =
+            self.buckets.iter().map(|(key, bucket)| fill_ratio(key, bucket, now)).collect();
         shares.sort_by(|a, b| b.total_cmp(a));
         // Evict a quarter at once, so that this runs rarely.
         let bound = shares[BUCKETS_MAX / 4];
-        self.buckets.retain(|key, bucket| share(key, bucket) < bound);
+        self.buckets.retain(|key, bucket| fill_ratio(key, bucket, now) < bound);
     }
+}
+
+fn fill_ratio(key: &AttemptKey, bucket: &TokenBucket, now: Duration) -> f64 {
+    let limit = key.rate_limit();
+    let mut bucket = *bucket;
+    bucket.refill(limit, now);
+    bucket.fill_ratio(limit)
 }
 
 #[cfg(test)]

@@ -195,18 +195,21 @@ fn starts_with_word(text: &[char], word: impl Iterator<Item = char>) -> bool {
 /// Returns the length of the leading repetition or sequence, or 0 if it is too short.
 fn leading_run_len(text: &[char]) -> usize {
     let same = text.iter().take_while(|c| **c == text[0]).count();
-    let along = |row: &str| {
-        let row: Vec<char> = row.chars().collect();
-        let forth = row.iter().position(|c| *c == text[0]).map_or(0, |from| {
-            text.iter().zip(&row[from..]).take_while(|(one, other)| one == other).count()
-        });
-        let back = row.iter().rposition(|c| *c == text[0]).map_or(0, |from| {
-            text.iter().zip(row[..=from].iter().rev()).take_while(|(a, b)| a == b).count()
-        });
-        forth.max(back)
-    };
-    let longest = ROWS.into_iter().map(along).chain([same]).max().unwrap_or(0);
+    let longest =
+        ROWS.into_iter().map(|row| run_len_in_row(text, row)).chain([same]).max().unwrap_or(0);
     if longest >= RUN_MIN { longest } else { 0 }
+}
+
+/// Returns how far the start of `text` follows `row`, forwards or backwards.
+fn run_len_in_row(text: &[char], row: &str) -> usize {
+    let row: Vec<char> = row.chars().collect();
+    let forth = row.iter().position(|c| *c == text[0]).map_or(0, |from| {
+        text.iter().zip(&row[from..]).take_while(|(one, other)| one == other).count()
+    });
+    let back = row.iter().rposition(|c| *c == text[0]).map_or(0, |from| {
+        text.iter().zip(row[..=from].iter().rev()).take_while(|(a, b)| a == b).count()
+    });
+    forth.max(back)
 }
 
 /// Undoes common character substitutions, so that `p4$$w0rd` becomes `password`.

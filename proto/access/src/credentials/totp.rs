@@ -143,8 +143,10 @@ pub struct TotpState {
 
 impl TotpState {
     pub(crate) fn from_record(record: &Record) -> Option<Self> {
-        let claims = |prefix| record.concurrent_strings_by_field(prefix);
-        let claims = claims(RECOVERY).chain(claims(STEP)).collect();
+        let claims = record
+            .concurrent_strings_by_field(RECOVERY)
+            .chain(record.concurrent_strings_by_field(STEP))
+            .collect();
         record.is_set_by_any(KEY).then(|| Self { key: record.agreed_value(KEY).cloned(), claims })
     }
 
@@ -170,8 +172,9 @@ impl TotpState {
         // Accept no code if two keys were set concurrently, because the recovery codes could then
         // be an attacker's too.
         self.key.as_ref()?;
-        let recovery = || VerifiedCode { field: recovery_field(user, code), step: None };
-        let verified = key.and_then(|key| key.verify(code, now_ms)).unwrap_or_else(recovery);
+        let verified = key
+            .and_then(|key| key.verify(code, now_ms))
+            .unwrap_or_else(|| VerifiedCode { field: recovery_field(user, code), step: None });
         Some(verified).filter(|verified| self.is_unused(verified))
     }
 
@@ -186,13 +189,13 @@ impl TotpState {
     /// Returns the edit that marks a code as used by writing the unique string `claim_id`. Also
     /// prunes the entries of old codes.
     pub fn claim_edit(&self, verified: &VerifiedCode, claim_id: &str) -> Edit {
-        let is_old = |field: &&String| {
+        let old_fields = self.claims.keys().filter(|field| {
             let step = field.strip_prefix(STEP).and_then(|step| step.parse::<u64>().ok());
             step.zip(verified.step).is_some_and(|(step, now)| step + REMEMBERED_STEPS < now)
-        };
+        });
         Edit {
             set: [(parse_field(&verified.field), json!(claim_id))].into(),
-            unset: self.claims.keys().filter(is_old).map(|old| parse_field(old)).collect(),
+            unset: old_fields.map(|old| parse_field(old)).collect(),
             ..Edit::default()
         }
     }

@@ -180,16 +180,17 @@ impl Pools {
 
     /// Updates the view for a changed document. Other paths are ignored.
     pub(super) fn reload(&mut self, replica: &Replica, path: &Path) {
-        let read_record = || Record::from_document(replica.document(path)?);
         if let Some(id) = parse_record_path(path) {
-            match read_record() {
+            match Record::load(replica, path) {
                 Some(record) => self.pools.insert(id, Arc::new(Pool::from_record(id, &record))),
                 None => self.pools.remove(&id),
             };
         } else if let Some((node, hash)) = entry::parse_path(path) {
             let entries = Arc::make_mut(&mut self.entries);
             let by_node = entries.entry(hash).or_default();
-            match read_record().and_then(|record| PoolEntry::from_record(node, hash, &record)) {
+            match Record::load(replica, path)
+                .and_then(|record| PoolEntry::from_record(node, hash, &record))
+            {
                 Some(entry) => by_node.insert(node, Arc::new(entry)),
                 None => by_node.remove(&node),
             };

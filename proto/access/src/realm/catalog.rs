@@ -25,10 +25,9 @@ pub struct Realms {
 impl Realms {
     /// Reads the record at `path` again, if it is a realm, a status or a CA.
     pub(crate) fn reload(&mut self, replica: &Replica, path: &Path) {
-        let read_record = || Record::from_document(replica.document(path)?);
         if let Some(name) = realm_name_below(path, REALM_RECORDS) {
             self.realms.remove(name);
-            if let Some(record) = read_record()
+            if let Some(record) = Record::load(replica, path)
                 && let Some(realm) = Realm::from_record(name, &record)
             {
                 self.realms.insert(name.to_owned(), Arc::new(realm));
@@ -37,7 +36,7 @@ impl Realms {
             self.trust = RealmTrust::approved(replica).into();
         } else if let Some(name) = realm_name_below(path, STATUS_RECORDS) {
             self.status.remove(name);
-            if let Some(record) = read_record() {
+            if let Some(record) = Record::load(replica, path) {
                 self.status.insert(name.to_owned(), RealmStatus::from_record(&record));
             }
         }

@@ -68,14 +68,19 @@ pub struct RealmStatus {
     pub former_client_id: Option<String>,
 }
 
+impl SyncRecord {
+    fn from_field(record: &Record, name: &str) -> Option<Self> {
+        Self::deserialize(record.value(name)?).ok()
+    }
+}
+
 impl RealmStatus {
     pub(super) fn from_record(record: &Record) -> Self {
-        let read = |name| SyncRecord::deserialize(record.value(name)?).ok();
         // A success writes `false` to this field, which also clears a concurrent failure.
         let is_cleared = record.concurrent_values("failure").any(|value| value == false);
         Self {
-            success: read("success"),
-            failure: if is_cleared { None } else { read("failure") },
+            success: SyncRecord::from_field(record, "success"),
+            failure: if is_cleared { None } else { SyncRecord::from_field(record, "failure") },
             sign_in_problem: record.text(SIGN_IN_PROBLEM),
             proven_client: record
                 .value(PROVEN_CLIENT)
@@ -174,8 +179,8 @@ impl RealmStatus {
     pub fn takeover_delay(&self, me: NodeId, online: impl IntoIterator<Item = NodeId>) -> Duration {
         let last = self.success.as_ref().map(|sync| sync.node);
         // `false` sorts first, so the node of the last sync leads, and the others follow by ID.
-        let key = |node: NodeId| (Some(node) != last, node);
-        let rank = online.into_iter().filter(|node| key(*node) < key(me)).count();
+        let own_key = (Some(me) != last, me);
+        let rank = online.into_iter().filter(|&node| (Some(node) != last, node) < own_key).count();
         let steps = (rank + 1).next_power_of_two().ilog2();
         TAKEOVER_STEP * steps
     }

@@ -25,25 +25,28 @@ pub fn inherited_grants(
         hosts.iter().map(|host| format!("/nodes/{host}/guests/pve/{vmid}")).collect();
     let parent = hosts.first().map(|host| format!("/nodes/{host}/guests/pve"));
     // A suspended deny rule is going to return, and a suspended grant may be about to end.
-    let current = || {
-        access.grants().filter(|grant| {
-            grant.is_active_at(now_ms) || (grant.forbid && !grant.is_over_at(now_ms))
-        })
-    };
+    let current: Vec<&Grant> = access
+        .grants()
+        .filter(|grant| grant.is_active_at(now_ms) || (grant.forbid && !grant.is_over_at(now_ms)))
+        .collect();
 
     let mut copies: Vec<Grant> = Vec::new();
-    for grant in current() {
+    for &grant in &current {
         let path = grant.place.as_str();
         let applies = own_paths.iter().any(|own| own == path)
             || (grant.propagate && parent.as_deref() == Some(path));
-        let is_copy = |other: &Grant| {
+        if !applies {
+            continue;
+        }
+
+        let is_copied = current.iter().copied().chain(&copies).any(|other| {
             other.place == place
                 && other.to == grant.to
                 && other.role == grant.role
                 && other.forbid == grant.forbid
                 && other.until_ms == grant.until_ms
-        };
-        if applies && !current().any(is_copy) && !copies.iter().any(is_copy) {
+        });
+        if !is_copied {
             copies.push(Grant {
                 id: None,
                 place: place.clone(),

@@ -40,11 +40,10 @@ impl Host {
     /// Returns the privilege class of a process. Group membership is taken from the process's
     /// groups or the host's member list, so a newly added user need not log in again.
     pub fn rank(&self, process: &Process) -> Rank {
-        let is_listed = |user: &String| self.members.contains(user);
         let is_in_group = self.group_id.is_some_and(|id| {
             process.gid == id
                 || process.groups.contains(&id)
-                || process.user.as_ref().is_some_and(is_listed)
+                || process.user.as_ref().is_some_and(|user| self.members.contains(user))
         });
         match process.uid {
             0 => Rank::Root,

@@ -37,10 +37,9 @@ impl GuestPools {
     }
 
     fn is_reached_by(&self, path: &ResourcePath, propagates: bool, reading: Reading) -> bool {
-        let reaches = |pool: &PoolId| path.reaches_pool(*pool, propagates);
         match reading {
-            Reading::Sure => self.sure.iter().any(reaches),
-            Reading::Maybe => self.maybe.iter().any(reaches),
+            Reading::Sure => self.sure.iter().any(|pool| path.reaches_pool(*pool, propagates)),
+            Reading::Maybe => self.maybe.iter().any(|pool| path.reaches_pool(*pool, propagates)),
         }
     }
 }
@@ -136,8 +135,8 @@ impl Access {
         let tokens = self.tokens().filter(|token| token.is_valid_at(now_ms));
         for scope in tokens.flat_map(|token| &token.scopes) {
             if let Scope::Role(_, path) = scope {
-                let reaches = |pools: &GuestPools| pools.is_reached_by(path, true, Reading::Sure);
-                change.changes_rules_of_guest |= reaches(before) != reaches(&after);
+                change.changes_rules_of_guest |= before.is_reached_by(path, true, Reading::Sure)
+                    != after.is_reached_by(path, true, Reading::Sure);
             }
         }
         change

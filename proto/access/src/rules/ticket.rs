@@ -224,9 +224,10 @@ impl Ticket {
         if !is_here {
             return Err(TicketError::Elsewhere);
         }
-        let is_gone = |node: &&NodeId| **node != policy.me && !policy.roster.is_current(node);
-        if let Some(gone) = [&self.signer, &self.first_signer].into_iter().find(is_gone) {
-            return Err(TicketError::SignerGone(policy.roster.name_of(gone)));
+        for signer in [&self.signer, &self.first_signer] {
+            if *signer != policy.me && !policy.roster.is_current(signer) {
+                return Err(TicketError::SignerGone(policy.roster.name_of(signer)));
+            }
         }
         if policy.access.is_session_revoked(&self.session) {
             return Err(TicketError::Ended);

@@ -28,14 +28,6 @@ pub fn unmatched_path_warning(
     propagates: bool,
     known: &impl KnownObjects,
 ) -> Option<String> {
-    let is_engine = |name: &str| Engine::ALL.iter().any(|engine| engine.as_str() == name);
-    let closest_engine = |name| closest(name, Engine::ALL.iter().map(|engine| engine.as_str()));
-    let only_itself = || {
-        format!(
-            "{path} matches nothing, because the permission is not propagated to the paths \
-             below it"
-        )
-    };
     let instead = |likely: String| format!("{path} matches nothing: did you mean {likely}?");
     Some(match Vec::from_iter(path.split('/').skip(1))[..] {
         ["nodes", node, "guests", name] if !is_engine(name) => {
@@ -68,7 +60,7 @@ pub fn unmatched_path_warning(
         | ["access", "users"]
             if !propagates =>
         {
-            only_itself()
+            not_propagated(path)
         }
         [root @ ("settings" | "certs"), _, ..] => {
             let prefix = if root == "certs" { "/" } else { "/settings/" };
@@ -80,7 +72,7 @@ pub fn unmatched_path_warning(
                     || SECTIONS
                         .iter()
                         .any(|section| section.name == document && section.id.is_none());
-                return (!propagates && !is_document).then(only_itself);
+                return (!propagates && !is_document).then(|| not_propagated(path));
             }
             let existing = SECTIONS.iter().map(|section| section.name).chain(known.documents());
             match closest(document, existing.map(|path| up_to_depth_of(path, document))) {
@@ -92,6 +84,21 @@ pub fn unmatched_path_warning(
         }
         _ => return None,
     })
+}
+
+fn is_engine(name: &str) -> bool {
+    Engine::ALL.iter().any(|engine| engine.as_str() == name)
+}
+
+fn closest_engine(name: &str) -> Option<&'static str> {
+    closest(name, Engine::ALL.iter().map(|engine| engine.as_str()))
+}
+
+fn not_propagated(path: &str) -> String {
+    format!(
+        "{path} matches nothing, because the permission is not propagated to the paths \
+             below it"
+    )
 }
 
 /// Returns whether `path` is wrong whatever is created later: it has a misspelled engine or section,
