@@ -51,22 +51,14 @@ impl Authority {
     /// Returns the name constraints for a new root: the requested ones, private domains and
     /// networks, and the members' names and addresses.
     pub fn constraints(requested: &[String], roster: &Roster) -> Vec<String> {
-        let subtree = |text: &str| match text.parse::<IpAddr>() {
-            Ok(ip) => format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }),
-            Err(_) => text.trim_matches('.').to_ascii_lowercase(),
-        };
         let usual = ["internal", "localhost"].into_iter().chain(PRIVATE_NETWORKS);
-        let given = usual.chain(requested.iter().map(String::as_str)).map(subtree);
+        let given = usual.chain(requested.iter().map(String::as_str)).map(to_subtree);
         let given = Self { permitted: given.collect(), ..Self::default() };
         // A name of letters alone may be a top-level domain: a node called `dev` must not permit all of `.dev`.
         let names = roster.current().map(|member| member.given_name.clone());
         let hosts = roster.current().flat_map(|member| &member.addresses).map(|at| at.host());
-        let is_host = |name: &String| {
-            !name.bytes().all(|byte| byte.is_ascii_alphabetic())
-                && (name.parse::<IpAddr>().is_ok() || name.parse::<HostName>().is_ok())
-        };
-        let own = names.chain(hosts).filter(|name| is_host(name) && !given.permits(name));
-        let own = own.take(HOSTS_MAX).map(|name| subtree(&name));
+        let own = names.chain(hosts).filter(|name| is_host_name(name) && !given.permits(name));
+        let own = own.take(HOSTS_MAX).map(|name| to_subtree(&name));
         Vec::from_iter(own.chain(given.permitted.iter().cloned()).collect::<BTreeSet<_>>())
     }
 
@@ -90,13 +82,29 @@ impl Authority {
     /// Whether the CA may sign for a DNS name or IP address. During a rotation both roots must
     /// permit it.
     pub fn permits(&self, name: &str) -> bool {
-        let covers = |subtree: &String| match name.parse() {
-            Ok(ip) => is_in_network(ip, subtree).unwrap_or(false),
-            Err(_) => name.strip_suffix(subtree).is_some_and(|s| s.is_empty() || s.ends_with('.')),
-        };
-        [&self.permitted, &self.next_permitted]
-            .iter()
-            .all(|permitted| permitted.is_empty() || permitted.iter().any(covers))
+        [&self.permitted, &self.next_permitted].iter().all(|permitted| {
+            permitted.is_empty() || permitted.iter().any(|subtree| is_in_subtree(name, subtree))
+        })
+    }
+}
+
+/// Returns the name constraint that permits a domain, a network or a single address.
+fn to_subtree(text: &str) -> String {
+    match text.parse::<IpAddr>() {
+        Ok(ip) => format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }),
+        Err(_) => text.trim_matches('.').to_ascii_lowercase(),
+    }
+}
+
+fn is_host_name(name: &str) -> bool {
+    !name.bytes().all(|byte| byte.is_ascii_alphabetic())
+        && (name.parse::<IpAddr>().is_ok() || name.parse::<HostName>().is_ok())
+}
+
+fn is_in_subtree(name: &str, subtree: &str) -> bool {
+    match name.parse() {
+        Ok(ip) => is_in_network(ip, subtree).unwrap_or(false),
+        Err(_) => name.strip_suffix(subtree).is_some_and(|s| s.is_empty() || s.ends_with('.')),
     }
 }
 

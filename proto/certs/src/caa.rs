@@ -42,9 +42,8 @@ impl Caa {
         method: &str,
     ) -> Result<(), CaaError> {
         let Some(identity) = claim.caa_identities.first() else { return Ok(()) };
-        let is_unknown = |record: &Self| !KNOWN_TAGS.iter().any(|tag| record.has_tag(tag));
         if let Some(Self { tag, .. }) =
-            records.iter().find(|one| one.is_critical && is_unknown(one))
+            records.iter().find(|record| record.is_critical && !record.has_known_tag())
         {
             return Err(CaaError::Malformed(format!(
                 "a critical CAA record has the unknown tag {tag:?}: remove it"
@@ -72,6 +71,10 @@ impl Caa {
 
     fn has_tag(&self, tag: &str) -> bool {
         self.tag.eq_ignore_ascii_case(tag)
+    }
+
+    fn has_known_tag(&self) -> bool {
+        KNOWN_TAGS.iter().any(|tag| self.has_tag(tag))
     }
 }
 

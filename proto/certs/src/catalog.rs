@@ -78,8 +78,9 @@ pub struct Catalog {
 impl Catalog {
     /// Whether `path` is one of the catalog's documents.
     pub fn is_catalog_path(path: &Path) -> bool {
-        let is_below = |root: &&str| path.as_str().starts_with(root);
-        [ACCOUNTS, PLUGINS, CERTS, Path::CERT_RECORDS, PAUSES].iter().any(is_below)
+        [ACCOUNTS, PLUGINS, CERTS, Path::CERT_RECORDS, PAUSES]
+            .iter()
+            .any(|root| path.as_str().starts_with(root))
             || path.as_str() == AUTHORITY
     }
 
@@ -213,8 +214,10 @@ fn update_entry<T: DeserializeOwned>(
     path: &Path,
     document: Option<&Document>,
 ) {
-    let is_name = |name: &&str| name.len() <= NAME_BYTES_MAX && !name.contains('/');
-    let Some(name) = path.as_str().strip_prefix(root).filter(is_name) else { return };
+    let Some(name) = path.as_str().strip_prefix(root) else { return };
+    if name.len() > NAME_BYTES_MAX || name.contains('/') {
+        return;
+    }
     match document.and_then(|document| parse_setting(path, document)) {
         Some(setting) => all.insert(name.into(), setting),
         None => all.remove(name),
@@ -222,8 +225,9 @@ fn update_entry<T: DeserializeOwned>(
 }
 
 fn parse_setting<T: DeserializeOwned>(path: &Path, document: &Document) -> Option<Arc<Setting<T>>> {
-    let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
-    let fields = last_valid_state(path, document).unwrap_or_else(|| stored().collect());
+    let fields = last_valid_state(path, document).unwrap_or_else(|| {
+        document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect()
+    });
     let mut fields = BTreeMap::from_iter(fields.into_iter().map(|(f, v)| (f.to_string(), v)));
     if path.begins_with(PLUGINS) {
         Plugin::add_defaults_of_provider(&mut fields);

@@ -75,8 +75,9 @@ struct Pause {
 
 impl Pauses {
     pub(super) fn from_document(document: &Document) -> Self {
-        let of = |kind: CaRequestKind| Pause::deserialize(document.value(kind.field_name())?).ok();
-        Self { account: of(CaRequestKind::Account), window: of(CaRequestKind::Window) }
+        let [account, window] = [CaRequestKind::Account, CaRequestKind::Window]
+            .map(|kind| Pause::deserialize(document.value(kind.field_name())?).ok());
+        Self { account, window }
     }
 
     /// Returns the latest pause of a request kind at this CA: start, end and the CA's message.

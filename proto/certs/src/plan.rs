@@ -70,11 +70,12 @@ impl Fleet {
         }
         let nodes = nodes.filter(|_| spec.shape != Shape::Shared).map_or(0, u64::from);
         for number in plan.certificates..nodes {
-            let named = |name: &String| match name.as_str() {
-                "{address}" => None,
-                name => Some(name.replace("{node}", &format!("node-{number}")).to_lowercase()),
-            };
-            let names: BTreeSet<_> = spec.names.iter().filter_map(named).collect();
+            let names: BTreeSet<_> = spec
+                .names
+                .iter()
+                .filter(|name| *name != "{address}")
+                .map(|name| name.replace("{node}", &format!("node-{number}")).to_lowercase())
+                .collect();
             // A future node's address is not known yet. Use a unique placeholder, so that it shares
             // no rate limit with another address.
             let is_by_address = spec.shape == Shape::Address || names.len() < spec.names.len();
@@ -134,28 +135,31 @@ impl Fleet {
         {
             *needs.entry(bucket).or_insert(0) += 1;
         }
-        let worst = |limit: Limit| {
-            let needs = needs.iter().filter(|(bucket, _)| bucket.0 == limit);
-            let (free_ms, bucket, &needed) = needs
-                .map(|(bucket, needed)| {
-                    (budget.available_at_ms(bucket, *needed, self.now_ms), bucket, needed)
+
+        let mut costs = Vec::new();
+        for limit in [Limit::Orders, Limit::Domain, Limit::Set] {
+            let slowest = needs
+                .iter()
+                .filter(|(bucket, _)| bucket.0 == limit)
+                .map(|(bucket, &needed)| {
+                    (budget.available_at_ms(bucket, needed, self.now_ms), bucket, needed)
                 })
-                .max()?;
+                .max();
+            let Some((free_ms, bucket, needed)) = slowest else { continue };
             let left = budget.tokens_left(bucket, self.now_ms);
-            let subject = bucket.1.clone();
             let seconds = free_ms.saturating_sub(self.now_ms) / 1000;
-            Some(Cost { limit, subject, needed, left, seconds })
-        };
-        [Limit::Orders, Limit::Domain, Limit::Set].into_iter().filter_map(worst).collect()
+            costs.push(Cost { limit, subject: bucket.1.clone(), needed, left, seconds });
+        }
+        costs
     }
 }
 
 fn suggest_cheaper_spec(spec: &Spec) -> Option<String> {
-    let wildcard = |name: &String| match name.split_once('.') {
+    let wildcards = spec.names.iter().map(|name| match name.split_once('.') {
         Some((first, rest)) if first.contains('{') => format!("*.{rest}"),
         _ => name.clone(),
-    };
-    let names = Vec::from_iter(spec.names.iter().map(wildcard)).join(", ");
+    });
+    let names = Vec::from_iter(wildcards).join(", ");
     Some(match spec.shape {
         Shape::Shared => return None,
         Shape::Node if names.contains('*') && !names.contains('{') => {

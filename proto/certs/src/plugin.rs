@@ -141,8 +141,13 @@ impl Plugin {
     /// Whether several orders may use the plugin at once. Many DNS APIs replace a whole record set or
     /// zone, so that one node would delete the value of another.
     pub fn allows_concurrent_orders(&self) -> bool {
-        let is_known_safe = || self.provider().is_some_and(DnsProvider::allows_concurrent_orders);
-        !matches!(self.method, Method::Exec { .. }) || self.parallel.unwrap_or_else(is_known_safe)
+        match (&self.method, self.parallel) {
+            (Method::Exec { .. }, Some(parallel)) => parallel,
+            (Method::Exec { .. }, None) => {
+                self.provider().is_some_and(DnsProvider::allows_concurrent_orders)
+            }
+            _ => true,
+        }
     }
 
     /// Returns how many challenges of one order can be published at the same time.

@@ -95,11 +95,11 @@ impl Fleet {
     pub fn queue(&self, account: &str) -> Vec<QueuedOrder> {
         // Accounts can share a plugin. Open orders have it first, then the accounts by name, so that
         // their coordinators agree without a message.
-        let accounts = || self.catalog.accounts.keys().map(|name| &**name);
-        let open = accounts().flat_map(|name| self.active_attempts(name));
+        let accounts = self.catalog.accounts.keys().map(|name| &**name);
+        let open = accounts.clone().flat_map(|name| self.active_attempts(name));
         let open = open.filter(|case| case.record.permit.is_some());
         let mut busy_plugins = open.filter_map(|case| exclusive_plugin(&case)).collect();
-        for earlier in accounts().take_while(|name| *name < account) {
+        for earlier in accounts.take_while(|name| *name < account) {
             self.queue_with_plugins(earlier, &mut busy_plugins);
         }
         self.queue_with_plugins(account, &mut busy_plugins)
@@ -132,21 +132,27 @@ impl Fleet {
             names: BTreeSet::new(),
             free_slots: open_max,
         };
-        open.iter().for_each(|case| open_orders.add_order(case));
-        let queued = |case: CertCase| {
-            let hold = common.clone().or_else(|| open_orders.blocker_for(&case)).or_else(|| {
-                (!busy_plugins.insert(exclusive_plugin(&case)?)).then_some(OrderBlocker::Busy)
-            });
+        for case in &open {
+            open_orders.add_order(case);
+        }
+
+        let mut queue = Vec::new();
+        for case in waiting {
+            let mut hold = common.clone().or_else(|| open_orders.blocker_for(&case));
+            if hold.is_none()
+                && let Some(plugin) = exclusive_plugin(&case)
+                && !busy_plugins.insert(plugin)
+            {
+                hold = Some(OrderBlocker::Busy);
+            }
             if hold.is_none() {
                 open_orders.add_order(&case);
             }
-            Some(QueuedOrder {
-                attempt: case.record.order.as_ref()?.attempt?,
-                slot: case.slot,
-                hold,
-            })
-        };
-        waiting.into_iter().filter_map(queued).collect()
+            if let Some(attempt) = case.record.order.as_ref().and_then(|order| order.attempt) {
+                queue.push(QueuedOrder { attempt, slot: case.slot, hold });
+            }
+        }
+        queue
     }
 
     /// Whether any order of an account is at the CA now.

@@ -193,10 +193,10 @@ impl<'f> CertCase<'f> {
             catalog.account(account).map_err(|why| FieldProblem::at("account", why.to_string()))?;
         let plugin =
             catalog.plugin(name).map_err(|why| FieldProblem::at("plugin", why.to_string()))?;
-        let is_unprovable = |name: &&String| match plugin.is_dns() {
+        let unprovable = names.iter().find(|name| match plugin.is_dns() {
             true => name.parse::<std::net::IpAddr>().is_ok(),
             false => name.starts_with('*'),
-        };
+        });
         if acme_account.deactivated {
             Err(FieldProblem::at(
                 "account",
@@ -205,7 +205,7 @@ impl<'f> CertCase<'f> {
                      this certificate"
                 ),
             ))
-        } else if let Some(wrong) = names.iter().find(is_unprovable) {
+        } else if let Some(wrong) = unprovable {
             let other = if plugin.is_dns() { "an HTTP" } else { "a DNS" };
             Err(FieldProblem::at(
                 "plugin",
@@ -293,11 +293,10 @@ impl<'f> CertCase<'f> {
     /// Returns the latest failure, unless the settings have changed or a user requested a retry
     /// since.
     pub fn last_failure(&self) -> Option<&'f FailedAttempt> {
-        let counts = |failure: &&FailedAttempt| {
+        self.record.trouble.as_ref().filter(|failure| {
             failure.basis == self.retry_trigger_hash()
                 && self.fleet.is_plausible_timestamp(failure.at_ms)
-        };
-        self.record.trouble.as_ref().filter(counts)
+        })
     }
 
     /// Returns the latest failure if the CA responded to it by pausing the current account.
@@ -308,13 +307,12 @@ impl<'f> CertCase<'f> {
     /// Returns the key prepared for the next certificate, if it has the right type and exactly the
     /// nodes listed in the spec have it.
     pub fn next_key(&self) -> Option<&'f Key> {
-        let fits = |key: &&Key| {
+        self.record.next.as_ref().filter(|key| {
             key.kind == Some(self.spec.key_type)
                 && self.record.next_by.is_some_and(|node| self.nodes.contains(&node))
                 && key.nodes.is_subset(&self.nodes)
                 && key.nodes.is_superset(&self.recipients())
-        };
-        self.record.next.as_ref().filter(fits)
+        })
     }
 
     /// Returns the certificate's nodes for which this node can encrypt a private key: itself, and

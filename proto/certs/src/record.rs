@@ -121,7 +121,6 @@ impl Record {
         }
         let issued = newest_issued_certificate(document).map(|(issued, _)| issued);
         let serial = issued.as_ref().map(|issued| issued.leaf.serial.clone());
-        let is_current = |other: &String| serial.as_ref() == Some(other);
         let order =
             read_field::<Option<Order>>(document, "order").filter(|order| order.replaces == serial);
         let attempt = order.as_ref().and_then(|order| order.attempt);
@@ -135,7 +134,7 @@ impl Record {
             trouble: read_field::<Option<FailedAttempt>>(document, "trouble")
                 .filter(|failure| failure.after == serial),
             window: read_field::<Option<Window>>(document, "window")
-                .filter(|window| is_current(&window.serial)),
+                .filter(|window| serial.as_ref() == Some(&window.serial)),
             revocation: read_field(document, "revocation"),
             findings: read_field(document, "findings"),
             spent: read_field(document, "spent"),

@@ -113,22 +113,23 @@ impl ChallengeRequest {
     /// [`DecodeError`] if the input is malformed or has an invalid name or token.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let request: Self = codec::decode(bytes, StreamKind::Challenge.frame_bytes_max())?;
-        let malformed = || DecodeError::Malformed("a name or a token is too long or empty".into());
-        request.has_valid_fields().then_some(request).ok_or_else(malformed)
+        if !request.has_valid_fields() {
+            return Err(DecodeError::Malformed("a name or a token is too long or empty".into()));
+        }
+        Ok(request)
     }
 
     fn has_valid_fields(&self) -> bool {
-        let all = |words: &[String], fits: fn(&str) -> bool| {
-            words.len() <= NAMES_MAX && words.iter().all(|word| fits(word))
-        };
         match self {
             Self::Lease { plugin, hosts, thumbprint, tokens, .. } => {
                 is_valid_name(plugin)
                     && is_token(thumbprint)
-                    && all(hosts, is_valid_name)
-                    && all(tokens, is_token)
+                    && is_valid_list(hosts, is_valid_name)
+                    && is_valid_list(tokens, is_token)
             }
-            Self::Withdraw { plugin, tokens } => is_valid_name(plugin) && all(tokens, is_token),
+            Self::Withdraw { plugin, tokens } => {
+                is_valid_name(plugin) && is_valid_list(tokens, is_token)
+            }
             Self::Close(_) => true,
             Self::Check { claim, challenges } => {
                 is_valid_name(&claim.plugin)
@@ -138,6 +139,10 @@ impl ChallengeRequest {
             }
         }
     }
+}
+
+fn is_valid_list(words: &[String], fits: fn(&str) -> bool) -> bool {
+    words.len() <= NAMES_MAX && words.iter().all(|word| fits(word))
 }
 
 /// A member's response to a [`ChallengeRequest`].
@@ -207,17 +212,17 @@ pub struct ChallengeObservation {
 ///
 /// A missing route counts as a failure only if no other node could reach the target.
 pub fn findings(observations: &[(String, ChallengeObservation)]) -> Vec<Finding> {
-    let finding = |(from, one): &(String, ChallengeObservation)| {
-        let ChallengeObservation { name, mut target, mut fault, is_blind } = one.clone();
-        let covers = |other: &ChallengeObservation| !other.is_blind && other.target == one.target;
-        if let Some(why) =
-            fault.take_if(|_| is_blind && observations.iter().any(|(_, other)| covers(other)))
-        {
+    let mut findings = Vec::new();
+    for (from, observation) in observations {
+        let ChallengeObservation { name, mut target, mut fault, is_blind } = observation.clone();
+        let is_checked_elsewhere = is_blind
+            && observations.iter().any(|(_, other)| !other.is_blind && other.target == target);
+        if is_checked_elsewhere && let Some(why) = fault.take() {
             target = format!("{target} ({why})");
         }
-        Finding { from: from.clone(), name, target, fault }
-    };
-    let mut findings: Vec<_> = observations.iter().map(finding).collect();
+        findings.push(Finding { from: from.clone(), name, target, fault });
+    }
+
     findings.sort_by_key(|finding| finding.fault.is_none());
     findings.truncate(FINDINGS_MAX);
     findings
