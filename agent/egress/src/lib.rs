@@ -215,13 +215,12 @@ impl Egress {
     }
 
     async fn connect_to_any(addresses: Vec<SocketAddr>) -> Result<TcpStream, ConnectionError> {
-        let attempt = |(nth, address): (u32, SocketAddr)| {
+        let attempts = select_ok((0_u32..).zip(addresses).map(|(nth, address)| {
             Box::pin(async move {
                 sleep(ATTEMPT_DELAY * nth).await;
                 TcpStream::connect(address).await
             })
-        };
-        let attempts = select_ok((0..).zip(addresses).map(attempt));
+        }));
         let (stream, _) = attempts.await.map_err(unreachable_error)?;
         stream.set_nodelay(true).map_err(unreachable_error)?;
         Ok(stream)

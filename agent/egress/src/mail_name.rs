@@ -25,9 +25,10 @@ pub(super) fn hello_name(own_address: IpAddr) -> ClientId {
 }
 
 fn own_fqdn() -> Option<String> {
-    let read = |file| fs::read_to_string(file).unwrap_or_default();
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    find_fqdn(&name, &read("/etc/hosts"), &read("/etc/resolv.conf"))
+    let hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
+    let resolv_conf = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    find_fqdn(&name, &hosts, &resolv_conf)
 }
 
 /// Qualifies a host name from the sources that `hostname --fqdn` uses, without a DNS query.
@@ -35,10 +36,9 @@ fn find_fqdn(name: &str, hosts: &str, resolv_conf: &str) -> Option<String> {
     fn words(line: &str) -> std::str::SplitWhitespace<'_> {
         line.split('#').next().unwrap_or_default().split_whitespace()
     }
-    let is_own = |other: &&str| {
+    let listed = hosts.lines().flat_map(|line| words(line).skip(1)).filter(|other| {
         other.split('.').next().is_some_and(|label| label.eq_ignore_ascii_case(name))
-    };
-    let listed = hosts.lines().flat_map(|line| words(line).skip(1)).filter(is_own);
+    });
     let searched = resolv_conf.lines().filter_map(|line| {
         let mut words = words(line);
         ["domain", "search"].contains(&words.next()?).then_some(format!("{name}.{}", words.next()?))

@@ -52,14 +52,14 @@ impl ProxySettings {
     }
 
     fn with_environment(self, variable: impl Fn(&str) -> Option<String>) -> Self {
-        let get = |name: &str| {
-            let values = [variable(name), variable(&name.to_uppercase())];
-            values.into_iter().flatten().find(|value| !value.trim().is_empty())
-        };
         Self {
-            http: get("http_proxy").unwrap_or(self.http),
-            https: get("https_proxy").unwrap_or(self.https),
-            no_proxy: format!("{},{}", self.no_proxy, get("no_proxy").unwrap_or_default()),
+            http: find_variable(&variable, "http_proxy").unwrap_or(self.http),
+            https: find_variable(&variable, "https_proxy").unwrap_or(self.https),
+            no_proxy: format!(
+                "{},{}",
+                self.no_proxy,
+                find_variable(&variable, "no_proxy").unwrap_or_default()
+            ),
         }
     }
 
@@ -76,6 +76,12 @@ impl ProxySettings {
         // A proxy on another host cannot reach this host's loopback interface.
         Ok(matcher.intercept(url).filter(|proxy| !is_loopback(url) || is_loopback(proxy.uri())))
     }
+}
+
+/// Returns the value of a variable that is not blank, by its name in lowercase or else in uppercase.
+fn find_variable(variable: impl Fn(&str) -> Option<String>, name: &str) -> Option<String> {
+    let values = [variable(name), variable(&name.to_uppercase())];
+    values.into_iter().flatten().find(|value| !value.trim().is_empty())
 }
 
 /// Percent-encodes the user and password of a proxy's URL. Existing escapes are kept.

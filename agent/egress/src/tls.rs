@@ -147,10 +147,11 @@ fn verify_trusted_certificate(
     if now > validity.not_after.timestamp() {
         return Err(CertificateError::Expired.into());
     }
-    let is_wanted = |text: &str| text.eq_ignore_ascii_case(&name.to_str());
     let mut common_names = certificate.subject().iter_common_name();
     if matches!(certificate.subject_alternative_name(), Ok(None))
-        && common_names.any(|name| name.as_str().is_ok_and(is_wanted))
+        && common_names.any(|common| {
+            common.as_str().is_ok_and(|text| text.eq_ignore_ascii_case(&name.to_str()))
+        })
     {
         return Ok(());
     }
