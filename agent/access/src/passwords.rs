@@ -39,8 +39,10 @@ impl PasswordHashPool {
         // Leave a CPU free for the agent if there are several.
         let processors = available_parallelism().map_or(1, usize::from);
         let at_once = (processors / 2).clamp(1, CONCURRENT_HASHES_MAX);
-        let semaphore = |permits| Arc::new(Semaphore::new(permits));
-        Self { running: semaphore(at_once), queue_slots: semaphore(WAITING_MAX) }
+        Self {
+            running: Arc::new(Semaphore::new(at_once)),
+            queue_slots: Arc::new(Semaphore::new(WAITING_MAX)),
+        }
     }
 
     /// Hashes a password into a PHC string.

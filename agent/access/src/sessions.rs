@@ -81,14 +81,16 @@ impl Sessions {
     /// sign-ins cannot end other users' sessions.
     fn evict_one(&mut self) {
         let mut counts: HashMap<SessionPrincipal<'_>, usize> = HashMap::new();
-        self.records
-            .values()
-            .for_each(|record| *counts.entry(session_owner(&record.ticket)).or_default() += 1);
-        let order = |record: &SessionRecord| {
+        for record in self.records.values() {
+            *counts.entry(session_owner(&record.ticket)).or_default() += 1;
+        }
+
+        let evicted = self.records.iter().min_by_key(|(_, record)| {
             (Reverse(counts.get(&session_owner(&record.ticket)).copied()), record.used_ms)
-        };
-        let last = self.records.iter().min_by_key(|(_, record)| order(record)).map(|(id, _)| *id);
-        last.map(|id| self.records.remove(&id));
+        });
+        if let Some((&id, _)) = evicted {
+            self.records.remove(&id);
+        }
     }
 
     /// Returns whether the session is tracked.
@@ -98,8 +100,8 @@ impl Sessions {
 
     /// Returns the sessions that have not expired, most recently used first.
     pub(super) fn active_sessions(&self, now_ms: u64) -> Vec<SessionRecord> {
-        let is_open = |record: &&SessionRecord| now_ms < record.ticket.times.idle_ms();
-        let mut open: Vec<SessionRecord> = self.records.values().filter(is_open).cloned().collect();
+        let open = self.records.values().filter(|record| now_ms < record.ticket.times.idle_ms());
+        let mut open: Vec<SessionRecord> = open.cloned().collect();
         open.sort_by_key(|record| Reverse(record.used_ms));
         open
     }

@@ -153,15 +153,11 @@ impl SignIn {
         // to someone guessing passwords.
         let needs_code = account.as_ref().is_some_and(|account| account.codes.is_some());
         let mut attempt = Some(attempt);
-        let mut give_back = || {
-            attempt
-                .take()
-                .into_iter()
-                .for_each(|attempt| lock_ignoring_poison(&state.attempts).refund(attempt))
-        };
-        if is_right.is_err() || is_right == Ok(true) && !needs_code {
-            give_back();
+        let is_refunded = is_right.is_err() || (is_right == Ok(true) && !needs_code);
+        if let Some(attempt) = attempt.take_if(|_| is_refunded) {
+            lock_ignoring_poison(&state.attempts).refund(attempt);
         }
+
         let is_right = is_right?;
         let Some(account) = account.filter(|_| is_right) else {
             let why = match account.is_some_and(|account| account.password_contested) {
@@ -182,7 +178,9 @@ impl SignIn {
         if account.codes.is_some() {
             by += " and ";
             by += &self.check_code(account, code.unwrap_or_default(), Some(source)).await?;
-            give_back();
+            if let Some(attempt) = attempt {
+                lock_ignoring_poison(&state.attempts).refund(attempt);
+            }
         }
         let bearer = Bearer::User { id: account.id, generation: account.generation.clone() };
         Ok(self.begin_session(SessionId(rand::random()), bearer, &account.name.shown, &by, client))

@@ -2,9 +2,9 @@
 
 use peerage_access_proto::{Account, Subject, TotpKey, TotpState, VerifiedCode};
 use peerage_cluster::secrets::DecryptError;
-use peerage_crdt::{Actor, Replica};
+use peerage_crdt::Actor;
 use peerage_node::node::Node;
-use peerage_node::replica::{TransactionError, Views};
+use peerage_node::replica::TransactionError;
 
 use crate::replication::wait_for_online_members;
 
@@ -40,11 +40,12 @@ pub(super) async fn verify_and_consume_code(
     let replica = &membership.replica;
     let user = account.id;
     let path = Subject::User(user).path();
-    let unable = |error: &dyn std::fmt::Display| TotpError::Unavailable(error.to_string());
 
     let place = path.clone();
-    let open = move |replica: &Replica| replica.open(&place, &TotpState::key_field(), &sealed);
-    let opened = replica.read(open).await.map_err(|error| unable(&error))?;
+    let opened = replica
+        .read(move |replica| replica.open(&place, &TotpState::key_field(), &sealed))
+        .await
+        .map_err(|error| TotpError::Unavailable(error.to_string()))?;
     let key = opened.as_ref().ok().and_then(|key| TotpKey::read(key.as_str()?));
     let matched = codes.find(&user, key.as_ref(), code, node.now().wall_ms);
     let Some(matched) = matched else {
@@ -61,16 +62,16 @@ pub(super) async fn verify_and_consume_code(
     let by = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>());
     let claimed = matched.clone();
     let text = by.clone();
-    let claim = move |_: &Replica, views: &Views| {
+    let actor = Actor { who: account.name.shown.clone(), via: "sign-in".into() };
+    let claiming = replica.transact(actor, true, move |_, views| {
         let account = views.access.account(&user);
         let codes = account.and_then(|account| account.codes.as_ref());
         let codes = codes.filter(|codes| codes.is_unused(&claimed)).ok_or(())?;
         Ok(((), vec![(path, codes.claim_edit(&claimed, &text))]))
-    };
-    let actor = Actor { who: account.name.shown.clone(), via: "sign-in".into() };
-    let written = replica.transact(actor, true, claim).await.map_err(|error| match error {
+    });
+    let written = claiming.await.map_err(|error| match error {
         TransactionError::Decided(()) => WRONG,
-        TransactionError::Failed(why) => unable(&why),
+        TransactionError::Failed(why) => TotpError::Unavailable(why.to_string()),
     })?;
     wait_for_online_members(&membership, written.1).await;
     let access = replica.views().borrow().access.clone();

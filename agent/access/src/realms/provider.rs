@@ -197,23 +197,24 @@ fn unapproved_trust_warning(
 /// Decrypts the realm's secret. Fails if the realm has an address that the secret is not bound to.
 fn open_secret(replica: &Replica, realm: &Realm) -> Result<Option<String>, RealmError> {
     let Some(sealed) = &realm.secret else { return Ok(None) };
-    let name = &realm.name;
-    let failed = |why| {
-        RealmErrorKind::Secret
-            .error(why, format!("enter it again: `peerage realm set {name} --secret-stdin`"))
-    };
 
-    let unreadable = || failed("this node cannot decrypt the realm's secret");
-    let plaintext =
-        replica.open(&realm.path(), &Realm::secret_field(), sealed).map_err(|_| unreadable())?;
-    let secret: BoundSecret = serde_json::from_value(plaintext).map_err(|_| unreadable())?;
+    let plaintext = replica.open(&realm.path(), &Realm::secret_field(), sealed).ok();
+    let secret: BoundSecret = plaintext
+        .and_then(|plaintext| serde_json::from_value(plaintext).ok())
+        .ok_or_else(|| secret_error(realm, "this node cannot decrypt the realm's secret"))?;
 
     for address in realm.options.destinations() {
         if !secret.destinations.contains(&address) {
-            return Err(failed("the realm's secret was entered for another server"));
+            return Err(secret_error(realm, "the realm's secret was entered for another server"));
         }
     }
     Ok(Some(secret.value))
+}
+
+fn secret_error(realm: &Realm, why: &str) -> RealmError {
+    let name = &realm.name;
+    RealmErrorKind::Secret
+        .error(why, format!("enter it again: `peerage realm set {name} --secret-stdin`"))
 }
 
 /// Describes a failure of this node, and not of the provider.

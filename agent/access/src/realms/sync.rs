@@ -91,9 +91,6 @@ impl RealmService {
     /// Returns the problem of a realm that it is this node's task to report.
     fn notice(&self, realm: &Realm, status: RealmStatus) -> Option<&'static str> {
         let me = self.node.id();
-        let is_reported = |sync: Option<SyncRecord>| {
-            realm.is_in_use() && sync.is_some_and(|sync| sync.node == me && sync.problem.is_some())
-        };
         if realm.is_contested {
             // Every node sees the conflict, so only the online node with the lowest ID reports it.
             let is_first =
@@ -102,42 +99,51 @@ impl RealmService {
                 return None;
             }
             Some("a realm is disabled, because it was changed on both sides of a partition")
-        } else if is_reported(status.failure) {
+        } else if self.has_own_problem(realm, status.failure) {
             Some("a realm cannot be synced, so users who leave its directory keep their access")
-        } else if is_reported(status.success) {
+        } else if self.has_own_problem(realm, status.success) {
             Some("a rule of a realm matches no group in its directory")
         } else {
             None
         }
     }
 
+    /// Whether a realm is in use, and `sync` was run by this node and had a problem.
+    fn has_own_problem(&self, realm: &Realm, sync: Option<SyncRecord>) -> bool {
+        realm.is_in_use()
+            && sync.is_some_and(|sync| sync.node == self.node.id() && sync.problem.is_some())
+    }
+
     /// Syncs a directory whenever a sync is due and no other node runs it first.
     async fn keep_synced(self, realm: Arc<Realm>) {
         let interval = realm.sync_interval().unwrap_or(SLEEP_MAX);
-        let status = || self.access().realms().status(&realm);
-        let sync_age = || status().sync_age(&realm, self.node.now().wall_ms);
-        let time_left = || match sync_age() {
-            Some(age) => interval.saturating_sub(age),
-            None => Duration::ZERO,
-        };
         loop {
-            while !time_left().is_zero() {
-                sleep(time_left().min(SLEEP_MAX)).await;
+            while !self.time_until_sync(&realm, interval).is_zero() {
+                sleep(self.time_until_sync(&realm, interval).min(SLEEP_MAX)).await;
             }
 
-            let before = status();
+            let before = self.access().realms().status(&realm);
             let online = self.online_members();
             let retry_delay =
                 interval.min(RETRY_DELAY) * (1 + online.len() / RETRYING_NODES_MAX) as u32;
             sleep(before.takeover_delay(self.node.id(), online)).await;
 
             // Another node's sync counts, unless its clock is ahead.
-            let is_done = status().success != before.success && sync_age().is_some();
+            let after = self.access().realms().status(&realm);
+            let is_done = after.success != before.success && self.sync_age(&realm).is_some();
             if !is_done && let Err(error) = self.sync(&realm, false).await {
                 debug!(realm = realm.name, error.message, "the sync failed");
                 sleep(retry_delay).await;
             }
         }
+    }
+
+    fn sync_age(&self, realm: &Realm) -> Option<Duration> {
+        self.access().realms().status(realm).sync_age(realm, self.node.now().wall_ms)
+    }
+
+    fn time_until_sync(&self, realm: &Realm, interval: Duration) -> Duration {
+        self.sync_age(realm).map_or(Duration::ZERO, |age| interval.saturating_sub(age))
     }
 
     /// Syncs a directory now, and records the result. With `force`, an empty answer is believed.

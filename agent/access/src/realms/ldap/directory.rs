@@ -111,9 +111,9 @@ impl Provider {
 
 impl<'p> Directory<'p> {
     async fn open(provider: &'p Provider, address: &'p str) -> Result<Self, RealmError> {
-        let failed = |why: &str| provider.connection_failure(address, why);
-        let server = Server::parse(address)
-            .ok_or_else(|| failed("this is not the address of an LDAP server"))?;
+        let server = Server::parse(address).ok_or_else(|| {
+            provider.connection_failure(address, "this is not the address of an LDAP server")
+        })?;
         let (ldap, _driver) = server
             .connect(&provider.egress)
             .await

@@ -133,8 +133,9 @@ impl Entry {
 /// Returns whether a time in UTC has come. It is a generalized time or, from Kanidm, in RFC 3339.
 fn has_passed(time: &str, now_s: u64) -> bool {
     // Without their separators, both forms sort as text.
-    let compact = |time: &str| time.replace(['-', ':', 'T'], "");
-    compact(time) <= compact(&format!("{:.19}Z", rfc3339(now_s * 1000)))
+    const SEPARATORS: [char; 3] = ['-', ':', 'T'];
+    let now = format!("{:.19}Z", rfc3339(now_s * 1000));
+    time.replace(SEPARATORS, "") <= now.replace(SEPARATORS, "")
 }
 
 /// Escapes a value for a filter (RFC 4515, section 3). Stored subjects have this form.

@@ -220,9 +220,8 @@ impl<'p> Directory<'p> {
 
 /// Returns whether `dn` is `base` or lies below it, ignoring case and spaces.
 fn is_in_subtree(dn: &str, base: &str) -> bool {
-    let normalize = |dn: &str| dn.to_lowercase().replace(' ', "");
-    let dn = normalize(dn);
-    let base = normalize(base);
+    let dn = dn.to_lowercase().replace(' ', "");
+    let base = base.to_lowercase().replace(' ', "");
     if base.is_empty() || dn == base {
         return true;
     }

@@ -44,40 +44,51 @@ impl Provider {
     /// Finds a user, and checks the password by binding as that user.
     pub(crate) async fn authenticate(&self, query: UserQuery<'_>, password: &str) -> PasswordCheck {
         let was_sent = &AtomicBool::new(false);
-        let work = |mut directory| async move {
-            let user = match Directory::find_user(&mut directory, query).await? {
-                Ok(user) => user,
-                Err(error) if error.kind == RealmErrorKind::User => {
-                    return Ok(PasswordCheck::Refused(Some(error.message)));
-                }
-                // An unknown name is not repeated, because people type passwords into that field.
-                Err(_) => return Ok(PasswordCheck::Refused(None)),
-            };
-
-            was_sent.store(true, Relaxed);
-            if !directory.verify_password(&user, password).await? {
-                return Ok(PasswordCheck::Refused(None));
-            }
-            if user.must_change_password(self.now_s) {
-                return Ok(PasswordCheck::Expired);
-            }
-
-            directory.bind_search_account().await?;
-            directory.identity_of(&user).await.map(PasswordCheck::Accepted)
-        };
-        match self.with_failover(QUERY_TIMEOUT, work).await {
+        let checking = self.with_failover(QUERY_TIMEOUT, |directory| {
+            self.check_password(directory, query, password, was_sent)
+        });
+        match checking.await {
             Ok(outcome) => outcome,
             Err(cause) => PasswordCheck::Unavailable { cause, was_sent: was_sent.load(Relaxed) },
         }
     }
 
+    /// Authenticates at one server. Sets `was_sent` before the password leaves this node.
+    async fn check_password(
+        &self,
+        mut directory: Directory<'_>,
+        query: UserQuery<'_>,
+        password: &str,
+        was_sent: &AtomicBool,
+    ) -> Result<PasswordCheck, RealmError> {
+        let user = match directory.find_user(query).await? {
+            Ok(user) => user,
+            Err(error) if error.kind == RealmErrorKind::User => {
+                return Ok(PasswordCheck::Refused(Some(error.message)));
+            }
+            // An unknown name is not repeated, because people type passwords into that field.
+            Err(_) => return Ok(PasswordCheck::Refused(None)),
+        };
+
+        was_sent.store(true, Relaxed);
+        if !directory.verify_password(&user, password).await? {
+            return Ok(PasswordCheck::Refused(None));
+        }
+        if user.must_change_password(self.now_s) {
+            return Ok(PasswordCheck::Expired);
+        }
+
+        directory.bind_search_account().await?;
+        directory.identity_of(&user).await.map(PasswordCheck::Accepted)
+    }
+
     /// Returns the identity of an enabled user, without checking a password.
     pub(in crate::realms) async fn look_up(&self, login: &str) -> Result<Identity, RealmError> {
-        let work = |mut directory| async move {
+        self.with_failover(QUERY_TIMEOUT, |mut directory| async move {
             let user = Directory::find_user(&mut directory, UserQuery::Login(login)).await??;
             directory.identity_of(&user).await
-        };
-        self.with_failover(QUERY_TIMEOUT, work).await
+        })
+        .await
     }
 }
 
@@ -183,11 +194,11 @@ impl<'p> Directory<'p> {
             self.check_groups_are_visible().await?;
         }
 
-        let first = |name| user.texts(name).next().map(str::to_owned);
+        let login_attribute = option(&self.provider.realm.options.user_attribute);
         Ok(Identity {
             subject,
-            login: first(option(&self.provider.realm.options.user_attribute)).unwrap_or_default(),
-            mail: first("mail"),
+            login: user.texts(login_attribute).next().unwrap_or_default().to_owned(),
+            mail: user.texts("mail").next().map(str::to_owned),
             may_be_stale: self.is_fallback(),
             groups,
         })

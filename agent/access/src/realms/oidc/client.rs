@@ -206,11 +206,10 @@ impl<'p> OidcClient<'p> {
     fn token_requests(&self, flow: &Flow, code: &str) -> Result<Vec<WebRequest>, RealmError> {
         let url = self.endpoint("token_endpoint")?;
         let provider = self.provider;
-        let encode = |text: &str| url_encoded(text, false);
         let form = format!(
             "grant_type=authorization_code&code={}&redirect_uri={}&code_verifier={}",
-            encode(code),
-            encode(&flow.redirect_url),
+            url_encoded(code, false),
+            url_encoded(&flow.redirect_url, false),
             flow.verifier()
         );
         let post = |more: &str| {
@@ -221,8 +220,9 @@ impl<'p> OidcClient<'p> {
             )
         };
 
-        let id = encode(option(&provider.realm.options.client_id));
-        let Some(secret) = provider.secret.as_deref().map(encode) else {
+        let id = url_encoded(option(&provider.realm.options.client_id), false);
+        let Some(secret) = provider.secret.as_deref().map(|secret| url_encoded(secret, false))
+        else {
             return Ok(vec![post(&format!("&client_id={id}"))]);
         };
 

@@ -40,7 +40,6 @@ impl Claims<'_> {
     }
 
     fn is_email_unverified(&self) -> bool {
-        let is_false = |flag: &Value| flag == false || flag == "false";
         // The token's flag cannot vouch for an address that only the UserInfo endpoint has sent.
         if self.id_token["email"].is_null() && is_false(&self.user_info["email_verified"]) {
             return true;
@@ -159,6 +158,11 @@ impl Claims<'_> {
         }
         groups
     }
+}
+
+/// Some providers send a boolean claim as a string.
+fn is_false(flag: &Value) -> bool {
+    flag == false || flag == "false"
 }
 
 /// Returns the claim at a path with dots. A name may have dots too, as a URL or a host name does.

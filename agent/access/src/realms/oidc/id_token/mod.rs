@@ -39,12 +39,13 @@ static ALGORITHMS: [(&str, Algorithm); 5] = [
 impl Algorithm {
     /// Whether a JSON Web Key may be used with this algorithm, which has this name.
     fn fits(self, name: &str, key: &Value) -> bool {
-        let is_unset_or = |field: &str, value: &str| key[field].is_null() || key[field] == value;
         let has_type = match self {
             Self::Rsa(_) => key["kty"] == "RSA",
             Self::Ecdsa(_, curve, _) => key["kty"] == "EC" && key["crv"] == curve,
         };
-        has_type && is_unset_or("use", "sig") && is_unset_or("alg", name)
+        has_type
+            && (key["use"].is_null() || key["use"] == "sig")
+            && (key["alg"].is_null() || key["alg"] == name)
     }
 
     /// Returns `Some` if the key is well-formed and the signature is valid.
