@@ -193,16 +193,10 @@ impl CertContext {
 
     /// Waits until all online members have stored the new key.
     async fn replicate_next_key(&self, name: &str) -> Result<(), CertError> {
-        let path = Path::setting(&account_path(name)).ok();
+        let name = name.to_owned();
         let members = &self.membership.members;
         let asked = self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
-            let again = || {
-                let value = replica.document(path.as_ref()?)?.value("next-key")?.clone();
-                let set = [(Field::named("next-key").ok()?, value)].into();
-                let edit = (path.clone()?, Edit { set, ..Edit::default() });
-                Some(((), with_approval_records(replica, edit, &BTreeSet::new())?))
-            };
-            again().ok_or(())
+            rewrite_next_key(replica, &name).map(|edits| ((), edits)).ok_or(())
         });
         let Ok(((), AcknowledgedWrite { receipts: Some(receipts), .. })) = asked.await else {
             return Err(CertError::Account(
@@ -267,6 +261,14 @@ impl CertContext {
 
 fn has_same_ca(a: &Account, b: &Account) -> bool {
     (&a.directory, &a.ca) == (&b.directory, &b.ca)
+}
+
+/// Returns the edits that write an account's next key again, so that the members acknowledge it.
+fn rewrite_next_key(replica: &Replica, name: &str) -> Option<Edits> {
+    let path = Path::setting(&account_path(name)).ok()?;
+    let value = replica.document(&path)?.value("next-key")?.clone();
+    let set = [(Field::named("next-key").ok()?, value)].into();
+    with_approval_records(replica, (path, Edit { set, ..Edit::default() }), &BTreeSet::new())
 }
 
 /// Returns `edit` together with the records that approve the destination of its secrets. The agent

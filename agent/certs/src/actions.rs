@@ -66,26 +66,31 @@ impl CertContext {
         // have it causes the key to be replaced.
         issued.key.nodes.extend(key.nodes);
         let entries = vec![Entry::Issued(issued, material)];
-        let if_same = move |now: &CertCase| (now.record.issued == Some(before)).then_some(entries);
-        self.update_record(&case.slot, if_same).await.map(drop)
+        self.update_record(&case.slot, move |now| {
+            (now.record.issued == Some(before)).then_some(entries)
+        })
+        .await
+        .map(drop)
     }
 
     async fn enqueue_order(&self, case: &CertCase<'_>) -> Result<(), CertError> {
-        let intent = |now: &CertCase| {
+        self.update_record(&case.slot, |now| {
             let key = now.next_key().filter(|_| now.next_action() == NextAction::Enqueue)?;
             Some(vec![Entry::Order(Some(now.queued_order(key, rand::random())))])
-        };
-        self.update_record(&case.slot, intent).await.map(drop)
+        })
+        .await
+        .map(drop)
     }
 
     async fn cancel_order(&self, case: &CertCase<'_>) -> Result<(), CertError> {
-        let close = |now: &CertCase| {
+        self.update_record(&case.slot, |now| {
             let mut order =
                 now.record.order.clone().filter(|_| now.next_action() == NextAction::Cancel)?;
             order.attempt = None;
             Some(vec![Entry::Order(Some(order))])
-        };
-        self.update_record(&case.slot, close).await.map(drop)
+        })
+        .await
+        .map(drop)
     }
 
     async fn issue_from_internal_ca(&self, case: &CertCase<'_>) -> Result<(), CertError> {
@@ -166,8 +171,7 @@ impl CertContext {
         let account = issuing_account(case)?;
         let id = leaf.renewal_id.as_ref()?;
         let least = WINDOW_CHECK_MIN.min(Duration::from_millis(leaf.life_ms() / 100));
-        let paused = || Some(self.fleet().pause_of(account, CaRequestKind::Window)?.0);
-        if let Some(left) = paused() {
+        if let Some(left) = self.window_pause(account) {
             return Some(left);
         }
         let asking = async {
@@ -178,13 +182,18 @@ impl CertContext {
             Ok(None) => return Some(WINDOW_CHECK_MAX),
             Err(error) => {
                 self.record_pause(account, CaRequestKind::Window, &error).await.ok()?;
-                return paused().map(|left| left.max(least));
+                return self.window_pause(account).map(|left| left.max(least));
             }
         };
         let window =
             Window { serial: leaf.serial.clone(), from_ms: range.start, until_ms: range.end };
         self.write_record(&case.slot, vec![Entry::Window(window)]).await.ok()?;
         Some(again.unwrap_or(WINDOW_CHECK_DEFAULT).clamp(least, WINDOW_CHECK_MAX))
+    }
+
+    /// Returns the rest of the pause in requests for renewal windows, if the CA has asked for one.
+    fn window_pause(&self, account: &str) -> Option<Duration> {
+        self.fleet().pause_of(account, CaRequestKind::Window).map(|(left, _)| left)
     }
 
     /// Returns the current certificate with its key.

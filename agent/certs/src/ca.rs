@@ -117,12 +117,11 @@ fn certificate_params(
     now_ms: u64,
     seconds: u64,
 ) -> Result<CertificateParams, CertError> {
-    let moment =
-        |at: u64| OffsetDateTime::from_unix_timestamp(at.cast_signed()).map_err(generation_error);
     let from =
         (now_ms / 1000).saturating_sub((seconds / BACKDATE_DIVISOR).min(BACKDATE_SECONDS_MAX));
     let mut parameters = CertificateParams::new(names).map_err(generation_error)?;
-    (parameters.not_before, parameters.not_after) = (moment(from)?, moment(from + seconds)?);
+    parameters.not_before = to_date_time(from)?;
+    parameters.not_after = to_date_time(from + seconds)?;
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, subject);
     parameters.use_authority_key_identifier_extension = true;
@@ -130,4 +129,8 @@ fn certificate_params(
     // which name constraints do not cover.
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     Ok(parameters)
+}
+
+fn to_date_time(unix_seconds: u64) -> Result<OffsetDateTime, CertError> {
+    OffsetDateTime::from_unix_timestamp(unix_seconds.cast_signed()).map_err(generation_error)
 }

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use peerage_certs_proto::{CERTS, Catalog, CertCase, Deployed, Entry, Files, Reason, Source};
+use peerage_certs_proto::{CERTS, CertCase, Deployed, Entry, Files, Reason, Source};
 use peerage_helper_proto::{CertFiles, Request};
 use peerage_node::command_output::mask_secrets;
 use peerage_types::address::Address;
 use tokio::time::{sleep, timeout};
+use tracing::info;
 
 use super::x509::{self, Chain};
 use super::{CertContext, CertError, KeyAndChain};
@@ -70,11 +71,11 @@ impl CertContext {
         let key_id = key_id.to_owned();
         let path = format!("{CERTS}{}", slot.name);
         let records = vec![slot.path()];
-        let is_current = move |now: &Catalog| {
+        approval::check_secret_destination(&self.membership, path, records, move |now| {
             now.spec(&slot.name) == Ok(&spec)
                 && now.record(&slot).issued.as_ref().is_some_and(|issued| issued.key.id == key_id)
-        };
-        approval::check_secret_destination(&self.membership, path, records, is_current).await
+        })
+        .await
     }
 
     async fn install_and_verify(&self, case: &CertCase<'_>) -> Result<(), CertError> {
@@ -98,10 +99,13 @@ impl CertContext {
                 .map_err(|_| CertError::Deploy(format!("{mode} is not a valid file mode")))?;
             let serial = leaf.serial.clone();
             let files = CertFiles { folder, serial, key, chain, mode, owner, group, adopt };
-            is_new |=
-                self.helper.request(&Request::Deploy(files)).await.map_err(CertError::helper)?;
+            if self.helper.request(&Request::Deploy(files)).await.map_err(CertError::helper)? {
+                info!(certificate = %case.slot.name, serial = leaf.serial, "wrote the files");
+                is_new = true;
+            }
         }
         if let Some(command) = reload.filter(|_| is_new) {
+            info!(certificate = %case.slot.name, "running the reload command");
             let input = format!("{}\n", case.slot.name);
             let run = Request::Run { command, input, has_secrets: false, loads: None };
             mask_secrets(&self.membership, self.helper.run(&run).await)

@@ -63,11 +63,6 @@ impl CertContext {
             proof: None,
             limits_consumed: Vec::new(),
         };
-        let is_over = |fleet: &Fleet| {
-            fleet.case(&case.slot).is_none_or(|now| {
-                !is_current_attempt(&now, number) || now.next_action() != NextAction::Order
-            })
-        };
         let time_limit = Duration::from_millis(case.attempt_timeout_ms() / 10 * 9);
         let task = self.node.tasks().begin(TaskRecord::new(
             "cert.order",
@@ -77,7 +72,7 @@ impl CertContext {
         let outcome = tokio::select! {
             outcome = attempt.obtain_certificate(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
             () = sleep(time_limit) => Some(Err(CertError::Order(format!("it took longer than {}", HumanDuration(time_limit))))),
-            () = self.wait_for_state(is_over) => None,
+            () = self.wait_for_state(|fleet| is_attempt_over(fleet, case, number)) => None,
         };
         match &outcome {
             Some(result) => task.end_with(result),
@@ -311,11 +306,14 @@ impl OrderAttempt<'_> {
         let number = self.order.attempt;
         let entries =
             [Entry::Order(Some(self.order.clone()))].into_iter().chain(extra_entry).collect();
-        let if_own = move |now: &CertCase| is_current_attempt(now, number).then_some(entries);
-        let is_written = self.context.update_record(&self.case.slot, if_own).await?;
-        is_written.then_some(()).ok_or_else(|| {
-            CertError::Order("another node has taken over the certificate order".to_owned())
-        })
+        let written = self.context.update_record(&self.case.slot, move |now| {
+            is_current_attempt(now, number).then_some(entries)
+        });
+        if !written.await? {
+            let why = "another node has taken over the certificate order";
+            return Err(CertError::Order(why.to_owned()));
+        }
+        Ok(())
     }
 
     async fn withdraw_challenges(&self) {
@@ -327,13 +325,11 @@ impl OrderAttempt<'_> {
     /// Withdraws the challenges, unless another node has taken over the order and needs them.
     async fn clean_up_challenges(&mut self) {
         let fleet = self.context.fleet();
-        let recorded = fleet.catalog.record(&self.case.slot).order.as_ref();
-        let is_needed = |challenge: &Challenge| {
-            recorded.is_some_and(|order| {
-                order.holder != fleet.me && order.challenges.contains(challenge)
-            })
-        };
-        self.order.challenges.retain(|challenge| !is_needed(challenge));
+        if let Some(recorded) = &fleet.catalog.record(&self.case.slot).order
+            && recorded.holder != fleet.me
+        {
+            self.order.challenges.retain(|challenge| !recorded.challenges.contains(challenge));
+        }
         self.withdraw_challenges().await;
         if let Some(proof) = self.proof.take() {
             proof.close().await;
@@ -381,4 +377,10 @@ impl OrderAttempt<'_> {
 /// Returns whether `attempt` is the order attempt that the certificate's record currently names.
 fn is_current_attempt(case: &CertCase, attempt: Option<u64>) -> bool {
     case.record.order.as_ref().is_some_and(|order| order.attempt == attempt)
+}
+
+/// Returns whether an attempt has ended, or is no longer assigned to this node.
+fn is_attempt_over(fleet: &Fleet, case: &CertCase, attempt: Option<u64>) -> bool {
+    let Some(now) = fleet.case(&case.slot) else { return true };
+    !is_current_attempt(&now, attempt) || now.next_action() != NextAction::Order
 }

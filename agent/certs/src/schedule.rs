@@ -105,7 +105,9 @@ impl CertScheduler {
         let slots = fleet.catalog.slots_of(fleet.me, &fleet.roster);
         let cases: Vec<_> = slots.filter_map(|slot| fleet.case(&slot)).collect();
         self.reconcile_web_ui(fleet, &cases);
-        cases.iter().for_each(|case| self.reconcile_certificate(fleet, case));
+        for case in &cases {
+            self.reconcile_certificate(fleet, case);
+        }
         // Clean up only after an hour of uptime, because a node that has just started might not
         // have all records yet.
         if fleet.now_ms > fleet.started_ms + HOUR.as_millis() as u64 {
@@ -321,8 +323,10 @@ async fn grant_permits(
     let permitted = context.commit_edits(move |_, fleet| {
         let turns = fleet.queue(&account).into_iter();
         let free = turns.filter(|turn| turn.hold.is_none() && attempts.contains(&turn.attempt));
-        let permit = |attempt| Entry::Permit(Permit { attempt, at_ms: fleet.now_ms });
-        Some(free.map(|turn| turn.slot.edit([permit(turn.attempt)])).collect())
+        let edits = free.map(|turn| {
+            turn.slot.edit([Entry::Permit(Permit { attempt: turn.attempt, at_ms: fleet.now_ms })])
+        });
+        Some(edits.collect())
     });
     permitted.await.map(|_| SECOND)
 }
@@ -336,9 +340,9 @@ async fn remove_unused_keys_and_records(context: Arc<CertContext>) -> CertJobRes
     let ids = keys.map(|key| key.id.clone()).collect();
     context.vault.remove_keys_except(ids, fleet.now_ms).await?;
     let removed = context.commit_edits(|_, fleet| {
-        let removal = |slot: &Slot| (slot.path(), Edit { remove: true, ..Edit::default() });
         let orphans = fleet.catalog.orphans(&fleet.roster, fleet.now_ms);
-        (fleet.rank("sweep") == 0).then(|| orphans.map(removal).collect())
+        let removals = orphans.map(|slot| (slot.path(), Edit { remove: true, ..Edit::default() }));
+        (fleet.rank("sweep") == 0).then(|| removals.collect())
     });
     removed.await.map(|_| HOUR)
 }

@@ -13,16 +13,21 @@ pub(super) struct SniResolver(pub(super) Vec<(Vec<String>, Arc<CertifiedKey>)>);
 
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let fits = |name: &String| match (hello.server_name(), name.strip_prefix("*.")) {
-            (Some(requested), Some(domain)) => {
-                requested.split_once('.').is_some_and(|parts| parts.1 == domain)
-            }
-            (Some(requested), None) => requested == name,
-            // A client that connects to an IP address sends no SNI name, so choose a certificate
-            // that lists an IP address.
-            (None, _) => name.parse::<IpAddr>().is_ok(),
-        };
-        let chosen = self.0.iter().find(|(names, _)| names.iter().any(fits));
+        let requested = hello.server_name();
+        let chosen =
+            self.0.iter().find(|(names, _)| names.iter().any(|name| matches_sni(name, requested)));
         chosen.or(self.0.first()).map(|(_, key)| key.clone())
+    }
+}
+
+fn matches_sni(name: &str, requested: Option<&str>) -> bool {
+    match (requested, name.strip_prefix("*.")) {
+        (Some(requested), Some(domain)) => {
+            requested.split_once('.').is_some_and(|parts| parts.1 == domain)
+        }
+        (Some(requested), None) => requested == name,
+        // A client that connects to an IP address sends no SNI name, so choose a certificate
+        // that lists an IP address.
+        (None, _) => name.parse::<IpAddr>().is_ok(),
     }
 }

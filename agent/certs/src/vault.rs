@@ -102,13 +102,7 @@ impl Vault {
         if slot.node.is_some() {
             return self.run_blocking(move |folder| read_key_file(folder, &id)).await;
         }
-        let open = move |replica: &Replica| {
-            let Material { key, chain } = Material::of(replica.document(&path)?, &id)?;
-            let place = Material::key_location(replica.datacenter(), &path);
-            let key = key?.open(place, &replica.node_id(), replica.keyring().own())?;
-            Some(KeyAndChain { key, chain: chain.unwrap_or_default() })
-        };
-        Ok(self.replica.read(open).await?)
+        Ok(self.replica.read(move |replica| open_shared_key(replica, &path, &id)).await?)
     }
 
     /// Removes the files of all keys except `ids`. A file with an unexpired certificate is kept
@@ -118,24 +112,7 @@ impl Vault {
         ids: BTreeSet<String>,
         now_ms: u64,
     ) -> Result<(), CertError> {
-        let sweep = move |folder: &Path| {
-            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-                let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
-                let id = entry.file_name().to_string_lossy().into_owned();
-                let is_valid = |pair: KeyAndChain| {
-                    x509::Chain::checked(&pair.chain, &pair.key)
-                        .is_ok_and(|chain| chain.leaf.until_ms > now_ms)
-                };
-                if age > ORPHAN_MIN_AGE
-                    && !ids.contains(&id)
-                    && !read_key_file(folder, &id)?.is_some_and(is_valid)
-                {
-                    fs::remove_file(entry.path())?;
-                }
-            }
-            Ok(())
-        };
-        self.run_blocking(sweep).await
+        self.run_blocking(move |folder| remove_key_files_except(folder, &ids, now_ms)).await
     }
 
     async fn run_blocking<T: Send + 'static>(
@@ -167,4 +144,29 @@ fn read_key_file(folder: &Path, id: &str) -> io::Result<Option<KeyAndChain>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         bytes => Ok(serde_json::from_slice(&bytes?).ok()),
     }
+}
+
+fn remove_key_files_except(folder: &Path, ids: &BTreeSet<String>, now_ms: u64) -> io::Result<()> {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
+        let id = entry.file_name().to_string_lossy().into_owned();
+        if age <= ORPHAN_MIN_AGE || ids.contains(&id) {
+            continue;
+        }
+
+        let chain = read_key_file(folder, &id)?
+            .and_then(|pair| x509::Chain::checked(&pair.chain, &pair.key).ok());
+        if chain.is_none_or(|chain| chain.leaf.until_ms <= now_ms) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Decrypts the key `id` in the record of a shared certificate.
+fn open_shared_key(replica: &Replica, path: &peerage_crdt::Path, id: &str) -> Option<KeyAndChain> {
+    let Material { key, chain } = Material::of(replica.document(path)?, id)?;
+    let place = Material::key_location(replica.datacenter(), path);
+    let key = key?.open(place, &replica.node_id(), replica.keyring().own())?;
+    Some(KeyAndChain { key, chain: chain.unwrap_or_default() })
 }

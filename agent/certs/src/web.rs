@@ -211,14 +211,9 @@ impl WebCertificate {
                 .await?
             }
         };
-        // Keep the certificate as long as it covers all current names. Removing an address, which
-        // could come back, does not justify a new fingerprint.
-        let is_for = |had: &[String]| inputs.iter().all(|name| had.contains(name));
-        let holds = |current: &ActiveCertificate| match &self.0.source {
-            Source::Own(_) => is_for(&state.inputs) && is_fresh(current.expires_ms, now_ms),
-            Source::Files { .. } => state.inputs == inputs,
-        };
-        if let Some(current) = state.current.clone().filter(|current| holds(current)) {
+        if let Some(current) = state.current.clone()
+            && self.is_up_to_date(&current, &state.inputs, &inputs, now_ms)
+        {
             if let Some((_, own)) =
                 state.provisional.take_if(|(since, _)| since.elapsed() >= CLOCK_GRACE_PERIOD)
             {
@@ -232,27 +227,7 @@ impl WebCertificate {
                 (inputs, chain, key)
             }
             Source::Own(_) => {
-                let ends_ms =
-                    |stored: &SelfSignedCertificate| expires_ms(&stored.certificate).unwrap_or(0);
-                let usable = |stored: &&SelfSignedCertificate| {
-                    is_for(&stored.names) && is_fresh(ends_ms(stored), now_ms)
-                };
-                let own = match state.stored.as_ref().filter(usable) {
-                    Some(stored) => stored.clone(),
-                    None => {
-                        let own = generate_self_signed(&inputs, now_ms)?;
-                        if state
-                            .stored
-                            .as_ref()
-                            .is_some_and(|stored| is_from_the_future(ends_ms(stored), now_ms))
-                        {
-                            state.provisional = Some((Instant::now(), own.clone()));
-                        } else {
-                            self.store_self_signed(state, own.clone()).await?;
-                        }
-                        own
-                    }
-                };
+                let own = self.load_or_generate_self_signed(state, &inputs, now_ms).await?;
                 let key = PrivatePkcs8KeyDer::from(own.key.into_vec());
                 (own.names, vec![CertificateDer::from(own.certificate.into_vec())], key.into())
             }
@@ -263,8 +238,49 @@ impl WebCertificate {
             until = rfc3339(current.expires_ms),
             "the certificate of this node's web UI"
         );
-        (state.current, state.inputs) = (Some(current.clone()), inputs);
+        state.current = Some(current.clone());
+        state.inputs = inputs;
         Ok(current)
+    }
+
+    /// Returns whether `current`, which was built from `built_from`, can stay in use.
+    fn is_up_to_date(
+        &self,
+        current: &ActiveCertificate,
+        built_from: &[String],
+        inputs: &[String],
+        now_ms: u64,
+    ) -> bool {
+        match &self.0.source {
+            Source::Own(_) => {
+                covers_names(built_from, inputs) && is_fresh(current.expires_ms, now_ms)
+            }
+            Source::Files { .. } => built_from == inputs,
+        }
+    }
+
+    async fn load_or_generate_self_signed(
+        &self,
+        state: &mut WebCertificateState,
+        names: &[String],
+        now_ms: u64,
+    ) -> Result<SelfSignedCertificate, CertificateError> {
+        let mut is_clock_suspect = false;
+        if let Some(stored) = &state.stored {
+            let ends_ms = expires_ms(&stored.certificate).unwrap_or(0);
+            if covers_names(&stored.names, names) && is_fresh(ends_ms, now_ms) {
+                return Ok(stored.clone());
+            }
+            is_clock_suspect = is_from_the_future(ends_ms, now_ms);
+        }
+
+        let own = generate_self_signed(names, now_ms)?;
+        if is_clock_suspect {
+            state.provisional = Some((Instant::now(), own.clone()));
+        } else {
+            self.store_self_signed(state, own.clone()).await?;
+        }
+        Ok(own)
     }
 
     async fn store_self_signed(
@@ -277,6 +293,12 @@ impl WebCertificate {
         state.stored = Some(own);
         Ok(())
     }
+}
+
+/// Returns whether a certificate for `covered` has all current names. It may have more: removing an
+/// address, which could come back, does not justify a new fingerprint.
+fn covers_names(covered: &[String], names: &[String]) -> bool {
+    names.iter().all(|name| covered.contains(name))
 }
 
 /// Returns whether a self-signed certificate can stay in use.
@@ -326,9 +348,9 @@ fn expires_ms(certificate: &[u8]) -> Option<u64> {
 /// Returns the year, month and day of a Unix time in milliseconds.
 fn calendar_date(ms: u64) -> (i32, u8, u8) {
     let text = rfc3339(ms);
-    let part = |from: usize, to: usize| text.get(from..to).and_then(|part| part.parse().ok());
-    let part = |from, to| part(from, to).unwrap_or(1_u16);
-    (part(0, 4).into(), part(5, 7) as u8, part(8, 10) as u8)
+    let [year, month, day] = [0..4, 5..7, 8..10]
+        .map(|range| text.get(range).and_then(|part| part.parse().ok()).unwrap_or(1_u16));
+    (year.into(), month as u8, day as u8)
 }
 
 /// Calls `access` with the configured files, which can be on a share that hangs.
@@ -357,17 +379,22 @@ fn file_error(file: &Path, error: &io::Error) -> CertificateError {
 type DerChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn read_pem_files(certificate: &Path, key: &Path) -> Result<DerChainAndKey, CertificateError> {
-    let bytes = |file: &Path| fs::read(file).map_err(|error| file_error(file, &error));
-    let missing_error = |file: &Path, what: &str| {
-        let cause = format!("it contains no {what} in PEM format");
-        CertificateError::File { file: file.to_owned(), cause }
-    };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes(certificate)?).collect();
+    let chain: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(&read_file(certificate)?).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
-    let chain = chain.ok_or_else(|| missing_error(certificate, "certificate"))?;
-    let key = PrivateKeyDer::from_pem_slice(&bytes(key)?)
-        .map_err(|_| missing_error(key, "private key"))?;
+    let chain = chain.ok_or_else(|| missing_pem_error(certificate, "certificate"))?;
+    let key = PrivateKeyDer::from_pem_slice(&read_file(key)?)
+        .map_err(|_| missing_pem_error(key, "private key"))?;
     Ok((chain, key))
+}
+
+fn read_file(file: &Path) -> Result<Vec<u8>, CertificateError> {
+    fs::read(file).map_err(|error| file_error(file, &error))
+}
+
+fn missing_pem_error(file: &Path, what: &str) -> CertificateError {
+    let cause = format!("it contains no {what} in PEM format");
+    CertificateError::File { file: file.to_owned(), cause }
 }
 
 /// Builds the TLS configuration for these certificates. The first is the default.

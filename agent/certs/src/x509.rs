@@ -22,16 +22,19 @@ const CHAIN_MAX: usize = 10;
 
 /// Generates a PKCS #8 private key. An RSA key can take seconds.
 pub fn generate(kind: KeyType) -> Result<String, CertError> {
-    let ecdsa = |curve| Ok(KeyPair::generate_for(curve).map_err(generation_error)?.serialize_pem());
     let bits = match kind {
-        KeyType::P256 => return ecdsa(&rcgen::PKCS_ECDSA_P256_SHA256),
-        KeyType::P384 => return ecdsa(&rcgen::PKCS_ECDSA_P384_SHA384),
+        KeyType::P256 => return generate_ecdsa(&rcgen::PKCS_ECDSA_P256_SHA256),
+        KeyType::P384 => return generate_ecdsa(&rcgen::PKCS_ECDSA_P384_SHA384),
         KeyType::Rsa2048 => 2048,
         KeyType::Rsa3072 => 3072,
         KeyType::Rsa4096 => 4096,
     };
     let key = rsa::PrivateKey::new(&mut rand::rng(), bits).map_err(generation_error)?;
     Ok(encode_pem("PRIVATE KEY", key.to_pkcs8_der().map_err(generation_error)?.as_bytes()))
+}
+
+fn generate_ecdsa(curve: &'static rcgen::SignatureAlgorithm) -> Result<String, CertError> {
+    Ok(KeyPair::generate_for(curve).map_err(generation_error)?.serialize_pem())
 }
 
 /// Returns the id of a private key: the first half of the SHA-256 of its public key.

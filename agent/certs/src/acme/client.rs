@@ -123,11 +123,14 @@ impl Client {
         url: &str,
         body: Option<Value>,
     ) -> Result<Response<Bytes>, ConnectionError> {
-        let media_type = |_| ("content-type".to_owned(), "application/jose+json".to_owned());
+        let mut headers = Vec::new();
+        if body.is_some() {
+            headers.push(("content-type".to_owned(), "application/jose+json".to_owned()));
+        }
         let request = WebRequest {
             method: method.to_owned(),
             url: url.to_owned(),
-            headers: body.iter().map(media_type).collect(),
+            headers,
             body: body.as_ref().map(Value::to_string).unwrap_or_default(),
             is_compressed: false,
             is_verified: true,

@@ -69,12 +69,15 @@ pub(super) fn build_jws<S: AsRef<[u8]>>(
     payload: &Value,
     sign: impl Fn(&[u8]) -> S,
 ) -> Value {
-    let encoded = |value: &Value| match value {
-        Value::Null => String::new(),
-        value => BASE64URL_NOPAD.encode(value.to_string().as_bytes()),
-    };
-    let header = encoded(header);
-    let payload = encoded(payload);
+    let header = encode_part(header);
+    let payload = encode_part(payload);
     let signature = BASE64URL_NOPAD.encode(sign(format!("{header}.{payload}").as_bytes()).as_ref());
     json!({"protected": header, "payload": payload, "signature": signature})
+}
+
+fn encode_part(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        value => BASE64URL_NOPAD.encode(value.to_string().as_bytes()),
+    }
 }

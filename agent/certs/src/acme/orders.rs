@@ -119,8 +119,8 @@ impl Client {
         profile: Option<&str>,
         replaces: Option<&str>,
     ) -> Result<Order, AcmeError> {
-        let identifier = |name: &String| json!({"type": if name.parse::<IpAddr>().is_ok() { "ip" } else { "dns" }, "value": name});
-        let mut plain = json!({"identifiers": Vec::from_iter(names.iter().map(identifier))});
+        let mut plain =
+            json!({"identifiers": Vec::from_iter(names.iter().map(|name| identifier(name)))});
         if let Some(profile) = profile {
             plain["profile"] = profile.into();
         }
@@ -284,11 +284,19 @@ impl Client {
         let reply =
             self.send_request("GET", &format!("{}/{id}", base.trim_end_matches('/')), None).await?;
         let info: Value = reply.parse_json()?;
-        let moment = |name: &str| {
-            let time = OffsetDateTime::parse(info["suggestedWindow"][name].as_str()?, &Rfc3339);
-            u64::try_from(time.ok()?.unix_timestamp_nanos() / 1_000_000).ok()
-        };
-        let window = moment("start").zip(moment("end")).filter(|(start, end)| start < end);
+        let window = window_bound_ms(&info, "start")
+            .zip(window_bound_ms(&info, "end"))
+            .filter(|(start, end)| start < end);
         Ok(window.map(|(start, end)| (start..end, reply.retry_after())))
     }
+}
+
+fn identifier(name: &str) -> Value {
+    let kind = if name.parse::<IpAddr>().is_ok() { "ip" } else { "dns" };
+    json!({"type": kind, "value": name})
+}
+
+fn window_bound_ms(info: &Value, name: &str) -> Option<u64> {
+    let time = OffsetDateTime::parse(info["suggestedWindow"][name].as_str()?, &Rfc3339);
+    u64::try_from(time.ok()?.unix_timestamp_nanos() / 1_000_000).ok()
 }

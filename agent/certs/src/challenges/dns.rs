@@ -189,11 +189,12 @@ pub(super) async fn query_server(
         Message::from_vec(&reply).map_err(io::Error::other)
     };
     let reply = asking.await.map_err(|error| DnsError::NoResponse(server, error))?;
-    let has = |kind| reply.authorities.iter().any(|record| record.record_type() == kind);
+    let authority_types: Vec<_> =
+        reply.authorities.iter().map(|record| record.record_type()).collect();
     let is_referral = reply.answers.is_empty()
         && !reply.authoritative
-        && has(RecordType::NS)
-        && !has(RecordType::SOA);
+        && authority_types.contains(&RecordType::NS)
+        && !authority_types.contains(&RecordType::SOA);
     match reply.response_code {
         ResponseCode::NoError if is_referral => Err(DnsError::NotServed(server)),
         ResponseCode::NoError | ResponseCode::NXDomain => Ok(reply),
@@ -258,10 +259,11 @@ pub(super) fn mnemonic(code: impl std::fmt::Debug) -> String {
 
 /// Parses the name servers from a `resolv.conf`. Defaults to localhost, like the C library.
 pub(super) fn parse_resolv_conf(file: &str) -> Vec<SocketAddr> {
-    let server = |line: &str| {
-        let address = line.strip_prefix("nameserver")?.split_whitespace().next()?;
-        Some(SocketAddr::new(address.parse().ok()?, PORT))
-    };
-    let servers: Vec<_> = file.lines().filter_map(server).collect();
+    let servers: Vec<_> = file.lines().filter_map(parse_nameserver_line).collect();
     if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, PORT).into()] } else { servers }
+}
+
+fn parse_nameserver_line(line: &str) -> Option<SocketAddr> {
+    let address = line.strip_prefix("nameserver")?.split_whitespace().next()?;
+    Some(SocketAddr::new(address.parse().ok()?, PORT))
 }

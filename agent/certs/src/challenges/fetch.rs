@@ -118,8 +118,9 @@ async fn follow_redirect(
         Some(ip) => vec![ip],
         None => dns.resolve_addresses(host).await?,
     };
-    let connect = |ip| Box::pin(TcpStream::connect(SocketAddr::new(ip, port)));
-    let connecting = select_ok(addresses.into_iter().take(ADDRESSES_MAX).map(connect));
+    let addresses = addresses.into_iter().take(ADDRESSES_MAX);
+    let connecting =
+        select_ok(addresses.map(|ip| Box::pin(TcpStream::connect(SocketAddr::new(ip, port)))));
     let (stream, _) = connecting.await.map_err(|error| format!("no connection: {error}"))?;
     if url.scheme_str() != Some("https") {
         return http_get(stream, url).await;
@@ -138,9 +139,8 @@ async fn http_get(
         .header(ACCEPT, "*/*")
         .body(Full::<Bytes>::default())
         .map_err(|error| error.to_string())?;
-    let silent = |error: hyper::Error| format!("the server gave no answer: {error}");
-    let mut http = Http::handshake(stream).await.map_err(silent)?;
-    let (head, body) = http.send(request).await.map_err(silent)?.into_parts();
+    let mut http = Http::handshake(stream).await.map_err(no_response_error)?;
+    let (head, body) = http.send(request).await.map_err(no_response_error)?.into_parts();
     match (head.status, head.headers.get(LOCATION).and_then(|value| value.to_str().ok())) {
         (StatusCode::OK, _) => {
             let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
@@ -153,6 +153,10 @@ async fn http_get(
             Err(format!("the server answered {status}: check how it serves {WELL_KNOWN}").into())
         }
     }
+}
+
+fn no_response_error(error: hyper::Error) -> PreflightError {
+    format!("the server gave no answer: {error}").into()
 }
 
 fn host_and_port(url: &Uri) -> (&str, u16) {

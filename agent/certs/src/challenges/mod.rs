@@ -127,18 +127,16 @@ impl Prover {
         from: NodeId,
         request: ChallengeRequest,
     ) -> Result<Reply, CertError> {
-        let is_ours = |plugin: &Plugin| !plugin.is_dns() && plugin.is_for(&self.membership.me);
         match request {
             ChallengeRequest::Lease { id, plugin, hosts, thumbprint, tokens } => {
-                let plugin = self.wait_for_plugin(&plugin, is_ours).await?;
+                let plugin = self.wait_for_own_http_plugin(&plugin).await?;
                 self.leases
                     .grant_lease((from, id), &plugin, LeasedHosts { hosts, thumbprint }, tokens)
                     .await?;
             }
             ChallengeRequest::Withdraw { plugin, tokens } => {
-                self.leases
-                    .withdraw_tokens(&self.wait_for_plugin(&plugin, is_ours).await?, tokens)
-                    .await;
+                let plugin = self.wait_for_own_http_plugin(&plugin).await?;
+                self.leases.withdraw_tokens(&plugin, tokens).await;
             }
             ChallengeRequest::Close(id) => self.leases.close_lease((from, id)).await,
             ChallengeRequest::Check { claim, challenges } => {
@@ -186,6 +184,11 @@ impl Prover {
 
     fn find_plugin(&self, name: &str) -> Result<Plugin, CertError> {
         Ok(self.membership.replica.views().borrow().certs.plugin(name)?.clone())
+    }
+
+    async fn wait_for_own_http_plugin(&self, name: &str) -> Result<Plugin, CertError> {
+        self.wait_for_plugin(name, |plugin| !plugin.is_dns() && plugin.is_for(&self.membership.me))
+            .await
     }
 
     async fn wait_for_plugin(

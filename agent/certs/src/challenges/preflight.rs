@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use hickory_proto::op::Message;
 use hickory_proto::rr::{Name, RData, RecordType};
 use peerage_certs_proto::challenge::{ChallengeObservation, txt_value};
 use peerage_certs_proto::{Caa, Challenge, Plugin};
@@ -87,18 +88,19 @@ impl PreflightChecker<'_> {
     }
 
     async fn check_http(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, PreflightError> {
-        let ask = |ip| async move {
-            let address = SocketAddr::new(ip, self.plugin.port);
-            let fetching =
-                verify_http_challenge(&self.dns, address, challenge, &self.claim.thumbprint);
-            let silent = |_| Err("no answer in time: check the DNS record and the firewall".into());
-            (
-                format!("http://{address}"),
-                timeout(FETCH_TIMEOUT, fetching).await.unwrap_or_else(silent),
-            )
-        };
         let addresses = self.dns.resolve_addresses(&challenge.name).await?;
-        Ok(join_all(addresses.into_iter().take(ADDRESSES_MAX).map(ask)).await)
+        let addresses = addresses.into_iter().take(ADDRESSES_MAX);
+        Ok(join_all(addresses.map(|ip| self.check_address(ip, challenge))).await)
+    }
+
+    async fn check_address(&self, ip: IpAddr, challenge: &Challenge) -> TargetCheck {
+        let address = SocketAddr::new(ip, self.plugin.port);
+        let fetching = verify_http_challenge(&self.dns, address, challenge, &self.claim.thumbprint);
+        let outcome = match timeout(FETCH_TIMEOUT, fetching).await {
+            Ok(outcome) => outcome,
+            Err(_) => Err("no answer in time: check the DNS record and the firewall".into()),
+        };
+        (format!("http://{address}"), outcome)
     }
 
     async fn check_dns(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, PreflightError> {
@@ -152,12 +154,8 @@ impl PreflightChecker<'_> {
 }
 
 async fn check_txt(server: SocketAddr, record_name: &Name, value: &str) -> TargetCheck {
-    let is_ours =
-        |data: &RData| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == value.as_bytes());
     let outcome = match query_server(server, record_name, RecordType::TXT).await {
-        Ok(reply) if matching_records(&reply, record_name, RecordType::TXT).iter().any(is_ours) => {
-            Ok(())
-        }
+        Ok(reply) if has_txt_value(&reply, record_name, value) => Ok(()),
         Ok(_) => Err(PreflightError::Wrong(format!(
             "the TXT record is missing at {}: raise `self-check-timeout` if that server is slow \
              to update",
@@ -169,6 +167,12 @@ async fn check_txt(server: SocketAddr, record_name: &Name, value: &str) -> Targe
         Err(error) => Err(error.into()),
     };
     (format!("TXT at {server}"), outcome)
+}
+
+fn has_txt_value(reply: &Message, name: &Name, value: &str) -> bool {
+    matching_records(reply, name, RecordType::TXT)
+        .iter()
+        .any(|data| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == value.as_bytes()))
 }
 
 fn to_caa_record(data: RData) -> Option<Caa> {

@@ -198,9 +198,11 @@ impl Proof {
         candidates.shuffle(&mut rand::rng());
         candidates.sort_by_cached_key(|node| !membership.mesh.is_connected(*node));
         let request = self.build_check_request(&[]);
-        let ask = |node| self.send_to_node(node, &request, SHORT_TIMEOUT);
-        let mut replies: FuturesUnordered<_> =
-            candidates.into_iter().take(CANDIDATES_MAX).map(ask).collect();
+        let mut replies: FuturesUnordered<_> = candidates
+            .into_iter()
+            .take(CANDIDATES_MAX)
+            .map(|node| self.send_to_node(node, &request, SHORT_TIMEOUT))
+            .collect();
         let mut peers = Vec::new();
         while peers.len() < VANTAGE_PEERS_MAX
             && let Some((node, reply)) = replies.next().await

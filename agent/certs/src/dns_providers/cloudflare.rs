@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::client::{Client, Dialect, Outcome, Reply, encode};
-use super::txt::{TxtUpdate, ZoneName};
+use super::txt::TxtUpdate;
 use super::{ProviderError, Transport, TxtChange};
 
 /// The lowest TTL that every plan accepts, in seconds.
@@ -88,8 +88,9 @@ async fn find_zone_id(
     }
     let account = update.optional("CF_Account_ID").map(|id| format!("&account.id={}", encode(id)));
     let account = account.unwrap_or_default();
-    let path = |name: ZoneName<'_>| format!("/zones?name={}{account}", name.zone);
-    let (_, reply) = client.find_zone(path, Some("/result")).await?;
+    let (_, reply) = client
+        .find_zone(|name| format!("/zones?name={}{account}", name.zone), Some("/result"))
+        .await?;
     // A domain that moves between accounts is listed in both.
     let zones: Vec<Zone> = client.parse(&reply, "/result")?;
     let zone = zones.into_iter().min_by_key(|zone| zone.status.as_deref() != Some("active"));

@@ -29,8 +29,9 @@ struct Rrset {
 
 /// Returns the general message or, after a bulk request, the first message about a field.
 fn message(reply: &Reply) -> Option<String> {
-    let about_field = || Some(reply.json[0].as_object()?.values().next()?[0].as_str()?.to_owned());
-    reply.string("/detail").or_else(about_field)
+    reply
+        .string("/detail")
+        .or_else(|| Some(reply.json[0].as_object()?.values().next()?[0].as_str()?.to_owned()))
 }
 
 pub(super) async fn apply(

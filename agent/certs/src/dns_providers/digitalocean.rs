@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::client::{Client, Dialect};
-use super::txt::{TTL, TxtUpdate, ZoneName};
+use super::txt::{TTL, TxtUpdate};
 use super::{ProviderError, Transport, TxtChange};
 
 const DIALECT: Dialect = Dialect {
@@ -28,8 +28,8 @@ pub(super) async fn apply(
     let token = update.required("DO_API_KEY");
     let mut client = Client::new(update, transport, &DIALECT).with_token("Bearer", token);
     // The domain resource embeds the whole zone file, which can exceed the response size limit.
-    let probe = |name: ZoneName<'_>| format!("/domains/{}/records?type=SOA", name.zone);
-    let (name, _) = client.find_zone(probe, None).await?;
+    let (name, _) =
+        client.find_zone(|name| format!("/domains/{}/records?type=SOA", name.zone), None).await?;
     let path = format!("/domains/{}/records", name.zone);
     let query = format!("{path}?type=TXT&name={}", update.fqdn);
     let mut records: Vec<Record> = client.get_pages(&query, "/domain_records").await?;

@@ -92,8 +92,7 @@ pub(crate) async fn change_txt_record(
 ) -> Result<(), ProviderError> {
     provider.check_data(data)?;
     // A CNAME target can contain any byte, and several APIs treat `*`, `%` or `@` specially.
-    let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
-    if !fqdn.split('.').all(|label| !label.is_empty() && label.bytes().all(is_allowed)) {
+    if !fqdn.split('.').all(is_plain_label) {
         return Err(ProviderError::InvalidName(fqdn.to_owned()));
     }
     let update = &TxtUpdate { provider, data, change, fqdn, value, now };
@@ -110,4 +109,9 @@ pub(crate) async fn change_txt_record(
         DnsProvider::PowerDns => powerdns::apply(update, transport).await,
         DnsProvider::Route53 => route53::apply(update, transport).await,
     }
+}
+
+fn is_plain_label(label: &str) -> bool {
+    !label.is_empty()
+        && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
 }

@@ -59,11 +59,7 @@ pub(super) async fn apply(
             body["secretapikey"] = update.required("PORKBUN_SECRET_API_KEY").into();
             (request.method, request.body) = ("POST".to_owned(), body.to_string());
         });
-    let list = |name: ZoneName<'_>| {
-        let path = format!("/dns/retrieveByNameType/{}/TXT/{}", name.zone, name.relative);
-        path.trim_end_matches('/').to_owned()
-    };
-    let (name, reply) = client.find_zone(list, None).await?;
+    let (name, reply) = client.find_zone(records_path, None).await?;
     let mut records: Vec<Record> = client.parse(&reply, "/records")?;
     records.retain(|record| update.matches(&record.content));
     match update.change {
@@ -81,4 +77,9 @@ pub(super) async fn apply(
         }
     }
     Ok(())
+}
+
+fn records_path(name: ZoneName<'_>) -> String {
+    let path = format!("/dns/retrieveByNameType/{}/TXT/{}", name.zone, name.relative);
+    path.trim_end_matches('/').to_owned()
 }

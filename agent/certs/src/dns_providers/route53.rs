@@ -61,8 +61,10 @@ pub(super) async fn apply(
 
     // A deletion must repeat the current TTL and values.
     let (action, values) = if new.is_empty() { ("DELETE", old) } else { ("UPSERT", new) };
-    let record = |value| format!("<ResourceRecord><Value>{value}</Value></ResourceRecord>");
-    let records: String = values.iter().map(|value| record(escape(value))).collect();
+    let records: String = values
+        .iter()
+        .map(|value| format!("<ResourceRecord><Value>{}</Value></ResourceRecord>", escape(value)))
+        .collect();
     let body = format!(
         "<ChangeResourceRecordSetsRequest xmlns=\"https://route53.amazonaws.com/doc/2013-04-01/\">\
          <ChangeBatch><Changes><Change><Action>{action}</Action><ResourceRecordSet>\
@@ -128,26 +130,27 @@ fn escape(text: &str) -> String {
 
 /// Resolves predefined entities and numeric character references.
 pub(super) fn unescape(xml: &str) -> String {
-    let resolve = |name: &str| {
-        let code = match name.strip_prefix('#') {
-            Some(number) => match number.strip_prefix('x') {
-                Some(hex) => u32::from_str_radix(hex, 16).ok()?,
-                None => number.parse().ok()?,
-            },
-            None => {
-                let known = ENTITIES.iter().find(|(_, e)| e.trim_matches(['&', ';']) == name);
-                return known?.0.chars().next();
-            }
-        };
-        char::from_u32(code)
-    };
     let mut parts = xml.split('&');
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let resolved = part.split_once(';').and_then(|(name, rest)| Some((resolve(name)?, rest)));
+        let resolved =
+            part.split_once(';').and_then(|(name, rest)| Some((resolve_reference(name)?, rest)));
         let (character, rest) = resolved.unwrap_or(('&', part));
         text.push(character);
         text.push_str(rest);
     }
     text
+}
+
+/// Resolves the text between `&` and `;`.
+fn resolve_reference(name: &str) -> Option<char> {
+    let Some(number) = name.strip_prefix('#') else {
+        let known = ENTITIES.iter().find(|(_, entity)| entity.trim_matches(['&', ';']) == name);
+        return known?.0.chars().next();
+    };
+    let code = match number.strip_prefix('x') {
+        Some(hex) => u32::from_str_radix(hex, 16).ok()?,
+        None => number.parse().ok()?,
+    };
+    char::from_u32(code)
 }

@@ -51,9 +51,10 @@ impl<'a> TxtUpdate<'a> {
     /// because `_acme-challenge` is often delegated as a zone of its own.
     pub(super) fn zone_candidates(&self) -> Vec<ZoneName<'a>> {
         let fqdn = self.fqdn;
-        let split = |(dot, _)| ZoneName { zone: &fqdn[dot + 1..], relative: &fqdn[..dot] };
         let mut candidates = vec![ZoneName { zone: fqdn, relative: "" }];
-        candidates.extend(fqdn.match_indices('.').map(split));
+        for (dot, _) in fqdn.match_indices('.') {
+            candidates.push(ZoneName { zone: &fqdn[dot + 1..], relative: &fqdn[..dot] });
+        }
         // Only a self-hosted server can have a top-level zone, such as `internal`.
         if self.provider != DnsProvider::PowerDns {
             candidates.pop();
