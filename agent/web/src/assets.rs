@@ -65,11 +65,11 @@ impl Asset {
 }
 
 pub(super) fn routes() -> Router {
-    let route = |router: Router, asset: &'static Asset| {
+    let mut router = Router::new();
+    for asset in [&STYLE, &SCRIPT, &CONSOLE_SCRIPT, &UPLOAD_SCRIPT, &ICON] {
         let headers = [(CONTENT_TYPE, asset.kind), (CACHE_CONTROL, "max-age=31536000, immutable")];
-        router.route(&asset.path, get(move || async move { (headers, asset.text).into_response() }))
-    };
-    [&STYLE, &SCRIPT, &CONSOLE_SCRIPT, &UPLOAD_SCRIPT, &ICON]
-        .into_iter()
-        .fold(Router::new(), |router, asset| route(router, asset))
+        router = router
+            .route(&asset.path, get(move || async move { (headers, asset.text).into_response() }));
+    }
+    router
 }

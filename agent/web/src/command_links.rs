@@ -63,10 +63,10 @@ const COMMANDS: &[(&str, Destination)] = {
 
 fn find_destination(code: &str) -> Option<Destination> {
     let command = code.strip_prefix("peerage ")?;
-    let starts = |start: &str| {
+    let (_, destination) = COMMANDS.iter().find(|(start, _)| {
         command.strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
-    };
-    COMMANDS.iter().find(|(start, _)| starts(start)).map(|(_, destination)| *destination)
+    })?;
+    Some(*destination)
 }
 
 impl View {
@@ -86,12 +86,6 @@ impl View {
     }
 
     fn render_link(&self, destination: Destination, starts_sentence: bool) -> Option<Markup> {
-        let capitalize = |mut text: String| {
-            if starts_sentence && let Some(letter) = text.get_mut(..1) {
-                letter.make_ascii_uppercase();
-            }
-            text
-        };
         let messages = self.messages();
         let guest_page = self.guest_context.get().map(|context| context.url.as_str());
         let (url, title) = match destination {
@@ -105,18 +99,23 @@ impl View {
                 Some(page) => (format!("{page}{path}"), title(messages)),
                 None => {
                     let text = (messages.guest_pages.tab_named)(title(messages));
-                    return Some(html! { (capitalize(text)) });
+                    return Some(html! { (capitalize_if(starts_sentence, text)) });
                 }
             },
             Destination::GuestButton(label) => {
-                return Some(
-                    html! { (capitalize((messages.guest_pages.button_named)(label(messages)))) },
-                );
+                let text = (messages.guest_pages.button_named)(label(messages));
+                return Some(html! { (capitalize_if(starts_sentence, text)) });
             }
             Destination::Section(_) | Destination::Below(..) => return None,
         };
-        Some(
-            html! { a.in-text href=(url) { (capitalize((messages.guest_pages.page_named)(title))) } },
-        )
+        let text = (messages.guest_pages.page_named)(title);
+        Some(html! { a.in-text href=(url) { (capitalize_if(starts_sentence, text)) } })
     }
+}
+
+fn capitalize_if(starts_sentence: bool, mut text: String) -> String {
+    if starts_sentence && let Some(letter) = text.get_mut(..1) {
+        letter.make_ascii_uppercase();
+    }
+    text
 }

@@ -39,8 +39,10 @@ pub(super) fn effective_caller(
 /// Resolves the name or ID of a user to impersonate to the user's ID. Returns `None` unless the
 /// caller is allowed to impersonate, so that this cannot be used to enumerate users.
 pub(super) fn resolve_user_id(policy: &Policy, caller: &Caller, user: &str) -> Option<String> {
-    let account = || policy.access.account_named(user).map(|account| account.id.to_string());
-    can_impersonate(policy, caller).then(account).flatten()
+    if !can_impersonate(policy, caller) {
+        return None;
+    }
+    Some(policy.access.account_named(user)?.id.to_string())
 }
 
 /// Returns whether the caller may impersonate users.

@@ -223,9 +223,7 @@ impl View {
             Page::Certs => ListCerts::PRIVILEGE,
             Page::Reachability => ListReach::PRIVILEGE,
             Page::Updates => ListUpdates::PRIVILEGE,
-            Page::Backup
-                if self.denial_reason(Privilege::GuestBackup.on(Resource::Anywhere)).is_none() =>
-            {
+            Page::Backup if self.is_allowed(Privilege::GuestBackup.on(Resource::Anywhere)) => {
                 Privilege::GuestBackup
             }
             Page::Backup => GetBackupSchedule::PRIVILEGE,
@@ -233,26 +231,31 @@ impl View {
             Page::Events | Page::Tasks => FollowEvents::PRIVILEGE,
             _ => return page.sections().iter().any(|section| self.can_read_setting(section)),
         };
-        self.denial_reason(privilege.on(Resource::Anywhere)).is_none()
+        self.is_allowed(privilege.on(Resource::Anywhere))
     }
 
     /// Renders the menu of the Data Center.
     pub(super) fn render_datacenter_menu(&self) -> Markup {
-        let has_images =
-            self.denial_reason(Privilege::SettingsImages.on(Resource::Anywhere)).is_none();
-        let is_shown = |page| self.can_open(page) || (page == Page::Storage && has_images);
         let current = Page::owning(self.current_path())
-            .map(|page| if is_shown(page) { page } else { Page::Settings });
-        let entry = |&(page, icon): &(Page, Icon)| Entry {
-            url: if self.can_open(page) { page.path() } else { IMAGE_STORAGES }.to_owned(),
-            label: page.label(self.language),
-            icon,
-            is_current: current == Some(page),
-            alerts: self.count_alerts(page),
-        };
-        let groups =
-            MENU.map(|group| group.iter().filter(|(page, _)| is_shown(*page)).map(entry).collect());
+            .map(|page| if self.is_in_menu(page) { page } else { Page::Settings });
+        let groups = MENU.map(|group| {
+            let shown = group.iter().filter(|(page, _)| self.is_in_menu(*page));
+            Vec::from_iter(shown.map(|&(page, icon)| Entry {
+                url: if self.can_open(page) { page.path() } else { IMAGE_STORAGES }.to_owned(),
+                label: page.label(self.language),
+                icon,
+                is_current: current == Some(page),
+                alerts: self.count_alerts(page),
+            }))
+        });
         self.render_menu(self.messages().shell.datacenter, &self.cluster_name(), &groups)
+    }
+
+    /// Returns whether the menu shows `page`. Storage is also shown to users who only manage images.
+    fn is_in_menu(&self, page: Page) -> bool {
+        self.can_open(page)
+            || (page == Page::Storage
+                && self.is_allowed(Privilege::SettingsImages.on(Resource::Anywhere)))
     }
 
     /// Renders the menu of the node with this ID.
@@ -275,15 +278,13 @@ impl View {
                 "shell",
                 self.messages().console.shell,
                 Icon::CONSOLE,
-                is_current
-                    && self.denial_reason(Privilege::NodeShell.on(Resource::Node(id))).is_none(),
+                is_current && self.is_allowed(Privilege::NodeShell.on(Resource::Node(id))),
             ),
             (
                 "disks",
                 self.messages().resources.disks,
                 Icon::STORAGE,
-                is_current
-                    && self.denial_reason(Privilege::NodeAudit.on(Resource::Node(id))).is_none(),
+                is_current && self.is_allowed(Privilege::NodeAudit.on(Resource::Node(id))),
             ),
             (
                 "devices",
@@ -291,23 +292,21 @@ impl View {
                 Icon::HARDWARE,
                 is_current
                     && self.can_open(Page::Guests)
-                    && self.denial_reason(Privilege::NodeAudit.on(Resource::Node(id))).is_none(),
+                    && self.is_allowed(Privilege::NodeAudit.on(Resource::Node(id))),
             ),
             ("network", labels.network, Icon::NETWORK, is_current && self.can_open(Page::Network)),
             (
                 "updates",
                 self.messages().updates.updates,
                 Icon::UPDATES,
-                is_current
-                    && self.denial_reason(ListUpdates::PRIVILEGE.on(Resource::Node(id))).is_none(),
+                is_current && self.is_allowed(ListUpdates::PRIVILEGE.on(Resource::Node(id))),
             ),
             ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
             (
                 "logs",
                 self.messages().tasks.logs,
                 Icon::EVENTS,
-                is_current
-                    && self.denial_reason(Privilege::NodeLogs.on(Resource::Node(id))).is_none(),
+                is_current && self.is_allowed(Privilege::NodeLogs.on(Resource::Node(id))),
             ),
             ("audit", self.messages().audit.link, Icon::AUDIT, member.is_some()),
         ];
@@ -328,8 +327,7 @@ impl View {
         guest: &Guest,
     ) -> [(&'static str, &'static str, Icon, bool); 8] {
         let labels = &self.messages().shell;
-        let may_see_grants =
-            self.denial_reason(Privilege::AccessAudit.on(guest.resource())).is_none();
+        let may_see_grants = self.is_allowed(Privilege::AccessAudit.on(guest.resource()));
         [
             ("", labels.summary, Icon::SUMMARY, true),
             (
@@ -337,7 +335,7 @@ impl View {
                 self.messages().console.console,
                 Icon::CONSOLE,
                 !is_template(guest)
-                    && self.denial_reason(Privilege::GuestConsole.on(guest.resource())).is_none(),
+                    && self.is_allowed(Privilege::GuestConsole.on(guest.resource())),
             ),
             ("hardware", self.messages().vms.hardware, Icon::HARDWARE, guest.is_manageable()),
             (
@@ -351,13 +349,13 @@ impl View {
                 self.messages().vm_backups.backups,
                 Icon::BACKUP,
                 guest.is_manageable()
-                    && self.denial_reason(Privilege::GuestBackup.on(guest.resource())).is_none(),
+                    && self.is_allowed(Privilege::GuestBackup.on(guest.resource())),
             ),
             (
                 "logs",
                 self.messages().tasks.logs,
                 Icon::EVENTS,
-                self.denial_reason(Privilege::GuestLogs.on(guest.resource())).is_none(),
+                self.is_allowed(Privilege::GuestLogs.on(guest.resource())),
             ),
             ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
             ("permissions", labels.permissions, Icon::PERMISSIONS, may_see_grants),
@@ -377,22 +375,19 @@ impl View {
             segment = "backups";
         }
         let current = entries.iter().position(|entry| entry.0 == segment).unwrap_or_default();
-        let shown = entries.iter().enumerate().filter(|(_, entry)| entry.3);
-        let entry = |(at, &(segment, label, icon, _)): (usize, &(&str, _, _, _))| {
-            let url =
-                if segment.is_empty() { base.to_owned() } else { format!("{base}/{segment}") };
-            Entry { url, label, icon, is_current: at == current, alerts: 0 }
-        };
-        shown.map(entry).collect()
+        let mut shown = Vec::new();
+        for (index, &(segment, label, icon, is_shown)) in entries.iter().enumerate() {
+            if is_shown {
+                let url =
+                    if segment.is_empty() { base.to_owned() } else { format!("{base}/{segment}") };
+                shown.push(Entry { url, label, icon, is_current: index == current, alerts: 0 });
+            }
+        }
+        shown
     }
 
     fn count_alerts(&self, page: Page) -> usize {
-        let notices = || self.current_members().flat_map(|member| &member.notices);
-        let of_kind =
-            |kind: NoticeTopic| notices().filter(|notice| notice.kind == kind.as_str()).count();
-        let failures = notices()
-            .filter(|notice| notice.kind == NoticeTopic::Consumers.as_str())
-            .map(|notice| &notice.message);
+        let failures = self.notice_messages(NoticeTopic::Consumers);
         let local = self
             .status()
             .into_iter()
@@ -405,16 +400,19 @@ impl View {
                 .filter(|member| member.state == MemberState::Down && member.maintenance.is_none())
                 .count(),
             Page::Settings => self.status().map_or(0, |status| status.settings.conflicts as usize),
-            Page::Certs
-                if self.denial_reason(ListCerts::PRIVILEGE.on(Resource::Cert(""))).is_none() =>
-            {
-                of_kind(NoticeTopic::Certificates).min(1)
+            Page::Certs if self.is_allowed(ListCerts::PRIVILEGE.on(Resource::Cert(""))) => {
+                self.notice_messages(NoticeTopic::Certificates).count().min(1)
             }
-            Page::Failover => of_kind(NoticeTopic::Failover).min(1),
-            Page::Notifications => of_kind(NoticeTopic::Notify),
-            Page::Updates => of_kind(NoticeTopic::Rollout).min(1),
+            Page::Failover => self.notice_messages(NoticeTopic::Failover).count().min(1),
+            Page::Notifications => self.notice_messages(NoticeTopic::Notify).count(),
+            Page::Updates => self.notice_messages(NoticeTopic::Rollout).count().min(1),
             _ => BTreeSet::from_iter(paths.filter(|path| Page::listing(path) == Some(page))).len(),
         }
+    }
+
+    fn notice_messages(&self, topic: NoticeTopic) -> impl Iterator<Item = &String> {
+        let notices = self.current_members().flat_map(|member| &member.notices);
+        notices.filter(move |notice| notice.kind == topic.as_str()).map(|notice| &notice.message)
     }
 
     fn render_menu(&self, kind: &str, name: &str, groups: &[Vec<Entry>]) -> Markup {

@@ -99,19 +99,18 @@ fn example_curl_command(operation: &Description, host: &str) -> String {
     let mut query = Vec::new();
     let mut body = Map::new();
     for field in &operation.fields {
-        let given = field.schema["examples"].get(0).cloned();
-        let value = || given.clone().unwrap_or_else(|| field.name.to_uppercase().into());
+        let example = field.schema["examples"].get(0);
+        let value = example.cloned().unwrap_or_else(|| field.name.to_uppercase().into());
         match field.place {
             ParamLocation::Path => {
-                let value = value();
                 let text = value.as_str().unwrap_or_default();
                 path = path.replace(&format!("{{{}}}", field.name), text);
             }
             ParamLocation::Query if field.is_required => {
-                query.push(format!("{}={}", field.name, value().as_str().unwrap_or_default()));
+                query.push(format!("{}={}", field.name, value.as_str().unwrap_or_default()));
             }
-            ParamLocation::Body if field.is_required || given.is_some() => {
-                body.insert(field.name.clone(), value());
+            ParamLocation::Body if field.is_required || example.is_some() => {
+                body.insert(field.name.clone(), value);
             }
             _ => {}
         }

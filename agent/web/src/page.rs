@@ -263,11 +263,6 @@ impl View {
     fn render_user_menu(&self) -> Markup {
         let labels = &self.messages().shell;
         let who = self.request_context.who.as_ref().ok();
-        let choice = |name: &str, value: &str, text: &str, is_now: bool| {
-            html! {
-                button name=(name) value=(value) aria-pressed=(is_now) { (text) }
-            }
-        };
         html! {
             details.pop.who {
                 summary.btn.quiet {
@@ -287,12 +282,12 @@ impl View {
                         input type="hidden" name="to" value=(self.current_url);
                         p.small.soft { (labels.language) }
                         @for language in Language::ALL {
-                            (choice(LANGUAGE, language.tag(), language.name(), language == self.language))
+                            (render_preference(LANGUAGE, language.tag(), language.name(), language == self.language))
                         }
                         p.small.soft { (labels.theme) }
-                        (choice(THEME, "", labels.as_system, self.theme.is_none()))
-                        (choice(THEME, "light", labels.light, self.theme == Some(Theme::Light)))
-                        (choice(THEME, "dark", labels.dark, self.theme == Some(Theme::Dark)))
+                        (render_preference(THEME, "", labels.as_system, self.theme.is_none()))
+                        (render_preference(THEME, "light", labels.light, self.theme == Some(Theme::Light)))
+                        (render_preference(THEME, "dark", labels.dark, self.theme == Some(Theme::Dark)))
                     }
                     }
                     @if who.is_some() {
@@ -344,6 +339,12 @@ impl View {
                 (Icon::COPY) (labels.copy)
             }
         }
+    }
+}
+
+fn render_preference(name: &str, value: &str, text: &str, is_current: bool) -> Markup {
+    html! {
+        button name=(name) value=(value) aria-pressed=(is_current) { (text) }
     }
 }
 

@@ -80,11 +80,11 @@ impl View {
             .filter(|member| !inside.contains(&*member.name))
             .collect();
         members.sort_by_cached_key(|member| SortKey::text(&member.name));
-        let is_healthy = |member: &NodeOutline| {
+        let entries = group_entries(&members, |member| {
             member.state == MemberState::Alive
                 && tree.members.get(&*member.id).is_none_or(|details| details.maintenance.is_none())
                 && current != Some(&member.id)
-        };
+        });
         html! {
             nav.tree #tree popover aria-label=(labels.tree) {
                 input.js-only type="search" placeholder=(labels.filter_tree)
@@ -97,7 +97,7 @@ impl View {
                             small { (count) }
                         }
                         ul #branches {
-                            @for part in group_entries(&members, is_healthy) {
+                            @for part in entries {
                                 @match part {
                                     SidebarEntry::Leaf(member) => (tree.render_node(member)),
                                     SidebarEntry::Run(run) => {

@@ -15,12 +15,15 @@ use peerage_api::cluster::members::Member;
 use peerage_api::cluster::node::{GetStatus, Status};
 use peerage_api::guests::vms::{StorageUse, VmStorage};
 use peerage_api::guests::{Branch, GetGuest, Guest, GuestDetail};
+use peerage_api::monitor::events::Event;
 use peerage_api::monitor::jobs::FollowTask;
 use peerage_api::monitor::tasks::Task;
 use peerage_api::settings::{Document, Fields, ListDocuments, SetFields};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ApiResult, ErrorCode, Listed, Operation, Restricted};
-use peerage_server::api::{Agent, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter};
+use peerage_server::api::{
+    Agent, FeedEvent, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter,
+};
 use peerage_server::http::{cookie_value, require_caller};
 use peerage_types::notice::NoticeTopic;
 
@@ -106,14 +109,13 @@ impl FromRequestParts<Agent> for View {
             impersonate::effective_caller(request_context, agent, &parts.headers);
         let revision = agent.state_revision();
         let options = agent.ui_options().await;
-        let default = || Language::from_option(options.get("language")?.as_str()?);
         let mut view = Self {
             revision,
             agent: agent.clone(),
             request_context,
             impersonator,
             language: chosen
-                .or_else(default)
+                .or_else(|| Language::from_option(options.get("language")?.as_str()?))
                 .unwrap_or_else(|| Language::from_accept_language(accepted.unwrap_or_default())),
             options,
             theme: cookie_value(&parts.headers, THEME).and_then(Theme::parse),
@@ -280,14 +282,19 @@ impl View {
         (!decision.allows()).then(|| decision.reason(&policy))
     }
 
+    /// Returns whether there is no reason to deny `requirement` to the user.
+    pub(super) fn is_allowed(&self, requirement: Requirement<'_>) -> bool {
+        self.denial_reason(requirement).is_none()
+    }
+
     /// Returns whether the user may read the document or section at `path`.
     pub(super) fn can_read_setting(&self, path: &str) -> bool {
-        self.denial_reason(Privilege::SettingsAudit.on(Resource::Setting(path))).is_none()
+        self.is_allowed(Privilege::SettingsAudit.on(Resource::Setting(path)))
     }
 
     /// Returns whether the user may change the document or section at `path`.
     pub(super) fn can_modify_setting(&self, path: &str) -> bool {
-        self.denial_reason(Privilege::SettingsModify.on(Resource::Setting(path))).is_none()
+        self.is_allowed(Privilege::SettingsModify.on(Resource::Setting(path)))
     }
 
     /// Returns the cluster members that the user may see, sorted by name, with former members last.
@@ -311,6 +318,15 @@ impl View {
         members.into_iter().map(|details| details.name).collect()
     }
 
+    /// Returns up to `count` of the latest events that match, or `None` if the user may not see any.
+    pub(super) fn latest_events(
+        &self,
+        count: usize,
+        matches: impl Fn(&FeedEvent) -> bool,
+    ) -> Option<Vec<Event>> {
+        self.agent.latest_events(self.request_context.who.as_ref().ok()?, count, matches).ok()
+    }
+
     /// Returns the status of this node when the request arrived, or `None` if the user may not see it.
     pub(super) fn status(&self) -> Option<&Status> {
         self.status.as_ref()
@@ -326,14 +342,17 @@ impl View {
 
     /// Looks up a member by name or ID.
     pub(super) fn find_member(&self, name: &str) -> ApiResult<&Member> {
-        let same = |member: &&Member| member.id == name || member.name.eq_ignore_ascii_case(name);
-        self.members().iter().find(same).ok_or_else(|| unknown_node_error(name))
+        let mut members = self.members().iter();
+        let member =
+            members.find(|member| member.id == name || member.name.eq_ignore_ascii_case(name));
+        member.ok_or_else(|| unknown_node_error(name))
     }
 
     /// Looks up a node on which the user has any privilege, by name or ID.
     pub(super) fn find_node(&self, name: &str) -> ApiResult<&NodeOutline> {
-        let same = |node: &&NodeOutline| node.id == name || node.name.eq_ignore_ascii_case(name);
-        self.permitted_nodes().iter().find(same).ok_or_else(|| unknown_node_error(name))
+        let mut nodes = self.permitted_nodes().iter();
+        let node = nodes.find(|node| node.id == name || node.name.eq_ignore_ascii_case(name));
+        node.ok_or_else(|| unknown_node_error(name))
     }
 
     /// Returns the value of a parameter in the page's query string.
@@ -352,6 +371,11 @@ impl View {
             format!("{}={}", url_encoded(name, false), url_encoded(value, false))
         });
         format!("{}?{}", self.current_path(), Vec::from_iter(pairs).join("&"))
+    }
+
+    /// Returns the page's URL with the parameter `name` set to `number`.
+    pub(super) fn url_with_number(&self, name: &str, number: usize) -> String {
+        self.url_with(&[name], Some((name, &number.to_string())))
     }
 
     /// Returns the page's URL without its query string.

@@ -84,33 +84,22 @@ async fn render_account_page(
     let mut tokens = view.visible_items(ListTokens {}).await;
     tokens.retain(|token| token.user == myself.name);
     let labels = &view.messages().account;
-    let end = |session: &Session| {
-        html! {
-            form method="post" action="/account" {
-                input type="hidden" name="session" value=(session.id);
-                button.btn.quiet.s-btn { (labels.end_it) }
-            }
-        }
-    };
     let title = (labels.you_are)(&myself.name);
-    let input = |name: &str, kind: &str| {
-        html! { input id=(name) name=(name) type="password" required autocomplete=(kind); }
-    };
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
             @if let Some(error) = error { (view.render_error(error)) }
             section.panel {
                 header { h2 { (labels.sessions) } }
-                (sessions::render_sessions_table(view, &sessions, end))
+                (sessions::render_sessions_table(view, &sessions, |session| render_end_session_button(view, session)))
             }
             @if myself.user && view.own_realm_type().is_none() {
                 form.panel method="post" action="/account" {
                     header { h2 { (labels.new_password) } }
                     div.body.fields.two {
-                        (render_field("current", labels.current, "", &input("current", "current-password")))
-                        (render_field("password", labels.new_password, labels.password_help, &input("password", "new-password")))
-                        (render_field("repeated", view.messages().cluster.repeat_password, "", &input("repeated", "new-password")))
+                        (render_field("current", labels.current, "", &render_password_input("current", "current-password")))
+                        (render_field("password", labels.new_password, labels.password_help, &render_password_input("password", "new-password")))
+                        (render_field("repeated", view.messages().cluster.repeat_password, "", &render_password_input("repeated", "new-password")))
                         (render_revoke_tokens_checkbox(view, &tokens, revoke_tokens))
                     }
                     div.foot { button.btn { (labels.change_it) } span.why { (labels.signs_out) } }
@@ -126,6 +115,19 @@ async fn render_account_page(
         false => view.page_with_sidebar(&title, "permissions", None, &content),
     };
     with_error_status(error, page)
+}
+
+fn render_end_session_button(view: &View, session: &Session) -> Markup {
+    html! {
+        form method="post" action="/account" {
+            input type="hidden" name="session" value=(session.id);
+            button.btn.quiet.s-btn { (view.messages().account.end_it) }
+        }
+    }
+}
+
+fn render_password_input(name: &str, autocomplete: &str) -> Markup {
+    html! { input id=(name) name=(name) type="password" required autocomplete=(autocomplete); }
 }
 
 /// Renders the user's privileges and the reason for each.

@@ -4,13 +4,12 @@ use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use peerage_api::access::{AddGrant, AddUser, RemoveUser};
-use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
 use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::view::View;
-use crate::widgets::input::{FieldError, Input};
+use crate::widgets::input::{FieldError, Input, bad_request};
 
 pub(crate) const PATH: &str = "/add-administrator";
 
@@ -32,7 +31,7 @@ pub(crate) async fn show_form(view: View) -> Response {
 
 pub(crate) async fn add_administrator(view: View, Form(form): Form<AdministratorForm>) -> Response {
     if form.password != form.repeated {
-        let error = ApiError::new(ErrorCode::BadRequest, view.messages().cluster.passwords_differ);
+        let error = bad_request(view.messages().cluster.passwords_differ);
         return render_form(&view, &form, Some(&FieldError::at("repeated", &error)));
     }
     let name = form.name.trim().to_owned();

@@ -82,10 +82,12 @@ pub(crate) async fn sign_in(view: View, Form(submitted): Form<SignInForm>) -> Re
     let Some(from) = &view.request_context.from else {
         return Redirect::to(redirect.safe_target_path()).into_response();
     };
-    let given = |text: Option<String>| text.filter(|text| !text.is_empty());
     let user_name = qualified_name(submitted.name.as_deref().unwrap_or_default(), &submitted.realm);
-    let signed_in = match (given(submitted.link), given(submitted.name), given(submitted.password))
-    {
+    let [link, name, password, code] =
+        [submitted.link, submitted.name, submitted.password, submitted.code]
+            .map(|field| field.filter(|text| !text.is_empty()));
+
+    let signed_in = match (link, name, password) {
         (Some(link), _, _) => {
             // Accept the whole sign-in link as well as the bare secret, which is the part after
             // `#`.
@@ -93,7 +95,6 @@ pub(crate) async fn sign_in(view: View, Form(submitted): Form<SignInForm>) -> Re
             view.agent.sign_in().by_link(secret, from)
         }
         (None, Some(_), Some(password)) => {
-            let code = given(submitted.code);
             view.agent.sign_in().by_password(&user_name, password, code.as_deref(), from).await
         }
         _ => return render_sign_in_page(&view, &redirect, &user_name, None),
@@ -194,7 +195,7 @@ fn render_sign_in_page(
         .find_map(|realm| Some((realm.login_in(user_name)?, realm.name.as_str())))
         .unzip();
     let user_name = login.unwrap_or(user_name);
-    let to = || html! { input type="hidden" name="to" value=(redirect.safe_target_path()); };
+    let target = html! { input type="hidden" name="to" value=(redirect.safe_target_path()); };
     let name =
         html! { input #name name="name" value=(user_name) required autocomplete="username"; };
     let password = html! {
@@ -247,7 +248,7 @@ fn render_sign_in_page(
                 (render_provider_links(view, access.realms(), redirect))
                 form.panel data-without-link method="post" action="/sign-in" {
                     div.body.fields {
-                        (to())
+                        (target)
                         (render_field("name", labels.user, "", &name))
                         (render_field("password", labels.password, "", &password))
                         (render_realm_choice(view, access.realms(), realm))
@@ -259,7 +260,7 @@ fn render_sign_in_page(
             form.panel method="post" action="/sign-in" {
                 @if !is_alone { header data-without-link { h2 { (labels.without) } } }
                 div.body {
-                    (to())
+                    (target)
                     p.soft data-without-link { (if is_alone { labels.run_alone } else { labels.run_this }) }
                     div.cmd data-without-link { code { "peerage ui" } }
                     (render_field("link", labels.link, labels.link_help, &link))

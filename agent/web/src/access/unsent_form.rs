@@ -19,11 +19,14 @@ const FORM_BYTES_MAX: usize = 60 * 1024;
 /// security layer has already rejected the forms of other sites.
 pub(crate) async fn offer_to_resend(agent: &Agent, request: Request) -> Option<Response> {
     let (mut parts, body) = request.into_parts();
-    let header = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
     let is_form = parts.method == Method::POST
-        && header("sec-fetch-mode") == Some("navigate")
-        && header(CONTENT_TYPE.as_str()) == Some("application/x-www-form-urlencoded");
-    let body = to_bytes(is_form.then_some(body)?, FORM_BYTES_MAX).await.ok()?;
+        && parts.headers.get("sec-fetch-mode")? == "navigate"
+        && parts.headers.get(CONTENT_TYPE)? == "application/x-www-form-urlencoded";
+    if !is_form {
+        return None;
+    }
+
+    let body = to_bytes(body, FORM_BYTES_MAX).await.ok()?;
     let as_query = Uri::try_from([b"/?", &body[..]].concat()).ok()?;
     let Query(fields) = Query::<Vec<(String, String)>>::try_from_uri(&as_query).ok()?;
     let view = View::from_request_parts(&mut parts, agent).await.ok()?;

@@ -228,7 +228,7 @@ fn render_account_panel(view: &View, account: &AcmeAccount) -> Markup {
                     }
                 }
             }
-            @if view.denial_reason(modify_privilege("")).is_none() {
+            @if view.is_allowed(modify_privilege("")) {
                 form.foot method="post" action={ (path) "/update" } {
                     @if account.state == AccountState::Valid {
                         div.query { input name="contact" value=(contact) placeholder=(labels.contact) aria-label=(labels.contact); }

@@ -24,8 +24,7 @@ pub(super) async fn show_cert_form(view: View, Query(subject): Query<CertEditQue
             let kind = subject.kind.as_deref().filter(|kind| *kind == "internal").unwrap_or("acme");
             // Only a user who manages all certificates may replace that of the web UI.
             let web = view
-                .denial_reason(modify_privilege(""))
-                .is_none()
+                .is_allowed(modify_privilege(""))
                 .then(|| ("web".to_owned(), "true".to_owned()));
             Draft::blank(section_of(ROOT), Some(kind), web.as_slice())
         }
@@ -128,19 +127,19 @@ fn render_plan_panel(view: &View, changes: &Markup, plan: &Plan) -> Markup {
 
 fn render_rate_limit_table(view: &View, costs: &[Cost]) -> Markup {
     let labels = &view.messages().certs;
-    let counted = |limit| match limit {
-        Limit::Orders => labels.limit_orders,
-        Limit::Domain => labels.limit_domain,
-        Limit::Set => labels.limit_set,
-        Limit::Failures => labels.failures,
-    };
     html! {
         table.cards {
             thead { tr { th { (labels.limit) } th.num { (labels.needed) } th.num { (labels.left) } } }
             tbody {
                 @for cost in costs {
+                    @let limit = match cost.limit {
+                        Limit::Orders => labels.limit_orders,
+                        Limit::Domain => labels.limit_domain,
+                        Limit::Set => labels.limit_set,
+                        Limit::Failures => labels.failures,
+                    };
                     tr {
-                        td.lead-c { (counted(cost.limit)) " " code.break { (cost.subject) } }
+                        td.lead-c { (limit) " " code.break { (cost.subject) } }
                         td.num data-th=(labels.needed) { (cost.needed) }
                         td.num data-th=(labels.left) { (cost.left) }
                     }

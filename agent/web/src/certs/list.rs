@@ -58,8 +58,8 @@ impl CertAlerts {
             view.call(GetCa {}).await.ok().and_then(|ca| ca::render_rotation_prompt(view, &ca));
         let labels = &view.messages().certs;
         let look_at = view.messages().summary.look_at;
-        let is_urgent = |cert: &&Cert| cert.state.needs_attention() || cert.ends_soon;
-        let mut urgent: Vec<_> = certs.iter().filter(is_urgent).collect();
+        let mut urgent: Vec<_> =
+            certs.iter().filter(|cert| cert.state.needs_attention() || cert.ends_soon).collect();
         urgent.sort_by_key(|cert| cert.state);
         let items = html! {
             @if let Some(task) = &task {
@@ -139,7 +139,6 @@ fn render_paginated_table(view: &View, certs: &[Cert], query: &CertListQuery) ->
     });
     let last = matching.len().saturating_sub(1) / PAGE_ROWS;
     let page = query.page.min(last);
-    let link = |page: usize| view.url_with(&["page"], Some(("page", &page.to_string())));
     html! {
         form.tools role="search" {
             div.query {
@@ -163,20 +162,22 @@ fn render_paginated_table(view: &View, certs: &[Cert], query: &CertListQuery) ->
         }
         @if last > 0 {
             div.foot {
-                @if page > 0 { a.btn rel="prev" href=(link(page - 1)) { (labels.previous) } }
+                @if page > 0 { a.btn rel="prev" href=(view.url_with_number("page", page - 1)) { (labels.previous) } }
                 span.soft { (page + 1) " / " (last + 1) }
-                @if page < last { a.btn rel="next" href=(link(page + 1)) { (labels.next) } }
+                @if page < last { a.btn rel="next" href=(view.url_with_number("page", page + 1)) { (labels.next) } }
             }
         }
     }
 }
 
 fn matches_filter(filter: &Filter<'_>, cert: &Cert) -> bool {
-    let all = || format!("{} {}", cert.name, format_cert_names(cert));
-    filter.matches(all, |key| match key {
-        "state" => format!("{:?}", cert.state),
-        field => string_field(cert, field).unwrap_or_default().to_owned(),
-    })
+    filter.matches(
+        || format!("{} {}", cert.name, format_cert_names(cert)),
+        |key| match key {
+            "state" => format!("{:?}", cert.state),
+            field => string_field(cert, field).unwrap_or_default().to_owned(),
+        },
+    )
 }
 
 fn render_cert_row(view: &View, cert: &Cert) -> Markup {
@@ -193,7 +194,7 @@ fn render_cert_row(view: &View, cert: &Cert) -> Markup {
             td data-th=(labels.served_by) { (describe_use(view, cert)) }
             td data-th=(labels.issuer) { (issuer_label(view, cert)) }
             td.do {
-                @if view.denial_reason(modify_privilege(&cert.name)).is_none() {
+                @if view.is_allowed(modify_privilege(&cert.name)) {
                     a.btn.quiet.s-btn href={ (edit::PATH) "?name=" (url_encoded(&cert.name, false)) } { (view.messages().lists.edit) }
                     a.btn.quiet.s-btn href={ (item_path(CERTS, &cert.name)) "/remove" } { (view.messages().lists.remove) }
                 }

@@ -95,7 +95,7 @@ fn render_certs_tab(
         (CA, labels.ca),
     ];
     let content = html! {
-        @if view.denial_reason(Privilege::CertAudit.on(Resource::Cert(""))).is_none() {
+        @if view.is_allowed(Privilege::CertAudit.on(Resource::Cert(""))) {
             nav.sub aria-label=(labels.certs) {
                 @for (path, name) in pages {
                     a href=(path) aria-current=[(path == current_path).then_some("page")] { (name) }

@@ -15,7 +15,7 @@ use super::submission::CertEditQuery;
 use super::{PLUGINS, render_form_page};
 use crate::page::with_error_status;
 use crate::view::View;
-use crate::widgets::input::{FieldError, Input};
+use crate::widgets::input::{FieldError, Input, bad_request};
 
 /// The path prefix of the form. The provider's name follows.
 pub(super) const FORM: &str = "/acme/providers";
@@ -78,8 +78,7 @@ fn unknown_provider(view: &View) -> Response {
 impl ProviderForm {
     async fn save(&self, view: &View) -> ApiResult<()> {
         if let Err(error) = self.provider.check_data(&self.data) {
-            let rejection = ApiError::new(ErrorCode::BadRequest, error.to_string());
-            return Err(rejection.at(error.variable()));
+            return Err(bad_request(&error).at(error.variable()));
         }
         let mut fields = BTreeMap::from([("data".to_owned(), json!(self.data))]);
         if self.is_new {

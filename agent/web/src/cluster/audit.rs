@@ -17,6 +17,7 @@ use crate::page::{render_panel, with_error_status};
 use crate::settings::document_url;
 use crate::settings::impact::{read_states, render_impact};
 use crate::view::View;
+use crate::widgets::input::bad_request;
 use crate::widgets::value::format_inline;
 
 /// Maximum number of log entries (newest first) and of reverted documents shown.
@@ -40,9 +41,7 @@ impl AuditLogQuery {
     fn parse_since(&self) -> ApiResult<Since> {
         match self.since.as_str() {
             "" => Ok(Since::Ago(Span::seconds(24 * 3600))),
-            text => text.parse().map_err(|error: peerage_api::since::SinceError| {
-                ApiError::new(ErrorCode::BadRequest, error.to_string())
-            }),
+            text => text.parse().map_err(bad_request),
         }
     }
 }
@@ -181,15 +180,11 @@ fn render_time_range_links(view: &View, node: &str) -> Markup {
 
 fn render_audit_entry(view: &View, entry: &AuditEntry) -> Markup {
     let labels = &view.messages().settings;
-    let way = || {
-        let at = url_encoded(&entry.stamp, false);
-        format!("/history/{}?at={at}", url_encoded(&entry.path, true))
-    };
     let wrote = &entry.change;
     html! {
         li data-key=(entry.stamp) {
             @if entry.kind == AuditEntryKind::Settings {
-                a href=(way()) { (entry.path) } " "
+                a href={ "/history/" (url_encoded(&entry.path, true)) "?at=" (url_encoded(&entry.stamp, false)) } { (entry.path) } " "
                 @if wrote.removed { (labels.removed) }
                 @else {
                     (format_inline(&wrote.set, VALUE_CHARS_MAX))

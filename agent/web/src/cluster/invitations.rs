@@ -7,17 +7,17 @@ use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
+use peerage_api::ApiError;
 use peerage_api::cluster::invites::{
     CreateInvite, CreatedInvite, Invite, ListInvites, RevokeInvite,
 };
-use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
 use crate::menu::{JOIN_INFORMATION as PATH, Page};
 use crate::page::{render_checkbox, render_field, render_panel, short_id, with_error_status};
 use crate::state::render_node_link;
 use crate::view::View;
-use crate::widgets::input::{FieldError, Input};
+use crate::widgets::input::{FieldError, Input, bad_request, non_empty};
 use crate::widgets::layout::Confirmation;
 use crate::widgets::qr::render_qr;
 
@@ -65,17 +65,13 @@ impl Default for InviteForm {
 impl InviteForm {
     /// Returns the request, or the field that is wrong and its error.
     fn to_request(&self, view: &View) -> Result<CreateInvite, (&'static str, ApiError)> {
-        let wrong = |field, message: String| (field, ApiError::new(ErrorCode::BadRequest, message));
-        let given = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
-        let ttl = given(&self.ttl)
-            .map(|ttl| ttl.parse().map_err(|error| wrong("ttl", format!("{error}"))));
-        let uses = given(&self.uses).map(|uses| {
-            uses.parse().map_err(|_| wrong("uses", view.messages().invitations.bad_uses.to_owned()))
-        });
+        let ttl = non_empty(&self.ttl).map(|ttl| ttl.parse()).transpose();
+        let uses = non_empty(&self.uses).map(|uses| uses.parse()).transpose();
+        let bad_uses = view.messages().invitations.bad_uses;
         Ok(CreateInvite {
-            ttl: ttl.transpose()?,
-            uses: uses.transpose()?.unwrap_or_default(),
-            node_name: given(&self.names),
+            ttl: ttl.map_err(|error| ("ttl", bad_request(error)))?,
+            uses: uses.map_err(|_| ("uses", bad_request(bad_uses)))?.unwrap_or_default(),
+            node_name: non_empty(&self.names),
             strict: self.strict == Some(true),
             no_secret: self.apart == Some(true),
         })
@@ -291,7 +287,7 @@ fn render_invite_fields(
 
 fn render_open_invites_panel(view: &View, invites: &[Invite]) -> Markup {
     let labels = &view.messages().invitations;
-    let revokes = view.denial_reason(Privilege::MemberInvite.on(Resource::Root)).is_none();
+    let revokes = view.is_allowed(Privilege::MemberInvite.on(Resource::Root));
     let open: Vec<&Invite> = invites.iter().filter(|invite| invite.state == "open").collect();
     html! {
         section.panel {

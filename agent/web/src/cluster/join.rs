@@ -8,7 +8,7 @@ use axum::response::{Html, IntoResponse, Response};
 use maud::{Markup, html};
 use peerage_api::cluster::invites::{Inspect, Inspection};
 use peerage_api::cluster::links::{GetLinks, Links};
-use peerage_api::cluster::node::{CheckJoin, GetStatus, Join, JoinCheck, JoinChecks, JoinStep};
+use peerage_api::cluster::node::{CheckJoin, GetStatus, Join, JoinCheck, JoinChecks};
 use peerage_api::{ApiError, ApiResult};
 use tokio::time::timeout;
 
@@ -20,6 +20,7 @@ use crate::page::{
     with_error_status, with_inline_code,
 };
 use crate::view::View;
+use crate::widgets::input::non_empty;
 
 /// Timeout for the pre-join checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
@@ -62,8 +63,7 @@ impl JoinForm {
     fn parse(fields: Vec<(String, String)>) -> Self {
         let mut join_form = Self::default();
         for (name, text) in fields {
-            let given = Some(text.trim().to_owned()).filter(|text| !text.is_empty());
-            match (name.as_str(), given) {
+            match (name.as_str(), non_empty(&text)) {
                 ("token", Some(pasted)) => join_form.token = token_input::extract_token(&pasted),
                 ("name", given) => join_form.name = given,
                 ("password", given) => join_form.password = given,
@@ -317,28 +317,10 @@ fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome
         }
         JoinCheckOutcome::Done(Ok(checks)) => checks,
     };
-    // The API's hints name CLI commands, so use hints that refer to the web UI.
-    let to_do = |check: &JoinCheck| match &*check.check {
-        "seed" => Some(labels.seed_hint),
-        "clock" => Some(labels.clock_hint),
-        "invitation" => Some(labels.invitation_hint),
-        "name" if join_form.replace => Some(labels.replace_hint),
-        "name" => Some(labels.name_hint),
-        "way_back" => Some(labels.way_back_hint),
-        _ => None,
-    };
-    let name = |check: &'_ JoinCheck| match &*check.check {
-        "seed" => labels.seed_answers.to_owned(),
-        "proof" => labels.proof.to_owned(),
-        "clock" => labels.clock.to_owned(),
-        "invitation" => labels.invitation.to_owned(),
-        "name" => labels.name_free.to_owned(),
-        "way_back" => labels.way_back.to_owned(),
-        newer => newer.to_owned(),
-    };
     html! {
         ul.checks {
             @for check in &checks.checks {
+                @let (label, web_hint) = describe_check(view, join_form, check);
                 @let (row, glyph) = match check.passes {
                     Some(true) => ("", "pass"),
                     Some(false) => ("failing", "fail"),
@@ -347,10 +329,10 @@ fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome
                 li class=(row) {
                     i.g.(glyph) aria-hidden="true" {}
                     div {
-                        b { (name(check)) }
+                        b { (label) }
                         @if let Some(message) = &check.message {
                             p { (view.render_message(message)) }
-                            @if let Some(to_do) = to_do(check) { p { (with_inline_code(to_do)) } }
+                            @if let Some(hint) = web_hint { p { (with_inline_code(hint)) } }
                             @else if let Some(hint) = &check.hint {
                                 p { (view.render_message(hint)) }
                             }
@@ -362,24 +344,43 @@ fn render_checklist(view: &View, join_form: &JoinForm, checks: &JoinCheckOutcome
     }
 }
 
+/// Returns the label of a check, and a hint for the web UI, since the API's hints name CLI commands.
+fn describe_check<'c>(
+    view: &View,
+    join_form: &JoinForm,
+    check: &'c JoinCheck,
+) -> (&'c str, Option<&'static str>) {
+    let labels = &view.messages().join;
+    match &*check.check {
+        "seed" => (labels.seed_answers, Some(labels.seed_hint)),
+        "proof" => (labels.proof, None),
+        "clock" => (labels.clock, Some(labels.clock_hint)),
+        "invitation" => (labels.invitation, Some(labels.invitation_hint)),
+        "name" if join_form.replace => (labels.name_free, Some(labels.replace_hint)),
+        "name" => (labels.name_free, Some(labels.name_hint)),
+        "way_back" => (labels.way_back, Some(labels.way_back_hint)),
+        newer => (newer, None),
+    }
+}
+
 /// Returns the completed steps of a running join as HTML. The page's script polls this, because the
 /// join form's response arrives only when the join has finished.
 pub(crate) async fn show_join_progress(view: View) -> Response {
     let taken = view.call(GetStatus {}).await.ok().and_then(|status| status.joining);
     let labels = &view.messages().join;
-    let name = |step: &JoinStep| match &*step.step {
-        "reached" => labels.reached.to_owned(),
-        "welcome" => labels.welcome.to_owned(),
-        "settings" => labels.settings.to_owned(),
-        "admitted" => labels.admitted.to_owned(),
-        newer => newer.to_owned(),
-    };
     let list = html! {
         ol.checks {
             @for step in taken.iter().flatten() {
+                @let label = match &*step.step {
+                    "reached" => labels.reached,
+                    "welcome" => labels.welcome,
+                    "settings" => labels.settings,
+                    "admitted" => labels.admitted,
+                    newer => newer,
+                };
                 li {
                     i.g.pass aria-hidden="true" {}
-                    div { b { (name(step)) } " " (view.render_phrase(&step.detail)) }
+                    div { b { (label) } " " (view.render_phrase(&step.detail)) }
                     small { (step.after_ms) "\u{a0}ms" }
                 }
             }

@@ -21,6 +21,7 @@ use crate::page::{
     Width, render_checkbox, render_field, render_validation_error, with_error_status,
 };
 use crate::view::View;
+use crate::widgets::input::bad_request;
 
 #[derive(Default, Deserialize)]
 pub(crate) struct RenameForm {
@@ -145,17 +146,17 @@ pub(crate) async fn show_removal_form(view: View, Query(fields): Query<RemovalFi
 pub(crate) async fn remove_members(view: View, Form(fields): Form<RemovalFields>) -> Response {
     let nodes = selected_nodes(&fields);
     let first = nodes.first().and_then(|node| view.find_member(node).ok());
-    let value = |name: &str| fields.iter().find(|field| field.0 == name).map(|field| &*field.1);
+    let typed = fields.iter().find(|(name, _)| name == "typed");
     let expected = match &nodes[..] {
         [_] => first.map(|member| member.name.clone()).unwrap_or_default(),
         nodes => nodes.len().to_string(),
     };
-    if !value("typed").is_some_and(|typed| typed.trim().eq_ignore_ascii_case(&expected)) {
-        let error =
-            ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped).at("typed");
+    if !typed.is_some_and(|(_, typed)| typed.trim().eq_ignore_ascii_case(&expected)) {
+        let error = bad_request(view.messages().nodes.mistyped).at("typed");
         return render_removal_page(&view, &nodes, Some(&error)).await;
     }
-    let force = value("force").is_some();
+
+    let force = fields.iter().any(|(name, _)| name == "force");
     for (done, node) in nodes.iter().enumerate() {
         if let Err(error) =
             view.call(RemoveMember { node: node.clone(), force, confirm: false }).await
@@ -270,8 +271,7 @@ pub(crate) async fn show_leave_form(view: View) -> Response {
 
 pub(crate) async fn leave_cluster(view: View, Form(submitted): Form<LeaveForm>) -> Response {
     if !submitted.typed.trim().eq_ignore_ascii_case(&view.agent.names().0) {
-        let error =
-            ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped).at("typed");
+        let error = bad_request(view.messages().nodes.mistyped).at("typed");
         return render_leave_page(&view, Some(&error)).await;
     }
     match view.call(Leave { force: submitted.force.is_some() }).await {

@@ -53,7 +53,7 @@ pub(super) async fn show_cluster(view: View, Query(query): Query<NodeListQuery>)
 
 async fn render_information_panel(view: &View) -> Markup {
     let labels = &view.messages().cluster;
-    let may_invite = view.denial_reason(Privilege::MemberInvite.on(Resource::Root)).is_none();
+    let may_invite = view.is_allowed(Privilege::MemberInvite.on(Resource::Root));
     let invites = view.call(ListInvites {}).await.ok();
     let active =
         invites.map(|invites| invites.all().iter().filter(|invite| invite.state == "open").count());
@@ -66,7 +66,7 @@ async fn render_information_panel(view: &View) -> Markup {
                     dt { (labels.name) }
                     dd {
                         b { (view.cluster_name()) }
-                        @if view.denial_reason(RenameDataCenter::PRIVILEGE.on(Resource::Root)).is_none() { " " a.aside href="/rename" { (view.messages().nodes.rename) } }
+                        @if view.is_allowed(RenameDataCenter::PRIVILEGE.on(Resource::Root)) { " " a.aside href="/rename" { (view.messages().nodes.rename) } }
                     }
                     @if let Some(datacenter) = view.status().and_then(|status| status.datacenter.as_ref()) {
                         dt { (labels.id) } dd { code { (short_id(&datacenter.id)) } }

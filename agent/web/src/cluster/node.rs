@@ -103,11 +103,10 @@ pub(crate) fn render_member_header(
 
 fn render_action_buttons(view: &View, member: &Member) -> Markup {
     let labels = &view.messages().nodes;
-    let to = |what: &str| format!("/nodes/{}/{what}", member.id);
+    let url = format!("/nodes/{}", member.id);
     let modifies = Privilege::MemberModify.on(Resource::Node(&member.name));
-    let may_modify = view.denial_reason(modifies).is_none() && member.state != MemberState::Removed;
-    let may_leave = member.is_self
-        && view.denial_reason(Privilege::NodeModify.on(Resource::ThisNode)).is_none();
+    let may_modify = view.is_allowed(modifies) && member.state != MemberState::Removed;
+    let may_leave = member.is_self && view.is_allowed(Privilege::NodeModify.on(Resource::ThisNode));
     html! {
         @if let Some(web) = member.web.as_ref().filter(|_| !member.is_self && member.state == MemberState::Alive) {
             a.btn href=(web) { (Icon::OUT) ((labels.open_on)(&member.name)) }
@@ -117,18 +116,18 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
         (guests::render_maintenance_buttons(view, member))
         (crate::rollout::render_power_buttons(view, member))
         @if may_modify && !member.accepted {
-            form method="post" action=(to("accept")) { button.btn { ((labels.accept)(&member.name)) } }
+            form method="post" action={ (url) "/accept" } { button.btn { ((labels.accept)(&member.name)) } }
         }
         @if may_modify && member.unconfirmed.is_some() {
             @let title = (labels.confirm)(&member.name);
             button.btn.danger popovertarget="confirm-removal" { (title) }
-            (Confirmation { id: "confirm-removal", title: &title, action: &to("confirm"), body: html! { p { (labels.stays_out) } }, button: view.messages().lists.remove, is_destructive: true }.render(view))
+            (Confirmation { id: "confirm-removal", title: &title, action: &format!("{url}/confirm"), body: html! { p { (labels.stays_out) } }, button: view.messages().lists.remove, is_destructive: true }.render(view))
         }
         @if may_modify || may_leave {
             details.pop {
                 summary.btn.caret { (view.messages().shell.more) }
                 div {
-                    @if may_modify && !member.state.is_gone() { a href=(to("rename")) { (labels.rename) } }
+                    @if may_modify && !member.state.is_gone() { a href={ (url) "/rename" } { (labels.rename) } }
                     @if may_modify && !member.is_self { a href={ "/remove?node=" (member.id) } { ((labels.remove_ask)(&member.name)) } }
                     @if may_leave { a href="/leave" { (labels.leave) } }
                 }
@@ -141,9 +140,6 @@ fn render_action_buttons(view: &View, member: &Member) -> Markup {
 fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup {
     let labels = &view.messages().nodes;
     let is_old = member.state != MemberState::Alive;
-    let vital = |name: &str, value: Markup| {
-        html! { div.vital.old[is_old] { span { (name) } span {} span.big-n { (value) } } }
-    };
     html! {
         section.panel {
             header {
@@ -154,23 +150,27 @@ fn render_status_panel(view: &View, member: &Member, with_usage: bool) -> Markup
             }
             div.vitals {
                 @if let Some(load) = member.load.filter(|_| with_usage) {
-                    (vital(labels.load, html! {
+                    (render_vital(labels.load, is_old, html! {
                         (format!("{load:.1} "))
                         @if let Some(cpus) = member.cpus { small { ((labels.processors)(cpus)) } }
                     }))
                 }
                 @if let (Some(used), Some(all)) = (member.memory_used_bytes.filter(|_| with_usage), member.memory_bytes) {
-                    (vital(labels.memory, html! { (ByteSize(used).to_binary_units()) " " small { ((labels.of_memory)(&ByteSize(all).to_binary_units())) } }))
+                    (render_vital(labels.memory, is_old, html! { (ByteSize(used).to_binary_units()) " " small { ((labels.of_memory)(&ByteSize(all).to_binary_units())) } }))
                 }
 
                 @if let Some(ahead_ms) = member.clock_ahead_ms {
-                    (vital(labels.clock, html! { small { (clock_offset_text(view, ahead_ms)) } }))
+                    (render_vital(labels.clock, is_old, html! { small { (clock_offset_text(view, ahead_ms)) } }))
                 }
             }
             @let off_ms = member.clock_ahead_ms.map_or(0, i64::unsigned_abs);
             @if off_ms >= CLOCK_TOLERANCE_MS { div.body { p.small.soft { (labels.clock_bounds) } } }
         }
     }
+}
+
+fn render_vital(name: &str, is_old: bool, value: Markup) -> Markup {
+    html! { div.vital.old[is_old] { span { (name) } span {} span.big-n { (value) } } }
 }
 
 fn clock_offset_text(view: &View, ahead_ms: i64) -> String {
@@ -192,7 +192,7 @@ fn render_addresses_panel(view: &View, member: &Member) -> Markup {
         section.panel.w7 {
             header {
                 h2 { (labels.links) }
-                @if member.is_self && view.denial_reason(SetLinks::PRIVILEGE.on(Resource::ThisNode)).is_none() {
+                @if member.is_self && view.is_allowed(SetLinks::PRIVILEGE.on(Resource::ThisNode)) {
                     a.btn.s-btn href=(own_links::PATH) { (labels.set_links) }
                 }
             }
@@ -232,12 +232,9 @@ fn render_sync_panel(view: &View, member: &Member) -> Markup {
 
 fn render_events_panel(view: &View, member: &Member) -> Markup {
     let labels = &view.messages().nodes;
-    let is_its = |event: &peerage_server::api::FeedEvent| {
+    let latest = view.latest_events(EVENTS_MAX, |event| {
         event.data["id"] == member.id.as_str() || event.node.as_ref() == Some(&member.name)
-    };
-    let caller = view.request_context.who.as_ref().ok();
-    let latest =
-        caller.and_then(|caller| view.agent.latest_events(caller, EVENTS_MAX, is_its).ok());
+    });
     let Some(latest) = latest else { return Markup::default() };
     html! {
         section.panel {

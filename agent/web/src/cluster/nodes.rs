@@ -32,22 +32,19 @@ pub(crate) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
     let labels = &view.messages().nodes;
     let (own, terms): (Vec<&str>, Vec<&str>) =
         query.q.split_whitespace().partition(|term| term.starts_with("path:"));
-    // Match IDs and versions by prefix, since the web UI shows only the start of an ID.
-    let begun = |term: &&str| {
-        format!(
-            "{term}{}",
-            if term.starts_with("id:") || term.starts_with("version:") { "*" } else { "" }
-        )
-    };
     let own = own.join(" ");
-    let target = Target::of_nodes(&terms.iter().map(begun).collect::<Vec<_>>().join(" "));
+    let target =
+        Target::of_nodes(&terms.into_iter().map(to_prefix_term).collect::<Vec<_>>().join(" "));
     let filter = Filter::parse(&own, &KEYS);
-    let fits = |member: &Member| {
-        target.as_ref().is_ok_and(|target| target.matches(member))
-            && filter.matches(String::new, |_| member.path.clone())
-    };
-    let all = view.members().iter().filter(|m| query.former.is_some() || !m.state.is_gone());
-    let mut matching: Vec<&Member> = all.clone().filter(|member| fits(member)).collect();
+    let all =
+        view.members().iter().filter(|member| query.former.is_some() || !member.state.is_gone());
+    let mut matching: Vec<&Member> = all
+        .clone()
+        .filter(|&member| {
+            target.as_ref().is_ok_and(|target| target.matches(member))
+                && filter.matches(String::new, |_| member.path.clone())
+        })
+        .collect();
     sort_members(view, &mut matching);
     html! {
         section.panel aria-label=(view.messages().shell.nodes) {
@@ -74,6 +71,13 @@ pub(crate) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
             }
         }
     }
+}
+
+/// Makes a term for an ID or a version match by prefix, since the web UI shows only the start of
+/// an ID.
+fn to_prefix_term(term: &str) -> String {
+    let is_prefix = term.starts_with("id:") || term.starts_with("version:");
+    if is_prefix { format!("{term}*") } else { term.to_owned() }
 }
 
 fn render_node_table(view: &View, members: &[&Member]) -> Markup {

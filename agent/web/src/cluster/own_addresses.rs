@@ -47,16 +47,19 @@ impl OwnAddresses {
     ) -> Option<SetLinks> {
         let is_same =
             !is_trial && self.chosen.iter().eq(current_links.iter().map(|link| &link.address));
-        let to_spec = |address: &String| {
+        if is_same || self.chosen.is_empty() {
+            return None;
+        }
+
+        let links = self.chosen.iter().map(|address| {
             let current_link = current_links.iter().find(|link| link.address == *address);
             RequestedLink {
                 address: address.clone(),
                 priority: current_link.map(|link| link.priority),
                 name: current_link.and_then(|link| link.name.clone()),
             }
-        };
-        (!is_same && !self.chosen.is_empty())
-            .then(|| SetLinks { links: self.chosen.iter().map(to_spec).collect(), try_for: None })
+        });
+        Some(SetLinks { links: links.collect(), try_for: None })
     }
 
     /// Renders the address fields.
@@ -73,24 +76,25 @@ impl OwnAddresses {
             self.shown.iter().filter(|address| !is_known(address) && !invalid.contains(address));
         let mut further: Vec<&String> = further.collect();
         further.extend(typed.into_iter().filter(|address| !self.shown.contains(address)));
-        let is_on = |address: &String| self.shown.is_empty() || self.chosen.contains(address);
-        let tick = |address: &String, interface: Option<&str>| {
-            html! {
-                input type="hidden" name="shown" value=(address);
-                label.check {
-                    input type="checkbox" name="link" value=(address) checked[is_on(address)];
-                    span { code { (address) } " " span.soft { (interface.unwrap_or_default()) } }
-                }
-            }
-        };
         html! {
             fieldset.field {
                 legend.label { b.small { (labels.reached_at) } }
-                @for link in current_links { (tick(&link.address, link.interface.as_deref())) }
-                @for address in further { (tick(address, None)) }
+                @for link in current_links { (self.render_checkbox(&link.address, link.interface.as_deref())) }
+                @for address in further { (self.render_checkbox(address, None)) }
                 input.mono name="link" aria-label=(labels.another_address) placeholder=(labels.another_address)
                     value=[invalid.first()] autocomplete="off" spellcheck="false";
                 p.help { (labels.reached_at_help) }
+            }
+        }
+    }
+
+    fn render_checkbox(&self, address: &String, interface: Option<&str>) -> Markup {
+        let is_checked = self.shown.is_empty() || self.chosen.contains(address);
+        html! {
+            input type="hidden" name="shown" value=(address);
+            label.check {
+                input type="checkbox" name="link" value=(address) checked[is_checked];
+                span { code { (address) } " " span.soft { (interface.unwrap_or_default()) } }
             }
         }
     }

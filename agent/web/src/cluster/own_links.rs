@@ -8,7 +8,7 @@ use peerage_access_proto::Resource;
 use peerage_api::cluster::links::{
     ConfirmLinks, GetLinks, Links, RequestedLink, ResetLinks, SetLinks,
 };
-use peerage_api::{ApiError, ApiResult, ErrorCode, Operation as _, Span};
+use peerage_api::{ApiError, ApiResult, Operation as _, Span};
 use peerage_types::links::Priority;
 use serde::Deserialize;
 
@@ -16,6 +16,7 @@ use crate::menu::Page;
 use crate::page::{render_field, with_error_status, with_inline_code};
 use crate::settings::change::TRY_SECONDS;
 use crate::view::View;
+use crate::widgets::input::bad_request;
 
 /// URL path of the page.
 pub(crate) const PATH: &str = "/links";
@@ -59,31 +60,29 @@ async fn apply_form(view: &View, submitted: &LinksForm) -> ApiResult<Links> {
         LinksAction::Set => None,
     };
     let current_links = view.call(GetLinks {}).await?;
-    let links = parse_links(&submitted.links, &current_links);
-    let links = links.map_err(|error| ApiError::new(ErrorCode::BadRequest, error))?;
+    let links = parse_links(&submitted.links, &current_links)?;
     view.call(SetLinks { links, try_for }).await
 }
 
 /// Parses one link per line. Existing links keep their names.
-fn parse_links(lines: &str, current_links: &Links) -> Result<Vec<RequestedLink>, String> {
-    let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
-    let spec = |line: &str| {
-        let spec: RequestedLink = line.parse()?;
-        let same = current_links.links.iter().find(|link| link.address == spec.address);
-        Ok(RequestedLink { name: same.and_then(|link| link.name.clone()), ..spec })
-    };
-    lines.map(spec).collect()
+fn parse_links(lines: &str, current_links: &Links) -> ApiResult<Vec<RequestedLink>> {
+    let mut links = Vec::new();
+    for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        let requested: RequestedLink = line.parse().map_err(bad_request)?;
+        let same = current_links.links.iter().find(|link| link.address == requested.address);
+        links.push(RequestedLink { name: same.and_then(|link| link.name.clone()), ..requested });
+    }
+    Ok(links)
 }
 
 /// Formats the links for the form, one per line.
 fn format_links(links: &Links) -> String {
     let best = u64::from(Priority::BEST);
-    let line = |(address, priority): (&String, u64)| match priority == best {
-        true => address.clone(),
-        false => format!("{address}@{priority}"),
-    };
-    let links = links.links.iter().map(|link| (&link.address, link.priority));
-    links.map(line).collect::<Vec<_>>().join("\n")
+    let lines = links.links.iter().map(|link| match link.priority {
+        priority if priority == best => link.address.clone(),
+        priority => format!("{}@{priority}", link.address),
+    });
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 async fn render_links_page(view: &View, rejected: Option<(&str, &ApiError)>) -> Response {
@@ -178,8 +177,8 @@ mod tests {
         let parsed =
             parse_links(&format!("{}\r\n\r\n", shown.replace('\n', "\r\n")), &current_links)
                 .unwrap();
-        let parts = |spec: &RequestedLink| (spec.address.clone(), spec.name.clone());
-        let parts: Vec<_> = parsed.iter().map(parts).collect();
+        let parts: Vec<_> =
+            parsed.iter().map(|spec| (spec.address.clone(), spec.name.clone())).collect();
         let expected = [("10.0.0.1:4747", None), ("10.0.1.1:4747", Some("storage".to_owned()))];
         assert_eq!(parts, expected.map(|(address, name)| (address.to_owned(), name)));
         assert_eq!(parsed[1].priority, Some(2));

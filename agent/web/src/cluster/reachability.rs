@@ -167,16 +167,13 @@ fn render_connectivity(
 /// pages.
 fn render_connectivity_problems(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {
     let labels = &view.messages().reachability;
-    let is_there = |node: &&&Member| node.state != MemberState::Down;
-    let there: Vec<&Member> = map.nodes.iter().filter(is_there).copied().collect();
+    let there: Vec<&Member> =
+        map.nodes.iter().filter(|node| node.state != MemberState::Down).copied().collect();
     let mut one_way = Vec::new();
     let mut apart = Vec::new();
     let mut relayed = Vec::new();
     for (index, one) in there.iter().enumerate() {
         for other in &there[index + 1..] {
-            let named = |from: &Member, to: &Member| {
-                ((labels.one_way)(&from.name, &to.name), (labels.one_way_how)(&to.name))
-            };
             match (map.cell_between(one, other), map.cell_between(other, one)) {
                 (ReachabilityCell::Unreachable, ReachabilityCell::Unreachable) => {
                     let found = (labels.apart)(&one.name, &other.name);
@@ -185,11 +182,11 @@ fn render_connectivity_problems(view: &View, map: &ReachabilityMatrix<'_>) -> Ma
                 (
                     ReachabilityCell::Unreachable,
                     ReachabilityCell::Direct(_) | ReachabilityCell::Via(_),
-                ) => one_way.push(named(one, other)),
+                ) => one_way.push(describe_one_way(view, one, other)),
                 (
                     ReachabilityCell::Direct(_) | ReachabilityCell::Via(_),
                     ReachabilityCell::Unreachable,
-                ) => one_way.push(named(other, one)),
+                ) => one_way.push(describe_one_way(view, other, one)),
                 (ReachabilityCell::Via(via), _) | (_, ReachabilityCell::Via(via)) => {
                     let found = (labels.relayed)(&one.name, &other.name, &via);
                     relayed.push((found, (labels.relayed_how)(&via)));
@@ -226,6 +223,12 @@ fn render_connectivity_problems(view: &View, map: &ReachabilityMatrix<'_>) -> Ma
             }
         }
     }
+}
+
+/// Returns the finding that `from` does not reach `to`, and its remedy.
+fn describe_one_way(view: &View, from: &Member, to: &Member) -> (String, String) {
+    let labels = &view.messages().reachability;
+    ((labels.one_way)(&from.name, &to.name), (labels.one_way_how)(&to.name))
 }
 
 fn render_matrix(view: &View, map: &ReachabilityMatrix<'_>) -> Markup {

@@ -40,10 +40,9 @@ fn candidate_offsets(text: &str) -> impl Iterator<Item = usize> {
 
 /// Returns the token at the start of `text`. Its checksum determines where it ends.
 fn token_at_start(text: &str) -> Option<String> {
-    let is_of_it = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
-    let pieces = text.split(|c| !is_of_it(c)).filter(|piece| !piece.is_empty());
+    let pieces = text.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_'));
     let mut string = String::new();
-    for piece in pieces.take(PIECES_MAX) {
+    for piece in pieces.filter(|piece| !piece.is_empty()).take(PIECES_MAX) {
         string.push_str(piece);
         if string.len() > CHARS_MAX {
             return None;

@@ -10,7 +10,7 @@ use axum::routing::get;
 use axum::{Form, Router};
 use maud::{Markup, html};
 use peerage_api::cluster_backups::{MakeBackup, MakeEncryptedBackup, check_passphrase_strength};
-use peerage_api::{ApiError, ErrorCode, Operation as _};
+use peerage_api::{ApiError, Operation as _};
 use peerage_server::api::Agent;
 use peerage_server::http::file_download_response;
 use serde::Deserialize;
@@ -20,6 +20,7 @@ use super::guests::render_backup_panels;
 use super::menu::Page;
 use super::page::{render_checkbox, render_field, with_error_status, with_inline_code};
 use super::view::View;
+use crate::widgets::input::bad_request;
 
 /// URL path of the page and of the download.
 const PATH: &str = "/backup";
@@ -87,9 +88,6 @@ fn render_page(view: &View, schedule: &Markup, error: Option<&ApiError>) -> Resp
 
 fn render_download_panel(view: &View, error: Option<&ApiError>) -> Markup {
     let labels = &view.messages().settings;
-    let input = |name: &str| {
-        html! { input id={ "download-" (name) } name=(name) type="password" autocomplete="new-password"; }
-    };
     html! {
         form.panel #backup method="post" action=(PATH) {
             header { h2 { (labels.backup_save) } }
@@ -99,8 +97,8 @@ fn render_download_panel(view: &View, error: Option<&ApiError>) -> Markup {
                 None => {
                     div.body { p.soft { (labels.backup_means) (view.messages().forms.space) (with_inline_code(labels.backup_restores)) } }
                     div.body.fields.two {
-                        (render_field("download-passphrase", labels.passphrase, labels.passphrase_help, &input("passphrase")))
-                        (render_field("download-repeated", labels.repeat_passphrase, "", &input("repeated")))
+                        (render_field("download-passphrase", labels.passphrase, labels.passphrase_help, &render_passphrase_input("passphrase")))
+                        (render_field("download-repeated", labels.repeat_passphrase, "", &render_passphrase_input("repeated")))
                         div.wide { (render_checkbox("no_secrets", labels.no_secrets, labels.no_secrets_help, false)) }
                     }
                     div.foot { button.btn { (labels.backup_save) } }
@@ -108,6 +106,10 @@ fn render_download_panel(view: &View, error: Option<&ApiError>) -> Markup {
             }
         }
     }
+}
+
+fn render_passphrase_input(name: &str) -> Markup {
+    html! { input id={ "download-" (name) } name=(name) type="password" autocomplete="new-password"; }
 }
 
 /// Sends the backup file, without this node's private keys.
@@ -123,14 +125,13 @@ async fn download_backup(
             BackupForm { no_secrets: true, ..BackupForm::default() }
         }
         Err(error) => {
-            return view
-                .render_error_page(&ApiError::new(ErrorCode::BadRequest, error.body_text()));
+            return view.render_error_page(&bad_request(error.body_text()));
         }
     };
     let sent = if passphrase != repeated {
-        Err(ApiError::new(ErrorCode::BadRequest, view.messages().settings.passphrases_differ))
+        Err(bad_request(view.messages().settings.passphrases_differ))
     } else if no_secrets != passphrase.is_empty() {
-        Err(ApiError::new(ErrorCode::BadRequest, view.messages().settings.passphrase_or_no_secrets))
+        Err(bad_request(view.messages().settings.passphrase_or_no_secrets))
     } else if no_secrets {
         view.call(MakeBackup::default()).await
     } else if let Err(weak) = check_passphrase_strength(&passphrase) {

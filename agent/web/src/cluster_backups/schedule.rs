@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use crate::page::render_field;
 use crate::view::View;
+use crate::widgets::input::bad_request;
 
 pub(super) const PATH: &str = "/backup-schedule";
 
@@ -67,24 +68,21 @@ impl ScheduleForm {
     }
 
     fn to_request(&self) -> ApiResult<SetBackupSchedule> {
-        let invalid = |why: String| ApiError::new(ErrorCode::BadRequest, why);
         if self.passphrase != self.repeated {
-            return Err(invalid("the two passphrases differ".to_owned()));
+            return Err(bad_request("the two passphrases differ"));
         }
         if !self.passphrase.is_empty() {
             check_passphrase_strength(&self.passphrase)?;
         }
         Ok(SetBackupSchedule {
             storage: Some(self.storage.clone()),
-            every: Some(
-                self.every.trim().parse::<Span>().map_err(|error| invalid(error.to_string()))?,
-            ),
+            every: Some(self.every.trim().parse::<Span>().map_err(bad_request)?),
             at: Some(self.at.trim().to_owned()),
             // The agent explains the valid range.
             keep: Some(self.keep.trim().parse().unwrap_or(0)),
             keep_within: Some(match self.keep_within.trim() {
                 "" => Span::seconds(0),
-                text => text.parse::<Span>().map_err(|error| invalid(error.to_string()))?,
+                text => text.parse::<Span>().map_err(bad_request)?,
             }),
             passphrase: Some(self.passphrase.clone()).filter(|text| !text.is_empty()),
         })
@@ -99,7 +97,7 @@ pub(super) async fn render_panels(
     let scheduled = match view.call(GetBackupSchedule {}).await {
         Ok(scheduled) => scheduled,
         // The page also serves those who only back up VMs.
-        Err(error) if error.code == peerage_api::ErrorCode::Forbidden && rejected.is_none() => {
+        Err(error) if error.code == ErrorCode::Forbidden && rejected.is_none() => {
             return Markup::default();
         }
         Err(error) => return view.render_error(&error),
@@ -158,7 +156,6 @@ async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
             @for id in storages.iter().filter_map(|storage| storage.path.strip_prefix("storage/")) { option selected[id == form.storage] { (id) } }
         }
     };
-    let secret = |name: &str| html! { input id=(name) name=(name) type="password" autocomplete="new-password" required[!exists]; };
     html! {
         form.panel #schedule method="post" action=(PATH) {
             header { h2 { (labels.title) } }
@@ -168,8 +165,8 @@ async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
                 (render_field("at", labels.at, "", &html! { input #at name="at" value=(form.at) required; }))
                 (render_field("keep", labels.keep, "", &html! { input #keep name="keep" type="number" min="1" value=(form.keep) required; }))
                 (render_field("keep_within", labels.keep_within, labels.keep_within_help, &html! { input #keep_within name="keep_within" value=(form.keep_within); }))
-                (render_field("passphrase", labels.passphrase, labels.passphrase_help, &secret("passphrase")))
-                (render_field("repeated", labels.repeat, "", &secret("repeated")))
+                (render_field("passphrase", labels.passphrase, labels.passphrase_help, &render_passphrase_input("passphrase", !exists)))
+                (render_field("repeated", labels.repeat, "", &render_passphrase_input("repeated", !exists)))
             }
             div.foot {
                 button.btn.primary { (labels.save) }
@@ -177,4 +174,8 @@ async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
             }
         }
     }
+}
+
+fn render_passphrase_input(name: &str, is_required: bool) -> Markup {
+    html! { input id=(name) name=(name) type="password" autocomplete="new-password" required[is_required]; }
 }

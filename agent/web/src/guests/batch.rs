@@ -119,11 +119,11 @@ pub(super) fn start(
     let read_only = false;
     let caller = view.authorized_caller(read_only)?;
     let (guests, requests): (Vec<_>, Vec<_>) = jobs.into_iter().unzip();
-    let first_step = |request: &Option<JobRequest>| match request {
+    let steps = requests.iter().map(|request| match request {
         Some(_) => Step::Waiting,
         None => Step::AlreadyThere,
-    };
-    let steps = Mutex::new(requests.iter().map(first_step).collect());
+    });
+    let steps = Mutex::new(steps.collect());
     let owner = caller.to_string();
     let batch = Arc::new(Batch { id: id.to_owned(), owner, label, missing, guests, steps });
 

@@ -9,7 +9,7 @@ use peerage_api::guests::backups::BackUpVm;
 use peerage_api::guests::migration::MigrateGuest;
 use peerage_api::guests::snapshots::{AddSnapshot, SNAPSHOT_ENGINES};
 use peerage_api::guests::{Engine, Guest, Kind};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::{ApiError, ApiResult};
 
 use super::batch::{self, ActionLabel, JobRequest};
 use super::components::{Rows, Statistics, TOPIC, guest_list_url, render_guest_table};
@@ -18,6 +18,7 @@ use super::selection::{Preview, SelectionForm};
 use crate::page::{render_checkbox, render_field, with_error_status};
 use crate::state::is_template;
 use crate::view::View;
+use crate::widgets::input::{bad_request, non_empty};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum BulkJob {
@@ -77,8 +78,7 @@ impl BulkJob {
 
     /// Returns the request for one guest, or `None` if it is already on the target node.
     fn request_for(self, guest: &Guest, form: &SelectionForm) -> ApiResult<Option<JobRequest>> {
-        let optional =
-            |name| Some(form.value(name).trim().to_owned()).filter(|text| !text.is_empty());
+        let optional = |name| non_empty(form.value(name));
         let node = guest.node_id.clone();
         let engine = guest.engine;
         let key = guest.key.clone();
@@ -118,19 +118,6 @@ impl BulkJob {
     async fn render_options(self, view: &View, form: &SelectionForm) -> Markup {
         let messages = view.messages();
         let backups = &messages.vm_backups;
-        let text_input = |name: &str| {
-            html! { input id=(name) name=(name) value=(form.value(name)) required[name == "name"] autocomplete="off"; }
-        };
-        let checkbox =
-            |name, label, help| render_checkbox(name, label, help, !form.value(name).is_empty());
-        let storage_select = |blank: Option<&str>, ids: &[String]| {
-            html! {
-                select #storage name="storage" {
-                    @if let Some(label) = blank { option value="" { (label) } }
-                    @for id in ids { option selected[id == form.value("storage")] { (id) } }
-                }
-            }
-        };
         match self {
             Self::Migrate => {
                 let online =
@@ -147,33 +134,44 @@ impl BulkJob {
                 storages.extend(view.storages_for("rootdir"));
                 storages.sort();
                 storages.dedup();
-                let storages = storage_select(Some(messages.guest_pages.same_storage), &storages);
+                let storages =
+                    render_storage_select(form, Some(messages.guest_pages.same_storage), &storages);
                 html! {
                     (render_field("target", messages.migration.target, "", &nodes))
                     (render_field("storage", messages.migration.storage, "", &storages))
                 }
             }
             Self::Snapshot => html! {
-                (render_field("name", messages.vms.name, backups.snapshot_name_help, &text_input("name")))
-                (render_field("description", backups.description, "", &text_input("description")))
-                (checkbox("memory", backups.with_memory, backups.with_memory_help))
+                (render_field("name", messages.vms.name, backups.snapshot_name_help, &render_text_input(form, "name")))
+                (render_field("description", backups.description, "", &render_text_input(form, "description")))
+                (render_checkbox("memory", backups.with_memory, backups.with_memory_help, !form.value("memory").is_empty()))
             },
             Self::Backup => {
                 // Without a list, each node uses its only storage for backups.
                 let storages = view.storages_for("backup");
                 html! {
                     @if !storages.is_empty() {
-                        (render_field("storage", backups.storage, backups.not_encrypted, &storage_select(None, &storages)))
+                        (render_field("storage", backups.storage, backups.not_encrypted, &render_storage_select(form, None, &storages)))
                     }
-                    div.wide { (checkbox("full", backups.force_full, backups.force_full_help)) }
+                    div.wide { (render_checkbox("full", backups.force_full, backups.force_full_help, !form.value("full").is_empty())) }
                 }
             }
         }
     }
 }
 
-fn bad_request(why: impl ToString) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, why.to_string())
+fn render_text_input(form: &SelectionForm, name: &str) -> Markup {
+    html! { input id=(name) name=(name) value=(form.value(name)) required[name == "name"] autocomplete="off"; }
+}
+
+/// Renders the choice among the storages `ids`. `blank` is the label of an option for none.
+fn render_storage_select(form: &SelectionForm, blank: Option<&str>, ids: &[String]) -> Markup {
+    html! {
+        select #storage name="storage" {
+            @if let Some(label) = blank { option value="" { (label) } }
+            @for id in ids { option selected[id == form.value("storage")] { (id) } }
+        }
+    }
 }
 
 pub(super) async fn preview_or_start(view: View, Form(form): Form<SelectionForm>) -> Response {

@@ -114,12 +114,12 @@ fn offers_migration(view: &View, guest: &Guest) -> bool {
     can_migrate(guest)
         && guest.engine_state != MIGRATING_STATUS
         && view.current_members().count() != 1
-        && view.denial_reason(Privilege::GuestMigrate.on(guest.resource())).is_none()
+        && view.is_allowed(Privilege::GuestMigrate.on(guest.resource()))
 }
 
 fn may_clone(view: &View, guest: &Guest) -> bool {
     guest.is_manageable()
-        && view.denial_reason(Privilege::GuestClone.on(guest.resource())).is_none()
+        && view.is_allowed(Privilege::GuestClone.on(guest.resource()))
         && view.can_create_vm_on(&guest.node_id)
 }
 

@@ -55,7 +55,7 @@ fn render_problem(view: &View, NodeVmProblem { node, node_id, problem }: &NodeVm
     let labels = &view.messages().vm_health;
     let uuid = &problem.uuid;
     let may_acknowledge = problem.kind.can_be_acknowledged()
-        && view.denial_reason(Privilege::GuestPower.on(vm_resource(node_id, uuid))).is_none();
+        && view.is_allowed(Privilege::GuestPower.on(vm_resource(node_id, uuid)));
     let button = match problem.kind {
         VmProblemKind::RestoredCopy => labels.allow_both,
         _ => labels.leave_off,

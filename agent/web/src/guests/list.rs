@@ -7,7 +7,6 @@ use peerage_access_proto::{Privilege, Resource};
 use peerage_api::access::pools::PooledGuest;
 use peerage_api::guests::{Action, Branch, GetTree, Guest, Health, Kind, State};
 use peerage_api::target::Target;
-use peerage_api::{ApiError, ErrorCode};
 use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 
@@ -21,6 +20,7 @@ use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::state::migration_duplicates;
 use crate::view::View;
+use crate::widgets::input::bad_request;
 use crate::widgets::setup::{Need, Survey};
 
 /// Number of guests per page.
@@ -72,8 +72,7 @@ async fn render_guest_list(
 ) -> Response {
     let labels = &view.messages().guests;
     let nodes = &view.messages().nodes;
-    let target =
-        Target::of_guests(&query.q).map_err(|why| ApiError::new(ErrorCode::BadRequest, why));
+    let target = Target::of_guests(&query.q).map_err(bad_request);
     let mut guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
     let duplicates = migration_duplicates(guests.iter().copied());
     guests.retain(|guest| !duplicates.contains(guest));
@@ -82,8 +81,11 @@ async fn render_guest_list(
     let matching = match &target {
         Ok(target) => {
             let access = view.agent.sign_in().rights().policy().access;
-            let is_match = |guest: &&Guest| target.matches(&PooledGuest::new(guest, &access));
-            sorted_guests(view, guests.iter().copied().filter(is_match), &statistics)
+            let matching = guests
+                .iter()
+                .copied()
+                .filter(|guest| target.matches(&PooledGuest::new(guest, &access)));
+            sorted_guests(view, matching, &statistics)
         }
         Err(_) => Vec::new(),
     };
@@ -162,8 +164,8 @@ async fn load_notices_without_guests(
     tree: &[Branch],
     node: Option<&NodeOutline>,
 ) -> Markup {
-    let is_wanted = |other: &NodeOutline| node.is_none_or(|node| node.id == other.id);
-    let survey = Survey::ask(view, Need::Vms, is_wanted).await;
+    let survey =
+        Survey::ask(view, Need::Vms, |other| node.is_none_or(|node| node.id == other.id)).await;
     let mut tree = tree.to_vec();
     for branch in tree.iter_mut().filter(|branch| survey.lacks(&branch.name)) {
         branch.engines.retain(|engine| engine.health != Health::Denied || engine.running > Some(0));
@@ -203,15 +205,14 @@ fn render_paginated_guests(
     let to = (from + PAGE_SIZE).min(matching.len());
     let buttons = render_bulk_buttons(view);
     let rows = if buttons.0.is_empty() { Rows::Plain } else { Rows::Selectable };
-    let link = |from: usize| view.url_with(&["from"], Some(("from", &from.to_string())));
     html! {
         form method="post" action=(power::PATH) {
             (render_guest_table(view, matching[from..to].iter().copied(), statistics, rows))
             @if matching.len() > PAGE_SIZE {
                 div.foot {
                     span.soft { ((labels.shown)(from + 1, to, matching.len())) }
-                    @if from > 0 { a href=(link(from - PAGE_SIZE)) rel="prev" { (labels.earlier) } }
-                    @if to < matching.len() { a href=(link(to)) rel="next" { (labels.later) } }
+                    @if from > 0 { a href=(view.url_with_number("from", from - PAGE_SIZE)) rel="prev" { (labels.earlier) } }
+                    @if to < matching.len() { a href=(view.url_with_number("from", to)) rel="next" { (labels.later) } }
                 }
             }
             @if rows == Rows::Selectable { (render_bulk_actions(view, filter, matching, &buttons)) }
@@ -221,20 +222,20 @@ fn render_paginated_guests(
 
 /// Renders the buttons for what the user may do to a selection.
 fn render_bulk_buttons(view: &View) -> Markup {
-    let may = |privilege: Privilege| view.denial_reason(privilege.on(Resource::Anywhere)).is_none();
+    let may_power = view.is_allowed(Privilege::GuestPower.on(Resource::Anywhere));
     let always_shown = [Action::Start, Action::Stop];
     html! {
-        @if may(Privilege::GuestPower) {
+        @if may_power {
             @for action in always_shown {
                 button.btn name="action" value=(action) { (action_label(view, action)) "…" }
             }
         }
-        @for job in BulkJob::ALL.into_iter().filter(|job| may(job.privilege())) {
+        @for job in BulkJob::ALL.into_iter().filter(|job| view.is_allowed(job.privilege().on(Resource::Anywhere))) {
             button.btn name="action" value=(job.as_str()) formaction=(BulkJob::PATH) {
                 (job.label(view)) "…"
             }
         }
-        @if may(Privilege::GuestPower) {
+        @if may_power {
             details.pop {
                 summary.btn.caret { (view.messages().shell.more) }
                 div {

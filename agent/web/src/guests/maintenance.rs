@@ -160,7 +160,7 @@ fn render_options(view: &View, kind: PlanKind, details: &ApiResult<DrainReport>)
     let labels = &view.messages().guests;
     let migration = &view.messages().migration;
     let is_drain = kind == PlanKind::Drain;
-    let may_migrate = view.denial_reason(Privilege::GuestMigrate.on(Resource::Root)).is_none();
+    let may_migrate = view.is_allowed(Privilege::GuestMigrate.on(Resource::Root));
     let is_preview = view.query_value("migrate").is_some();
     let has_migrated = details.as_ref().is_ok_and(|details| !details.migrated.is_empty());
     let has_vms = details.as_ref().is_ok_and(has_migratable_guests);

@@ -11,8 +11,7 @@ use peerage_api::guests::migration::{
     CheckKind, CheckResult, MigrateGuest, MigrationCandidate, MigrationCheck, MigrationTask,
 };
 use peerage_api::guests::{Engine, GetGuest, Guest, Kind};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_server::api::NodeOutline;
+use peerage_api::{ApiError, ApiResult};
 use serde::Deserialize;
 
 use super::vms::follow_job;
@@ -20,6 +19,7 @@ use crate::menu::JOIN_INFORMATION;
 use crate::page::{render_field, with_error_status};
 use crate::state::guest_url;
 use crate::view::View;
+use crate::widgets::input::{bad_request, non_empty};
 use crate::widgets::setup::{Need, Survey};
 
 #[derive(Default, Deserialize)]
@@ -93,10 +93,7 @@ async fn submit(
     let bwlimit = parse_bandwidth_limit(view, &form.bwlimit)?;
     let target = non_empty(if dry_run { &form.target } else { &form.chosen });
     if !dry_run && target.is_none() {
-        return Err(ApiError::new(
-            ErrorCode::BadRequest,
-            "choose the node to migrate the guest to",
-        ));
+        return Err(bad_request("choose the node to migrate the guest to"));
     }
 
     let request = MigrateGuest {
@@ -116,16 +113,8 @@ fn parse_bandwidth_limit(view: &View, input: &str) -> ApiResult<Option<u64>> {
     let Some(text) = non_empty(input) else { return Ok(None) };
     match text.parse::<u32>() {
         Ok(mib_per_s) => Ok(Some(u64::from(mib_per_s) * 1024)),
-        Err(_) => {
-            Err(ApiError::new(ErrorCode::BadRequest, view.messages().migration.wrong_bwlimit))
-        }
+        Err(_) => Err(bad_request(view.messages().migration.wrong_bwlimit)),
     }
-}
-
-/// Returns the trimmed text, unless it is empty.
-fn non_empty(text: &str) -> Option<String> {
-    let text = text.trim();
-    if text.is_empty() { None } else { Some(text.to_owned()) }
 }
 
 async fn render_page(
@@ -191,17 +180,17 @@ async fn survey_failing_nodes<'v>(
     let candidates = plan.iter().flat_map(|plan| &plan.candidates);
     let failing = candidates.filter(|candidate| candidate.checks.failure().is_some());
     let failing = BTreeSet::from_iter(failing.map(|candidate| candidate.id.as_str()));
-    let is_wanted = |node: &NodeOutline| {
+    Survey::ask(view, Need::Migration, |node| {
         let is_source = node.id == guest.node_id && !failing.is_empty();
         // Proxmox VE and Incus migrate their own guests, and need no `peerage setup`.
         guest.is_manageable() && (plan.is_none() || is_source || failing.contains(&*node.id))
-    };
-    Survey::ask(view, Need::Migration, is_wanted).await
+    })
+    .await
 }
 
 /// Renders the button that adds a second node.
 fn render_invite_button(view: &View) -> Markup {
-    let may_invite = view.denial_reason(Privilege::MemberInvite.on(Resource::Root)).is_none();
+    let may_invite = view.is_allowed(Privilege::MemberInvite.on(Resource::Root));
     html! {
         @if may_invite && view.current_members().count() == 1 {
             a.btn href=(JOIN_INFORMATION) { (view.messages().shell.invite) }

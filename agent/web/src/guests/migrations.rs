@@ -55,7 +55,7 @@ fn render_migration(view: &View, migration: &Migration) -> Markup {
     let Migration { id, node, node_id, peer, uuid, name, .. } = migration;
     let may_resolve = [Privilege::GuestMigrate, Privilege::GuestModify]
         .iter()
-        .all(|privilege| view.denial_reason(privilege.on(vm_resource(node_id, uuid))).is_none());
+        .all(|privilege| view.is_allowed(privilege.on(vm_resource(node_id, uuid))));
     html! {
         section.panel data-key={ (node_id) "/" (id) } {
             header.ruled {

@@ -87,7 +87,7 @@ pub(crate) fn render_maintenance_buttons(view: &View, member: &Member) -> Markup
     let phase = member.maintenance.as_ref().map(|maintenance| maintenance.phase);
     let requirement = Privilege::NodeModify.on(Resource::Node(&member.id));
     html! {
-        @if !member.state.is_gone() && view.denial_reason(requirement).is_none() {
+        @if !member.state.is_gone() && view.is_allowed(requirement) {
             @if matches!(phase, None | Some(Phase::Marked | Phase::Incomplete)) {
                 a.btn #drain href={ "/nodes/" (member.id) "/drain" } { (labels.drain) }
             }

@@ -6,8 +6,8 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
+use peerage_api::ApiResult;
 use peerage_api::guests::{Action, Guest, PowerRequirement, Powered};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 
 use super::components::{
     Rows, Statistics, TOPIC, action_label, guest_list_url, render_guest_table,
@@ -17,6 +17,7 @@ use super::selection::{GUESTS_MAX, Preview, SelectionForm};
 use crate::page::render_validation_error;
 use crate::state::guest_url;
 use crate::view::View;
+use crate::widgets::input::bad_request;
 
 pub(super) const PATH: &str = "/guests/power";
 
@@ -29,7 +30,7 @@ pub(super) async fn preview_or_run_bulk_action(
 ) -> Response {
     let action_name = form.value("action");
     let Some(action) = Action::ALL.into_iter().find(|action| action.as_str() == action_name) else {
-        let error = ApiError::new(ErrorCode::BadRequest, "there is no such action");
+        let error = bad_request("there is no such action");
         return view.render_error_page(&error);
     };
     let filter = form.value("q");

@@ -7,13 +7,14 @@ use maud::{Markup, html};
 use peerage_access_proto::Privilege;
 use peerage_api::guests::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use peerage_api::guests::{Action, Guest, PowerRequirement, ResetGuest};
-use peerage_api::{ApiError, ApiResult, ErrorCode};
+use peerage_api::{ApiError, ApiResult};
 use serde::Deserialize;
 
 use super::power_runner::{new_operation_id, run_on_one_guest};
 use crate::i18n::MessageCatalog;
 use crate::state::{guest_url, is_template};
 use crate::view::View;
+use crate::widgets::input::bad_request;
 use crate::widgets::layout::Confirmation;
 
 /// How long the page waits for an action. After that, it shows the action's task.
@@ -98,7 +99,7 @@ pub(super) async fn run_item(
 }
 
 fn unknown_action_error() -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, "there is no such action")
+    bad_request("there is no such action")
 }
 
 fn find_action(name: &str) -> Option<Action> {

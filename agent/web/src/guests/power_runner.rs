@@ -84,12 +84,13 @@ pub(super) async fn run_power_action(
 
     // The actions run in a task of their own, so that they continue after the deadline.
     let (sender, mut ended) = mpsc::channel(guests.len().max(1));
-    let report = move |outcome| {
-        // Sending fails if the page stopped waiting for outcomes, which is harmless.
-        let _ = sender.try_send(outcome);
-        async {}
-    };
-    spawn(stream::iter(pending).buffer_unordered(concurrency(view)).for_each(report));
+    let mut running = stream::iter(pending).buffer_unordered(concurrency(view));
+    spawn(async move {
+        while let Some(outcome) = running.next().await {
+            // Sending fails if the page stopped waiting for outcomes, which is harmless.
+            let _ = sender.try_send(outcome);
+        }
+    });
 
     let deadline = Instant::now() + wait_max;
     let mut outcomes = BTreeMap::new();

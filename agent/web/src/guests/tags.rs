@@ -79,7 +79,7 @@ pub(super) fn render_tags_dialog(
         is_destructive: false,
     };
     html! {
-        @if view.denial_reason(Privilege::NodeModify.on(resource)).is_none() {
+        @if view.is_allowed(Privilege::NodeModify.on(resource)) {
             button.btn.quiet.s-btn #edit-tags popovertarget=(dialog.id) {
                 (view.messages().lists.edit)
             }

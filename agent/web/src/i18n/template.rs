@@ -7,6 +7,13 @@ pub(super) enum Part {
     Argument(Argument),
 }
 
+impl Part {
+    /// Returns whether this is a placeholder with the name of `wanted`.
+    pub(super) fn is_argument(&self, wanted: &Argument) -> bool {
+        matches!(self, Self::Argument(argument) if argument.name == wanted.name)
+    }
+}
+
 /// A placeholder.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Argument {
@@ -36,6 +43,16 @@ impl Template {
             [source, translation].map(|text| parse(&format!("{before}{text}{after}")));
         let words = literals(&source).flat_map(words_of).count();
         Self { source, translation, words }
+    }
+
+    /// Returns whether the translation moves a placeholder away from the start or the end.
+    pub(super) fn moves_from_edge(&self, argument: &Argument) -> bool {
+        let starts = [self.source.first(), self.translation.first()];
+        let ends = [self.source.last(), self.translation.last()];
+        [starts, ends].iter().any(|[source, translation]| {
+            source.is_some_and(|part| part.is_argument(argument))
+                && !translation.is_some_and(|part| part.is_argument(argument))
+        })
     }
 
     /// Returns the longest word that every matching message contains as a whole word.

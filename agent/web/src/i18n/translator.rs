@@ -36,13 +36,15 @@ pub(super) static CHINESE: LazyLock<Translator> = LazyLock::new(|| {
 
 /// Returns the translated entries of a PO file whose strings each take one line.
 fn read_catalog(text: &str) -> impl Iterator<Item = (String, String)> {
-    let strings = |key| {
-        let values = text.lines().filter_map(move |line: &str| line.strip_prefix(key));
-        values.map(|value| serde_json::from_str::<String>(value).unwrap_or_default())
-    };
-    strings("msgid ")
-        .zip(strings("msgstr "))
+    catalog_strings(text, "msgid ")
+        .zip(catalog_strings(text, "msgstr "))
         .filter(|(id, text)| !id.is_empty() && !text.is_empty())
+}
+
+/// Returns the strings of a catalog's lines that begin with `key`.
+fn catalog_strings<'t>(text: &'t str, key: &'t str) -> impl Iterator<Item = String> + 't {
+    let values = text.lines().filter_map(move |line: &str| line.strip_prefix(key));
+    values.map(|value| serde_json::from_str::<String>(value).unwrap_or_default())
 }
 
 /// A translated message.
@@ -229,12 +231,8 @@ impl<'s> Search<'s> {
             result.has_english |= value.has_english;
             result.is_unmatched |= value.is_unmatched;
             result.covered += value.covered;
-            let is_moved = |edge: for<'p> fn(&'p [Part]) -> Option<&'p Part>| {
-                let is_at = |parts| matches!(edge(parts), Some(Part::Argument(argument)) if argument.name == wanted.name);
-                is_at(&template.source) && !is_at(&template.translation)
-            };
             let is_phrase = [", ", ": ", "; "].iter().any(|marker| text.contains(marker))
-                && (is_moved(<[Part]>::first) || is_moved(<[Part]>::last));
+                && template.moves_from_edge(wanted);
             result.moved += value.moved + if is_phrase { text.len() } else { 0 };
         }
         // A translation may drop English grammar, such as "is" or "are", but nothing longer.
@@ -252,8 +250,6 @@ impl<'s> Search<'s> {
 /// Appends a part of a translation. Templates put spaces around their values, which belong beside
 /// Latin text but not between Chinese characters or beside full-width punctuation.
 pub(super) fn append(text: &mut String, part: &str) {
-    let is_punctuation = |c: char| "，。、：；（）「」".contains(c);
-    let is_chinese = |c: char| ('\u{4e00}'..='\u{9fff}').contains(&c);
     let before = text.trim_end_matches(' ');
     let after = part.trim_start_matches(' ');
     let edges = before.chars().next_back().zip(after.chars().next());
@@ -264,6 +260,14 @@ pub(super) fn append(text: &mut String, part: &str) {
         return text.push_str(after);
     }
     text.push_str(part);
+}
+
+fn is_punctuation(c: char) -> bool {
+    "，。、：；（）「」".contains(c)
+}
+
+fn is_chinese(c: char) -> bool {
+    ('\u{4e00}'..='\u{9fff}').contains(&c)
 }
 
 /// Returns the offsets at which a value at the start of `text` can end, given what follows it.
@@ -350,16 +354,15 @@ mod tests {
     #[test]
     fn every_template_of_the_catalogs_matches_its_own_message() {
         for template in &CHINESE.templates {
-            let value = |part: &Part| match part {
+            let message = String::from_iter(template.source.iter().map(|part| match part {
                 Part::Literal(text) => text.clone(),
                 Part::Argument(_) => "x".to_owned(),
-            };
-            let message = String::from_iter(template.source.iter().map(value));
+            }));
             assert!(!CHINESE.translate(&message).has_english, "{message}");
             for part in &template.translation {
                 let Part::Argument(wanted) = part else { continue };
-                let is_it = |part: &Part| matches!(part, Part::Argument(argument) if argument.name == wanted.name);
-                assert!(template.source.iter().any(is_it), "{message} has no {}", wanted.name);
+                let is_known = template.source.iter().any(|part| part.is_argument(wanted));
+                assert!(is_known, "{message} has no {}", wanted.name);
             }
         }
     }

@@ -116,8 +116,7 @@ pub(super) async fn render_page(view: &View, id: &str) -> Response {
 }
 
 fn may_manage(view: &View, storage: &str) -> bool {
-    view.denial_reason(Privilege::SettingsImages.on(StorageId::from(storage.to_owned()).resource()))
-        .is_none()
+    view.is_allowed(Privilege::SettingsImages.on(StorageId::from(storage.to_owned()).resource()))
 }
 
 fn render_upload_form(view: &View, location: &ImageLocation) -> Markup {
@@ -140,16 +139,10 @@ pub(super) fn render_archives(view: &View, list: &ArchiveList) -> Markup {
     let labels = &view.messages().vm_import;
     let common = &view.messages().images;
     let ImageLocation { storage, node, .. } = &list.location;
-    let can_import = view.denial_reason(Privilege::GuestCreate.on(Resource::Anywhere)).is_none();
+    let can_import = view.is_allowed(Privilege::GuestCreate.on(Resource::Anywhere));
     let can_remove = may_manage(view, storage);
-    let url = |name: &ArchiveName, page| {
-        format!(
-            "{}/{}/{page}?node={}",
-            archives_url(storage),
-            url_encoded(name.as_str(), false),
-            url_encoded(node, false)
-        )
-    };
+    let list_url = archives_url(storage);
+    let node = url_encoded(node, false);
     let columns = [
         Column::new("", common.name),
         Column::new("", common.size),
@@ -166,6 +159,7 @@ pub(super) fn render_archives(view: &View, list: &ArchiveList) -> Markup {
                     thead { tr { (view.render_headings(&columns)) } }
                     tbody { @for archive in &list.archives {
                         @let name = &archive.name;
+                        @let url = format!("{list_url}/{}", url_encoded(name.as_str(), false));
                         @let age_ms = view.agent.now_ms().saturating_sub(archive.modified_ms);
                         tr data-key=(name) {
                             td.lead-c.break {
@@ -176,10 +170,10 @@ pub(super) fn render_archives(view: &View, list: &ArchiveList) -> Markup {
                             td.nowrap data-th=(common.age) { (view.render_age(age_ms as f64 / 1e3)) }
                             td.do {
                                 @if can_import {
-                                    a.btn.quiet.s-btn href=(url(name, "import")) { (labels.import) }
+                                    a.btn.quiet.s-btn href={ (url) "/import?node=" (node) } { (labels.import) }
                                 }
                                 @if can_remove && !archive.backup {
-                                    a.btn.quiet.s-btn href=(url(name, "remove")) { (common.remove) }
+                                    a.btn.quiet.s-btn href={ (url) "/remove?node=" (node) } { (common.remove) }
                                 }
                             }
                         }

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use super::url_on_node;
 use crate::page::{render_checkbox, render_field, with_inline_code};
 use crate::view::View;
+use crate::widgets::input::non_empty;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -96,12 +97,6 @@ impl DownloadForm {
             }
         }
     }
-}
-
-/// Returns the trimmed text, unless it is empty.
-fn non_empty(text: &str) -> Option<String> {
-    let text = text.trim();
-    if text.is_empty() { None } else { Some(text.to_owned()) }
 }
 
 pub(super) fn render_upload_form(view: &View, location: &ImageLocation) -> Markup {

@@ -52,19 +52,11 @@ pub(crate) struct EventListQuery {
 
 pub(crate) async fn show_events(view: View, Query(query): Query<EventListQuery>) -> Response {
     let filter = Filter::parse(&query.q, &KEYS);
-    let fits = |event: &FeedEvent| {
-        is_in_group(&query.of, event)
-            && filter.matches(
-                || format!("{} {} {}", event.kind, event.message, view.translate(&event.message)),
-                |key| match key {
-                    "kind" => event.kind.to_owned(),
-                    _ => event.node.clone().unwrap_or_default(),
-                },
-            )
-    };
     let most = query.most.unwrap_or(PAGE_SIZE).clamp(1, 4096);
     let latest = match &view.request_context.who {
-        Ok(caller) => view.agent.latest_events(caller, most, fits),
+        Ok(caller) => view.agent.latest_events(caller, most, |event| {
+            is_in_group(&query.of, event) && matches_filter(&view, &filter, event)
+        }),
         Err(_) => Ok(Vec::new()),
     };
     let events = match latest {
@@ -104,6 +96,16 @@ pub(crate) async fn show_events(view: View, Query(query): Query<EventListQuery>)
     };
     let facts = html! { li { ((labels.fact)(&view.agent.names().0)) } };
     view.render_section_page(Page::Events, &facts, &Markup::default(), &content)
+}
+
+fn matches_filter(view: &View, filter: &Filter<'_>, event: &FeedEvent) -> bool {
+    filter.matches(
+        || format!("{} {} {}", event.kind, event.message, view.translate(&event.message)),
+        |key| match key {
+            "kind" => event.kind.to_owned(),
+            _ => event.node.clone().unwrap_or_default(),
+        },
+    )
 }
 
 fn is_in_group(group: &str, event: &FeedEvent) -> bool {

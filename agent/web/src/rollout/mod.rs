@@ -94,7 +94,7 @@ async fn show_node_updates(view: View, Path(node): Path<String>) -> Response {
 }
 
 fn render_new_button(view: &View, query: &str) -> Markup {
-    let is_allowed = view.denial_reason(StartRollout::default().requirement()).is_none();
+    let is_allowed = view.is_allowed(StartRollout::default().requirement());
     html! { @if is_allowed { a.btn.primary href={ (new_rollout::PATH) (query) } { (view.messages().updates.new_rollout) } } }
 }
 

@@ -34,7 +34,7 @@ pub(super) struct PowerForm {
 pub(crate) fn render_power_buttons(view: &View, member: &Member) -> Markup {
     let labels = &view.messages().updates;
     html! {
-        @if member.state == MemberState::Alive && view.denial_reason(StartRollout::default().requirement()).is_none() {
+        @if member.state == MemberState::Alive && view.is_allowed(StartRollout::default().requirement()) {
             a.btn #reboot href={ "/nodes/" (member.id) "/power/reboot" } { (labels.reboot) }
             a.btn #shutdown href={ "/nodes/" (member.id) "/power/shutdown" } { (labels.shutdown) }
         }

@@ -42,11 +42,12 @@ pub(super) async fn control_rollout(
     view: View,
     Form(ControlForm { action, force }): Form<ControlForm>,
 ) -> Response {
-    let go_on = |skip| view.call(ContinueRollout { skip, force });
     let result = match action {
         ControlAction::Pause => view.call(PauseRollout {}).await.map(|details| details.unconfirmed),
-        ControlAction::Continue => go_on(false).await.map(|_| Vec::new()),
-        ControlAction::Skip => go_on(true).await.map(|_| Vec::new()),
+        ControlAction::Continue | ControlAction::Skip => {
+            let skip = action == ControlAction::Skip;
+            view.call(ContinueRollout { skip, force }).await.map(|_| Vec::new())
+        }
         ControlAction::Cancel => {
             view.call(CancelRollout {}).await.map(|details| details.unconfirmed)
         }
@@ -122,7 +123,7 @@ pub(super) fn render_panel(view: &View, status: &RolloutStatus, is_live: bool) -
         RolloutState::Failed => vec![("continue", labels.retry), ("skip", labels.skip), cancel],
         _ => Vec::new(),
     };
-    actions.retain(|_| view.denial_reason(PauseRollout {}.requirement()).is_none());
+    actions.retain(|_| view.is_allowed(PauseRollout {}.requirement()));
     let done = status.steps.iter().filter(|step| step.phase == StepPhase::Done).count();
     html! {
         section.panel #rollout data-live[is_live && status.state == RolloutState::Running] {
@@ -141,10 +142,26 @@ pub(super) fn render_panel(view: &View, status: &RolloutStatus, is_live: bool) -
 }
 
 pub(super) fn render_steps(view: &View, steps: &[RolloutStep]) -> Markup {
+    html! {
+        ol.rollout {
+            @for step in steps {
+                @let (reached, class, label) = phase_badge(view, step.phase);
+                li data-key=(step.id) {
+                    progress max="6" value=(reached) aria-label=(step.node) {}
+                    a href={ "/nodes/" (step.id) "/tasks" } { b { (step.node) } }
+                    span.s.(class) { (label) }
+                    @if !step.message.is_empty() { p { (view.render_message(&step.message)) } }
+                }
+            }
+        }
+    }
+}
+
+/// Returns how far through its phases a node is, and the class and label of its badge.
+fn phase_badge(view: &View, phase: StepPhase) -> (u8, &'static str, &'static str) {
     let labels = &view.messages().updates;
     let tasks = &view.messages().tasks;
-    // The bar shows how far through its phases a node is.
-    let badge = |phase| match phase {
+    match phase {
         StepPhase::Waiting => (0, "left", labels.waiting),
         StepPhase::Skipped => (0, "removed", labels.skipped),
         StepPhase::Failed => (0, "down", tasks.failed),
@@ -155,18 +172,5 @@ pub(super) fn render_steps(view: &View, steps: &[RolloutStep]) -> Markup {
         StepPhase::Resuming => (5, "turning", labels.resuming),
         StepPhase::Done => (6, "pass", labels.done),
         _ => (0, "turning", tasks.running),
-    };
-    html! {
-        ol.rollout {
-            @for step in steps {
-                @let (reached, class, label) = badge(step.phase);
-                li data-key=(step.id) {
-                    progress max="6" value=(reached) aria-label=(step.node) {}
-                    a href={ "/nodes/" (step.id) "/tasks" } { b { (step.node) } }
-                    span.s.(class) { (label) }
-                    @if !step.message.is_empty() { p { (view.render_message(&step.message)) } }
-                }
-            }
-        }
     }
 }

@@ -101,7 +101,7 @@ async fn can_test_target(view: &View, path: &str) -> bool {
     let test = TestTarget { path: path.to_owned() };
     let document = view.call(GetDocument { path: path.to_owned(), ..GetDocument::default() }).await;
     document.is_ok_and(|document| TestTarget::is_target(path, document.make().fields.get(TYPE)))
-        && view.denial_reason(TestTarget::PRIVILEGE.on(test.resource())).is_none()
+        && view.is_allowed(TestTarget::PRIVILEGE.on(test.resource()))
 }
 
 /// Renders whether a node has the newest version of the document.

@@ -21,10 +21,8 @@ pub(crate) async fn render_approval_notice(view: &View, path: &str) -> Markup {
         return Markup::default();
     };
     let labels = &view.messages().settings;
-    let can_write =
-        view.denial_reason(Privilege::SettingsModify.on(Resource::Setting(path))).is_none();
-    let can_approve =
-        can_write && view.denial_reason(Privilege::SecretsAudit.on(Resource::Anywhere)).is_none();
+    let can_write = view.is_allowed(Privilege::SettingsModify.on(Resource::Setting(path)));
+    let can_approve = can_write && view.is_allowed(Privilege::SecretsAudit.on(Resource::Anywhere));
     html! {
         div.notice.warned {
             i.g.conflict aria-hidden="true" {}

@@ -5,7 +5,7 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::settings::apply::ApplyDocuments;
-use peerage_api::settings::commit_confirm::{ConfirmTrial, UnconfirmedChange};
+use peerage_api::settings::commit_confirm::ConfirmTrial;
 use peerage_api::settings::impact::ListImpact;
 use peerage_api::settings::{
     Fields, GetDocument, GetHistory, HistoryEntry, RemoveDocument, Revert, SetFields,
@@ -100,8 +100,9 @@ async fn find_own_change(
         None if !change.new => None,
         _ => {
             let fields = fetch_document(view, path).await.ok()?.map(|document| document.fields);
-            let wrote = |fields: &Fields| fields.keys().all(|field| change.set.contains_key(field));
-            fields.filter(wrote).map(|_| Undo::Remove)
+            fields
+                .filter(|fields| fields.keys().all(|field| change.set.contains_key(field)))
+                .map(|_| Undo::Remove)
         }
     };
     Some((change, undo))
@@ -240,8 +241,8 @@ pub(crate) fn render_trial_notice(
 ) -> Markup {
     let labels = &view.messages().settings;
     let path = &document.path;
-    let seconds_left = |tried: &UnconfirmedChange| view.seconds_until(&tried.until);
-    let Some(left) = document.tried.iter().filter_map(seconds_left).min() else {
+    let seconds_left = document.tried.iter().filter_map(|tried| view.seconds_until(&tried.until));
+    let Some(left) = seconds_left.min() else {
         return Markup::default();
     };
     let type_name = document.fields.get(TYPE).and_then(|name| name.as_str());
@@ -270,11 +271,11 @@ pub(crate) fn render_trial_notice(
             }
             dl.body.diff.labelled {
                 @for (tried, field) in document.tried.iter().flat_map(|tried| tried.fields.iter().map(move |field| (tried, field))) {
-                    @let describe = |value| describe_value(view, Section::of(path), field, value);
-                    dt { (field_label(view, Section::of(path), type_name, field)) }
+                    @let section = Section::of(path);
+                    dt { (field_label(view, section, type_name, field)) }
                     dd {
-                        @if let Some(before) = tried.before.get(field) { del { (describe(before)) } }
-                        @if let Some(now) = document.fields.get(field) { ins { (describe(now)) } }
+                        @if let Some(before) = tried.before.get(field) { del { (describe_value(view, section, field, before)) } }
+                        @if let Some(now) = document.fields.get(field) { ins { (describe_value(view, section, field, now)) } }
                     }
                 }
             }

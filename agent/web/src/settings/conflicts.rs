@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::settings::impact::concerns_vms;
 use peerage_api::settings::{Conflict, Edit, ListConflicts, SettleConflict, WrittenChange};
-use peerage_api::{ApiError, ApiResult, ErrorCode, values};
+use peerage_api::{ApiError, ApiResult, values};
 use peerage_server::api::Lazy;
 use serde::Deserialize;
 
@@ -15,6 +15,7 @@ use super::document_url;
 use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::view::View;
+use crate::widgets::input::bad_request;
 use crate::widgets::value::{format_inline, format_value, truncate};
 
 /// Maximum number of conflicts shown. `VALUE_CHARS_MAX` limits the characters of a value.
@@ -59,17 +60,16 @@ pub(crate) async fn resolve_conflict(view: View, Form(choice): Form<ConflictForm
 fn to_resolve_request(choice: &ConflictForm) -> ApiResult<SettleConflict> {
     let ConflictForm { path, field, take, value } = choice.clone();
     let request = SettleConflict { path, field, ..SettleConflict::default() };
-    let refused = |message: String| Err(ApiError::new(ErrorCode::BadRequest, message));
     match (take.as_str(), value.trim()) {
-        ("", "") => refused("select one of the values, or enter a new one".to_owned()),
+        ("", "") => Err(bad_request("select one of the values, or enter a new one")),
         ("" | OTHER, _) => match values::parse_cli_value(&value) {
             Ok(value) => Ok(SettleConflict { value: Some(value), ..request }),
-            Err(error) => refused(error.to_string()),
+            Err(error) => Err(bad_request(error)),
         },
         (_, "") => Ok(SettleConflict { take: Some(take), ..request }),
-        _ => refused(
-            "you selected an existing value and also entered a new one: choose one".to_owned(),
-        ),
+        _ => Err(bad_request(
+            "you selected an existing value and also entered a new one: choose one",
+        )),
     }
 }
 

@@ -27,6 +27,7 @@ use crate::menu::Page;
 use crate::page::{render_panel, with_error_status};
 use crate::view::View;
 use crate::widgets::form::describe_field;
+use crate::widgets::input::bad_request;
 use crate::widgets::value::{HIDDEN, format_value, truncate};
 
 /// Number of blank rows for new fields.
@@ -102,29 +103,24 @@ pub(crate) fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<S
 
 /// Returns the fields that the changed rows set and unset.
 pub(crate) fn changed_fields(path: &str, rows: &[Row]) -> ApiResult<(Fields, Vec<String>)> {
-    let refused = |message| Err(ApiError::new(ErrorCode::BadRequest, message));
     let mut set = Fields::new();
     let mut unset = Vec::new();
     for row in rows.iter().filter(|row| row.is_changed()) {
         if row.field.is_empty() {
-            return refused(format!(
+            return Err(bad_request(format!(
                 "enter a field name for the value {:?}",
                 truncate(&row.value, 40)
-            ));
+            )));
         }
-        if let Err(error) = Field::named(&row.field) {
-            return refused(error.to_string());
-        }
+        Field::named(&row.field).map_err(bad_request)?;
         if row.value.is_empty() {
             unset.push(row.field.clone());
             continue;
         }
-        let value = match parse_form_value(path, &row.field, &row.value) {
-            Ok(value) => value,
-            Err(error) => return refused(format!("{}: {error}", row.field)),
-        };
+        let value = parse_form_value(path, &row.field, &row.value)
+            .map_err(|error| bad_request(format!("{}: {error}", row.field)))?;
         if set.insert(row.field.clone(), value).is_some() {
-            return refused(format!("the field {:?} is given twice", row.field));
+            return Err(bad_request(format!("the field {:?} is given twice", row.field)));
         }
     }
     Ok((set, unset))
@@ -163,11 +159,11 @@ pub(crate) async fn preview_or_save_document(
         };
         return render_document_page(&view, &path, document.as_ref(), &rows, None, &notice).await;
     }
-    let is_overtaken = |row: &Row| {
+    let is_overtaken = rows.iter().any(|row| {
         row.is_changed() && stored_text(&path, document.as_ref(), row) != row.original_value()
-    };
+    });
     let is_seen = ["seen", "try"].iter().any(|button| others.contains_key(*button));
-    if !is_seen || rows.iter().any(is_overtaken) {
+    if !is_seen || is_overtaken {
         return render_write_preview(&view, &path, document.as_ref(), &rows, None).await;
     }
     let if_match = document.as_ref().map(|document| document.etag.clone());
@@ -242,7 +238,7 @@ pub(crate) fn render_document_buttons(
     let has_directory = Page::listing(path) == Some(Page::Storage)
         && document.is_some_and(|document| document.fields.contains_key("path"));
     let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
-        && view.denial_reason(Privilege::SecretsAudit.on(Resource::Setting(path))).is_none();
+        && view.is_allowed(Privilege::SecretsAudit.on(Resource::Setting(path)));
     html! {
         @if document.is_some() { a.btn href={ "/apply-status/" (encoded) } { (labels.effects) } }
         @if can_reveal { form method="post" action={ "/reveal/" (encoded) } { button.btn { (labels.reveal) } } }
@@ -314,13 +310,6 @@ fn render_document_form(
     contested: &[String],
 ) -> Markup {
     let labels = &view.messages().settings;
-    let secret = |field: &str| {
-        let stored = document.and_then(|document| document.fields.get(field));
-        match stored.is_some_and(is_sealed) {
-            true => Some(labels.secret_set),
-            false => is_secret(path, field).then_some(labels.secret_new),
-        }
-    };
     let further = rows.iter().filter(|row| row.original.is_none());
     let blank = Row::default();
 
@@ -331,7 +320,7 @@ fn render_document_form(
             div.body.fields {
                 @for row in rows {
                     @if let Some(was) = &row.original {
-                        (render_field_input(view, row, was, contested.contains(&row.field), secret(&row.field)))
+                        (render_field_input(view, row, was, contested.contains(&row.field), secret_hint(view, path, document, &row.field)))
                     }
                 }
                 @for (index, row) in further.enumerate() {
@@ -346,6 +335,21 @@ fn render_document_form(
             }
             div.foot { button.btn.primary { (labels.preview) } }
         }
+    }
+}
+
+/// Returns the hint for a secret field, or `None` for any other.
+fn secret_hint(
+    view: &View,
+    path: &str,
+    document: Option<&StampedDocument>,
+    field: &str,
+) -> Option<&'static str> {
+    let labels = &view.messages().settings;
+    let stored = document.and_then(|document| document.fields.get(field));
+    match stored.is_some_and(is_sealed) {
+        true => Some(labels.secret_set),
+        false => is_secret(path, field).then_some(labels.secret_new),
     }
 }
 
@@ -407,7 +411,6 @@ async fn render_write_preview(
     let labels = &view.messages().settings;
     let changed: Vec<&Row> = rows.iter().filter(|row| row.is_changed()).collect();
     let contested = view.conflicting_fields(path).await;
-    let now = |row: &Row| stored_text(path, document, row);
     let content = html! {
         (render_document_breadcrumbs(view, path))
         header.head { h1 { (path) } }
@@ -418,14 +421,15 @@ async fn render_write_preview(
                 div.body {
                     dl.diff {
                         @for row in &changed {
+                            @let now = stored_text(path, document, row);
                             dt { (row.field) }
                             dd {
-                                @if !now(row).is_empty() { del { (now(row)) } }
+                                @if !now.is_empty() { del { (now) } }
                                 @let is_secret = is_secret(path, &row.field)
                                     || document.and_then(|d| d.fields.get(&row.field)).is_some_and(is_sealed);
                                 @if is_secret { ins { (HIDDEN) } }
                                 @else if !row.value.is_empty() { ins { (row.value) } }
-                                @if now(row) != row.original_value() { span.s.warn { (labels.meanwhile) } }
+                                @if now != row.original_value() { span.s.warn { (labels.meanwhile) } }
                                 @if contested.contains(&row.field) { span.s.conflict { (labels.settles) } }
                             }
                         }
@@ -434,7 +438,7 @@ async fn render_write_preview(
                     // `was` to the stored value that this preview shows, to detect later concurrent
                     // changes.
                     @for row in rows {
-                        @let now = now(row);
+                        @let now = stored_text(path, document, row);
                         @let value = if row.is_changed() { &row.value } else { &now };
                         input type="hidden" name="field" value=(row.field);
                         @if row.original.is_some() || !now.is_empty() { input type="hidden" name="was" value=(now); }

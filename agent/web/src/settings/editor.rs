@@ -39,11 +39,6 @@ pub(crate) async fn show_document(view: View, Path(path): Path<String>) -> Respo
             && view.query_value("raw").is_none()
             && view.can_modify_setting(&path)
     });
-    let has_form = |section: &&Section, document: &StampedDocument| {
-        let type_name = document.fields.get(TYPE).and_then(|name| name.as_str());
-        (section.types.is_empty() || type_name.is_some_and(|name| section.of_type(name).is_some()))
-            && !is_too_large(&document.fields)
-    };
     let Some(section) = section
         .filter(|section| document.as_ref().is_none_or(|document| has_form(section, document)))
     else {
@@ -62,6 +57,13 @@ pub(crate) async fn show_document(view: View, Path(path): Path<String>) -> Respo
         .await
         .render(&view, &draft, &FormErrors::default())
         .await
+}
+
+/// Returns whether the form of `section` can show the document.
+fn has_form(section: &Section, document: &StampedDocument) -> bool {
+    let type_name = document.fields.get(TYPE).and_then(|name| name.as_str());
+    (section.types.is_empty() || type_name.is_some_and(|name| section.of_type(name).is_some()))
+        && !is_too_large(&document.fields)
 }
 
 /// Shows the form for a new document. The query can give its `type`, `id` and fields.

@@ -4,6 +4,7 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
+use peerage_api::ApiResult;
 use peerage_api::settings::{Fields, GetDocument, GetHistory, HistoryEntry};
 use peerage_api::text::url_encoded;
 use peerage_server::api::Lazy;
@@ -49,7 +50,7 @@ pub(crate) async fn show_history(
         entries.push(entry);
     }
     let chosen = chosen.as_ref();
-    let is_chosen = |entry: &HistoryEntry| chosen.is_some_and(|chosen| chosen.stamp == entry.stamp);
+    let chosen_stamp = chosen.map(|chosen| &chosen.stamp);
     let title = (labels.history_of)(&path);
     let content = html! {
         (render_document_breadcrumbs(&view, &path))
@@ -62,7 +63,7 @@ pub(crate) async fn show_history(
                 header { h2 { (labels.history) } span.soft { (labels.newest_first) } }
                 ol.line-up {
                     @for (index, entry) in entries.iter().enumerate() {
-                        (render_history_entry(&view, &path, &entries[..index], entry, is_chosen(entry)))
+                        (render_history_entry(&view, &path, &entries[..index], entry, chosen_stamp == Some(&entry.stamp)))
                     }
                 }
             }
@@ -83,15 +84,12 @@ fn render_history_entry(
     is_chosen: bool,
 ) -> Markup {
     let labels = &view.messages().settings;
-    let is_written_since = |field: &&String| {
-        newer.iter().any(|later| later.set.contains_key(*field) || later.unset.contains(field))
-    };
-    let shows: Vec<&str> = entry
-        .set
-        .keys()
-        .filter(|field| !is_written_since(field))
-        .map(|field| label(view, path, field))
-        .collect();
+    let mut shows = Vec::new();
+    for field in entry.set.keys() {
+        if !newer.iter().any(|later| later.set.contains_key(field) || later.unset.contains(field)) {
+            shows.push(label(view, path, field));
+        }
+    }
     let tag = match shows.len() {
         0 => None,
         _ if !entry.current => None,
@@ -136,15 +134,11 @@ fn render_change_panel(view: &View, path: &str, entry: &HistoryEntry) -> Markup 
 /// Renders a preview of reverting the document to its state after `entry`.
 async fn render_revert_preview(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
     let labels = &view.messages().settings;
-    let read = async |at: Option<String>| {
-        let request = GetDocument { path: path.to_owned(), at, ..GetDocument::default() };
-        view.call(request).await.map(|document| document.make().fields)
-    };
-    let restored = match read(Some(entry.stamp.clone())).await {
+    let restored = match fetch_fields(view, path, Some(entry.stamp.clone())).await {
         Ok(restored) => restored,
         Err(error) => return view.render_error(&error),
     };
-    let current = read(None).await.unwrap_or_default();
+    let current = fetch_fields(view, path, None).await.unwrap_or_default();
     if current == restored {
         return Markup::default();
     }
@@ -158,7 +152,7 @@ async fn render_revert_preview(view: &View, path: &str, entry: &HistoryEntry) ->
                     None => p.small.soft { (labels.revert_means) },
                 }
             }
-            @if view.denial_reason(Privilege::SettingsModify.on(Resource::Setting(path))).is_none() {
+            @if view.is_allowed(Privilege::SettingsModify.on(Resource::Setting(path))) {
                 form.foot method="post" action={ "/revert/" (url_encoded(path, true)) } {
                     input type="hidden" name="stamp" value=(entry.stamp);
                     button.btn.primary { (labels.revert) }
@@ -166,6 +160,11 @@ async fn render_revert_preview(view: &View, path: &str, entry: &HistoryEntry) ->
             }
         }
     }
+}
+
+async fn fetch_fields(view: &View, path: &str, at: Option<String>) -> ApiResult<Fields> {
+    let request = GetDocument { path: path.to_owned(), at, ..GetDocument::default() };
+    view.call(request).await.map(|document| document.make().fields)
 }
 
 /// Renders the fields that differ, with their current and their restored values.

@@ -149,11 +149,10 @@ pub(super) async fn show_settings_list(
         _ => Some(SortKey::text(&document.path)),
     });
     let contested: BTreeSet<_> = view.list_conflicts().await.map(|(path, _)| path).collect();
-    let sees_all =
-        view.denial_reason(Privilege::SettingsAudit.on(Resource::Path("/settings"))).is_none();
+    let sees_all = view.is_allowed(Privilege::SettingsAudit.on(Resource::Path("/settings")));
     let buttons = html! {
         a.btn href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) @if !contested.is_empty() { span.n.rift { (contested.len()) } } }
-        @if (sees_all || all > 0) && view.denial_reason(Privilege::SettingsModify.on(Resource::Anywhere)).is_none() { a.btn.primary href="#path" { (view.messages().forms.add) } }
+        @if (sees_all || all > 0) && view.is_allowed(Privilege::SettingsModify.on(Resource::Anywhere)) { a.btn.primary href="#path" { (view.messages().forms.add) } }
     };
     let facts = html! { li { ((labels.documents)(all)) } };
     let content = html! {
@@ -256,15 +255,14 @@ fn render_section_nav(
     all: usize,
 ) -> Markup {
     let labels = &view.messages().settings;
-    let current = |is: bool| is.then_some("page");
     html! {
         nav.sub aria-label=(view.messages().shell.settings) {
-            a href=(Page::Settings.path()) aria-current=[current(query.section.is_empty())] {
+            a href=(Page::Settings.path()) aria-current=[query.section.is_empty().then_some("page")] {
                 (labels.everything) " " small { (all) }
             }
             @for (section, count) in sections.iter().take(24) {
                 a href={ (Page::Settings.path()) "?section=" (url_encoded(section, false)) }
-                    aria-current=[current(*section == query.section)]
+                    aria-current=[(*section == query.section).then_some("page")]
                 { (section) " " small { (count) } }
             }
         }

@@ -49,13 +49,6 @@ pub(super) fn format_field(path: &str, field: &str, value: &Value) -> String {
 }
 
 fn format_list(value: &Value) -> String {
-    let is_plain = |text: &str| {
-        let marks = [',', '"', '[', '{'];
-        !text.is_empty()
-            && text.trim() == text
-            && !text.contains(marks)
-            && format_value(&text.into()) == text
-    };
     let words = value.as_array().map(|values| {
         let words = values.iter().map(|value| value.as_str().filter(|text| is_plain(text)));
         words.collect::<Option<Vec<_>>>()
@@ -64,6 +57,15 @@ fn format_list(value: &Value) -> String {
         Some(Some(words)) if !words.is_empty() => words.join(", "),
         _ => format_value(value),
     }
+}
+
+/// Returns whether `text` reads back unchanged from a list that is separated by commas.
+fn is_plain(text: &str) -> bool {
+    let marks = [',', '"', '[', '{'];
+    !text.is_empty()
+        && text.trim() == text
+        && !text.contains(marks)
+        && format_value(&text.into()) == text
 }
 
 /// Renders the schema violations of a document and its last valid state.

@@ -65,7 +65,7 @@ impl Step {
 fn may_view(view: &View) -> bool {
     [Privilege::GuestAudit, Privilege::MemberAudit]
         .iter()
-        .all(|privilege| view.denial_reason(privilege.on(Resource::Root)).is_none())
+        .all(|privilege| view.is_allowed(privilege.on(Resource::Root)))
 }
 
 fn is_dismissed(view: &View) -> bool {

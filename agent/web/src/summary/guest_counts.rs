@@ -24,6 +24,12 @@ pub(super) struct GuestCounts {
     pub(super) unknown: usize,
 }
 
+impl GuestCounts {
+    fn unknown(all: usize) -> Self {
+        Self { all, unknown: all, ..Self::default() }
+    }
+}
+
 /// The counts of each node, by its ID.
 pub(super) struct ClusterGuests(BTreeMap<String, GuestCounts>);
 
@@ -31,12 +37,11 @@ impl ClusterGuests {
     /// Takes the counts from the node metadata. That of an offline node expires, and still counts
     /// the VMs that were recovered elsewhere, so its branch of the tree takes its place.
     pub(super) async fn count(view: &View) -> Self {
-        let unknown = |all| GuestCounts { all, unknown: all, ..GuestCounts::default() };
         let mut counts = BTreeMap::from_iter(view.current_members().filter_map(|member| {
             let summary = member.guests?;
             let all = summary.vms as usize + summary.containers as usize;
             let counts = match member.state {
-                MemberState::Down => unknown(all),
+                MemberState::Down => GuestCounts::unknown(all),
                 _ => GuestCounts {
                     all,
                     running: summary.running as usize,
@@ -50,18 +55,15 @@ impl ClusterGuests {
             let has_vms = member.guests.is_some_and(|summary| summary.vms > 0);
             member.state == MemberState::Down && (has_vms || member.vitals_age_s.is_none())
         });
-        let fetch = |member: &Member| {
-            timeout(
-                FETCH_TIMEOUT,
-                view.visible_items(GetTree { target: format!("node:{}", member.id), bare: false }),
-            )
-        };
-        let branches =
-            join_all(outdated.take(FETCHED_MAX).map(fetch)).await.into_iter().flatten().flatten();
+        let fetches = outdated.take(FETCHED_MAX).map(|member| {
+            let request = GetTree { target: format!("node:{}", member.id), bare: false };
+            timeout(FETCH_TIMEOUT, view.visible_items(request))
+        });
+        let branches = join_all(fetches).await.into_iter().flatten().flatten();
         counts.extend(
             branches
                 .filter(|branch| branch.known)
-                .map(|branch| (branch.id, unknown(branch.guests.len()))),
+                .map(|branch| (branch.id, GuestCounts::unknown(branch.guests.len()))),
         );
         Self(counts)
     }
@@ -79,12 +81,13 @@ impl ClusterGuests {
     }
 
     pub(super) fn total(&self) -> GuestCounts {
-        let sum = |of: fn(&GuestCounts) -> usize| self.0.values().map(of).sum();
-        GuestCounts {
-            all: sum(|counts| counts.all),
-            running: sum(|counts| counts.running),
-            crashed: sum(|counts| counts.crashed),
-            unknown: sum(|counts| counts.unknown),
+        let mut total = GuestCounts::default();
+        for counts in self.0.values() {
+            total.all += counts.all;
+            total.running += counts.running;
+            total.crashed += counts.crashed;
+            total.unknown += counts.unknown;
         }
+        total
     }
 }

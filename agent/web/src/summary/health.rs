@@ -96,39 +96,19 @@ fn render_silent_node(view: &View, member: &Member, unknown_guests: usize) -> Ma
 /// Returns an item for each notice, with all nodes that have it. Those about certificates are left out if `has_cert_alerts`,
 /// because they would repeat them.
 fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
-    let is_listed = |kind: &str| !has_cert_alerts || kind != NoticeTopic::Certificates.as_str();
-    let item = |(message, hint, members): (&str, Option<&str>, Vec<&Member>)| {
-        let names = Vec::from_iter(members.iter().map(|member| member.name.as_str()));
-        let text = html! {
-            p { b.say { (view.list_names(&names)) } " " span.say { (view.render_message(message)) } }
-            @if let Some(hint) = hint { p { (view.render_message(hint)) } }
-        };
-        let named = linked_setting(message);
-        let (url, link) = match (named.filter(|(page, _)| view.can_open(*page)), &members[..]) {
-            (Some((page, path)), _) => (
-                format!("{}?open={}", page.path(), url_encoded(path, false)),
-                page.label(view.language).to_owned(),
-            ),
-            (None, [member]) => {
-                (format!("/nodes/{}", member.id), (view.messages().summary.look_at)(&member.name))
-            }
-            (None, _) => (Page::Cluster.path().to_owned(), view.messages().shell.nodes.to_owned()),
-        };
-        render_item("warn", &text, &url, &link)
-    };
+    let hidden = has_cert_alerts.then_some(NoticeTopic::Certificates.as_str());
     let mut groups = Vec::<(&str, Option<&str>, Vec<&Member>)>::new();
     for member in view.current_members() {
         // Only this node's own status has the hints.
         let mut notices = match view.status().filter(|_| member.is_self) {
             Some(status) => {
-                let notices = status
-                    .notices
-                    .iter()
-                    .filter(|notice| notice.kind.as_deref().is_none_or(is_listed));
+                let notices = status.notices.iter().filter(|notice| {
+                    notice.kind.as_deref().is_none_or(|kind| Some(kind) != hidden)
+                });
                 Vec::from_iter(notices.map(|notice| (&*notice.message, hint_to_show(notice))))
             }
             None => {
-                let notices = member.notices.iter().filter(|notice| is_listed(&notice.kind));
+                let notices = member.notices.iter().filter(|notice| Some(&*notice.kind) != hidden);
                 Vec::from_iter(notices.map(|notice| (&*notice.message, None)))
             }
         };
@@ -145,7 +125,30 @@ fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
             }
         }
     }
-    groups.into_iter().map(item).collect()
+    groups
+        .into_iter()
+        .map(|(message, hint, members)| render_notice(view, message, hint, &members))
+        .collect()
+}
+
+fn render_notice(view: &View, message: &str, hint: Option<&str>, members: &[&Member]) -> Markup {
+    let names = Vec::from_iter(members.iter().map(|member| member.name.as_str()));
+    let text = html! {
+        p { b.say { (view.list_names(&names)) } " " span.say { (view.render_message(message)) } }
+        @if let Some(hint) = hint { p { (view.render_message(hint)) } }
+    };
+    let named = linked_setting(message);
+    let (url, link) = match (named.filter(|(page, _)| view.can_open(*page)), members) {
+        (Some((page, path)), _) => (
+            format!("{}?open={}", page.path(), url_encoded(path, false)),
+            page.label(view.language).to_owned(),
+        ),
+        (None, [member]) => {
+            (format!("/nodes/{}", member.id), (view.messages().summary.look_at)(&member.name))
+        }
+        (None, _) => (Page::Cluster.path().to_owned(), view.messages().shell.nodes.to_owned()),
+    };
+    render_item("warn", &text, &url, &link)
 }
 
 /// Renders what an administrator of a new cluster has yet to do, unless the checklist says it.

@@ -79,8 +79,7 @@ pub(super) async fn show_front_page(view: View) -> Response {
 fn render_notes_panel(view: &View) -> Markup {
     let requirement = Privilege::SettingsAudit.on(Resource::Setting("options"));
     let text = view.options.get("description").and_then(|text| text.as_str());
-    let text =
-        text.filter(|text| !text.trim().is_empty() && view.denial_reason(requirement).is_none());
+    let text = text.filter(|text| !text.trim().is_empty() && view.is_allowed(requirement));
     let notes = text.map(render_untrusted_markdown);
     notes.map(|notes| render_panel(view.messages().summary.notes, &notes)).unwrap_or_default()
 }
@@ -94,11 +93,6 @@ fn render_tiles(
     let labels = &view.messages().summary;
     let words = &view.messages().guests;
     let online = view.current_members().filter(|member| member.state == MemberState::Alive).count();
-    let link = |state: &str, class: &str, count: usize, word: &str| {
-        html! {
-            @if count > 0 { li { a href={ "/guests?q=state:" (state) } { span.s.(class) { (count) " " (word.to_lowercase()) } } } }
-        }
-    };
     html! {
         section.panel.tiles aria-label=(labels.current_status) {
             div.tile {
@@ -113,13 +107,20 @@ fn render_tiles(
                     div {
                         h2 { (words.guests) }
                         p.value { ((words.count)(guests.all)) @if guests.unknown > 0 { ((words.of_which_unknown)(guests.unknown)) } }
-                        ul.count { (link("running", "running", guests.running, words.running)) (link("crashed", "crashed", guests.crashed, words.crashed)) }
+                        ul.count { (render_guest_count("running", guests.running, words.running)) (render_guest_count("crashed", guests.crashed, words.crashed)) }
                         @if uncounted_nodes > 0 { p.small { span.s.wrap.stale { ((words.uncounted)(uncounted_nodes)) } } }
                     }
                 }
             }
             (usage.render_tiles(view))
         }
+    }
+}
+
+/// Renders the number of guests in a state, as a link to their list.
+fn render_guest_count(state: &str, count: usize, word: &str) -> Markup {
+    html! {
+        @if count > 0 { li { a href={ "/guests?q=state:" (state) } { span.s.(state) { (count) " " (word.to_lowercase()) } } } }
     }
 }
 

@@ -21,6 +21,7 @@ pub(super) use self::status::{render_status, task_url};
 use super::menu::Page;
 use super::view::View;
 use crate::rollout::render_unfinished_rollout;
+use crate::widgets::input::non_empty;
 
 /// The number of tasks in the bar.
 const BAR_TASKS: u32 = 8;
@@ -92,32 +93,28 @@ fn render_heading(view: &View, name: &str) -> Markup {
 
 async fn render_task_list(view: &View, node: Option<&str>, subject: Option<String>) -> Markup {
     let labels = &view.messages().tasks;
-    let value = |name| {
-        view.query_value(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
-    };
     let request = ListTasks {
-        node: node.map(str::to_owned).or_else(|| value("node")),
-        user: value("user"),
-        action: value("action"),
+        node: node.map(str::to_owned).or_else(|| filter_value(view, "node")),
+        user: filter_value(view, "user"),
+        action: filter_value(view, "action"),
         subject,
         status: TaskStatus::ALL
             .into_iter()
-            .find(|status| value("status").as_deref() == Some(status.as_str())),
-        since: value("since").and_then(|since| since.parse().ok()),
-        before: value("before"),
+            .find(|status| filter_value(view, "status").as_deref() == Some(status.as_str())),
+        since: filter_value(view, "since").and_then(|since| since.parse().ok()),
+        before: filter_value(view, "before"),
         ..ListTasks::default()
     };
     let page = match view.call(request).await {
         Ok(page) => page,
         Err(error) => return view.render_error(&error),
     };
-    let opened = match value("open") {
+    let opened = match filter_value(view, "open") {
         Some(id) => Some(view.call(GetTask { id }).await),
         None => None,
     };
     let (opened, error) =
         opened.map_or((None, None), |result| (result.as_ref().ok().cloned(), result.err()));
-    let is_running = |details: &Task| details.record.status == TaskStatus::Running;
     let is_cheap = node.is_some() || view.current_members().count() <= BAR_NODES_MAX;
     let is_live = opened.iter().any(is_running) || is_cheap && page.tasks.iter().any(is_running);
     // A task that a link opens is shown even if newer ones have pushed it off the page.
@@ -136,15 +133,23 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
                         tbody { @for task in beyond.chain(&page.tasks) { (render_row(view, task, opened.as_ref().filter(|details| details.record.id == task.record.id))) } }
                     }
                 }
-                @if page.next.is_some() || value("before").is_some() {
+                @if page.next.is_some() || filter_value(view, "before").is_some() {
                     div.foot {
-                        @if value("before").is_some() { a href=(view.url_with(&["before", "open"], None)) { (labels.newest) } }
+                        @if filter_value(view, "before").is_some() { a href=(view.url_with(&["before", "open"], None)) { (labels.newest) } }
                         @if let Some(next) = &page.next { a.push href=(view.url_with(&["before", "open"], Some(("before", next)))) { (labels.older) } }
                     }
                 }
             }
         }
     }
+}
+
+fn filter_value(view: &View, name: &str) -> Option<String> {
+    non_empty(&view.query_value(name)?)
+}
+
+fn is_running(details: &Task) -> bool {
+    details.record.status == TaskStatus::Running
 }
 
 fn render_missing(view: &View, page: &TaskPage) -> Markup {
@@ -160,24 +165,32 @@ fn render_missing(view: &View, page: &TaskPage) -> Markup {
 
 fn render_filters(view: &View, with_node: bool) -> Markup {
     let labels = &view.messages().tasks;
-    let select = |name: &str, label: &str, any: &str, options: Vec<(&str, String)>| {
-        let chosen = view.query_value(name);
-        html! {
-            select name=(name) aria-label=(label) {
-                option value="" selected[options.iter().all(|option| chosen.as_deref() != Some(option.0))] { (any) }
-                @for (value, label) in options { option value=(value) selected[chosen.as_deref() == Some(value)] { (label) } }
-            }
-        }
-    };
     let spans = [("1h", labels.last_hour), ("24h", labels.last_day), ("168h", labels.last_week)];
     html! {
         form.tools.task-filters role="search" {
-            @if with_node { (select("node", view.messages().nodes.node, labels.all_nodes, view.permitted_nodes().iter().map(|member| (member.name.as_str(), member.name.clone())).collect())) }
+            @if with_node { (render_select(view, "node", view.messages().nodes.node, labels.all_nodes, view.permitted_nodes().iter().map(|member| (member.name.as_str(), member.name.clone())).collect())) }
             input type="search" name="user" value=[view.query_value("user")] placeholder=(labels.user) aria-label=(labels.user) spellcheck="false";
-            (select("action", labels.action, labels.any_action, OBJECTS.iter().map(|object| (object.0, action_label(view, object.0))).collect()))
-            (select("status", view.messages().lists.status, labels.any_status, TaskStatus::ALL.map(|status| (status.as_str(), status_badge(view, status).1.to_owned())).into()))
-            (select("since", labels.time, labels.any_time, spans.map(|(span, label)| (span, label.to_owned())).into()))
+            (render_select(view, "action", labels.action, labels.any_action, OBJECTS.iter().map(|object| (object.0, action_label(view, object.0))).collect()))
+            (render_select(view, "status", view.messages().lists.status, labels.any_status, TaskStatus::ALL.map(|status| (status.as_str(), status_badge(view, status).1.to_owned())).into()))
+            (render_select(view, "since", labels.time, labels.any_time, spans.map(|(span, label)| (span, label.to_owned())).into()))
             button.btn { (view.messages().nodes.apply) }
+        }
+    }
+}
+
+/// Renders a filter. `any` is the label of the option that turns it off.
+fn render_select(
+    view: &View,
+    name: &str,
+    label: &str,
+    any: &str,
+    options: Vec<(&str, String)>,
+) -> Markup {
+    let chosen = view.query_value(name);
+    html! {
+        select name=(name) aria-label=(label) {
+            option value="" selected[options.iter().all(|option| chosen.as_deref() != Some(option.0))] { (any) }
+            @for (value, label) in options { option value=(value) selected[chosen.as_deref() == Some(value)] { (label) } }
         }
     }
 }
@@ -241,16 +254,10 @@ async fn show_bar_contents(view: View) -> Response {
     };
     let mut older = running.unwrap_or_default();
     older.retain(|details| page.next.as_ref().is_some_and(|last| details.record.id < *last));
-    let count = |status| {
-        let (class, label) = status_badge(&view, status);
-        let count = page.tasks.iter().filter(|details| details.record.status == status).count();
-        let text =
-            (view.messages().tasks.of_recent)(count, page.tasks.len(), &label.to_lowercase());
-        html! { @if count > 0 { span.s.(class) { (text) } " " } }
-    };
     let markup = html! {
         span #task-summary {
-            (count(TaskStatus::Running)) (count(TaskStatus::Failed))
+            (render_status_count(&view, &page.tasks, TaskStatus::Running))
+            (render_status_count(&view, &page.tasks, TaskStatus::Failed))
             @if let Some(details) = page.tasks.first() {
                 @let record = &details.record;
                 span.newest data-running[record.status == TaskStatus::Running] {
@@ -273,4 +280,11 @@ async fn show_bar_contents(view: View) -> Response {
         } } }
     };
     Html(markup.into_string()).into_response()
+}
+
+fn render_status_count(view: &View, tasks: &[Task], status: TaskStatus) -> Markup {
+    let (class, label) = status_badge(view, status);
+    let count = tasks.iter().filter(|details| details.record.status == status).count();
+    let text = (view.messages().tasks.of_recent)(count, tasks.len(), &label.to_lowercase());
+    html! { @if count > 0 { span.s.(class) { (text) } " " } }
 }

@@ -1,10 +1,20 @@
 //! Text inputs for the forms that have no schema, with an API error at the field that it concerns.
 
 use maud::{Markup, html};
-use peerage_api::ApiError;
+use peerage_api::{ApiError, ErrorCode};
 
 use crate::page::with_inline_code;
 use crate::view::View;
+
+/// Returns the trimmed text of an input, or `None` if it is blank.
+pub(crate) fn non_empty(text: &str) -> Option<String> {
+    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+/// Returns the error for input that is invalid.
+pub(crate) fn bad_request(why: impl ToString) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, why.to_string())
+}
 
 /// An API error, and the field that it is about.
 #[derive(Clone, Copy)]
@@ -120,9 +130,6 @@ pub(crate) fn check_repeated(
 ) -> Result<(), ApiError> {
     match repeated.is_none_or(|repeated| repeated == password) {
         true => Ok(()),
-        false => Err(ApiError::new(
-            peerage_api::ErrorCode::BadRequest,
-            view.messages().cluster.passwords_differ,
-        )),
+        false => Err(bad_request(view.messages().cluster.passwords_differ)),
     }
 }

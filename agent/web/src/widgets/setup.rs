@@ -63,14 +63,13 @@ impl Need {
     }
 
     fn is_met_by(self, setup: &VmSetup) -> bool {
-        let is_allowed = |name: &&str| setup.capabilities.iter().any(|allowed| allowed == name);
-        let is_met_for_containers = match self {
-            Self::Migration => ["containers", "migration"].iter().all(is_allowed),
-            Self::Backups => ["containers", "backups"].iter().all(is_allowed),
-            _ => false,
+        let for_containers = match self {
+            Self::Migration => Some(["containers", "migration"]),
+            Self::Backups => Some(["containers", "backups"]),
+            _ => None,
         };
-        is_met_for_containers
-            || (setup.problem.is_none() && self.capabilities().iter().all(is_allowed))
+        for_containers.is_some_and(|needed| allows_all(setup, &needed))
+            || (setup.problem.is_none() && allows_all(setup, self.capabilities()))
     }
 
     /// Returns the sentence that says that these nodes lack it.
@@ -196,8 +195,9 @@ impl<'v> Survey<'v> {
 
 /// Renders the notice for the node with this name or ID, if it is known to lack what is needed.
 pub(crate) async fn notice_for_node(view: &View, need: Need, node: &str) -> Option<Markup> {
-    let is_wanted = |outline: &NodeOutline| outline.id == node || outline.name == node;
-    Survey::ask(view, need, is_wanted).await.render_notice(view)
+    Survey::ask(view, need, |outline| outline.id == node || outline.name == node)
+        .await
+        .render_notice(view)
 }
 
 pub(crate) fn render_demo_notice(view: &View) -> Markup {
@@ -221,11 +221,14 @@ pub(crate) fn render_command(view: &View, id: &str, command: &str) -> Markup {
 /// Returns the bridges of a host that root can allow. The names come from another node and end up
 /// in a root shell, so one that would need quotes is left out.
 pub(crate) fn bridges_to_allow(setup: &VmSetup) -> impl Iterator<Item = &str> {
-    let is_plain = |name: &&str| {
+    setup.bridges_to_allow.iter().map(String::as_str).filter(|name| {
         name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
-    };
-    setup.bridges_to_allow.iter().map(String::as_str).filter(is_plain)
+    })
+}
+
+fn allows_all(setup: &VmSetup, capabilities: &[&str]) -> bool {
+    capabilities.iter().all(|name| setup.capabilities.iter().any(|allowed| allowed == name))
 }
 
 /// Returns whether a host has a network on which a VM may get an address.
@@ -261,17 +264,18 @@ mod tests {
 
     #[test]
     fn bridge_whose_name_a_shell_would_interpret_gets_no_command() {
-        let mut setup = VmSetup::default();
-        setup.bridges_to_allow =
-            ["vmbr0", "br;id", "$(id)", "--nat", "", "br-lan.7"].map(str::to_owned).into();
+        let names = ["vmbr0", "br;id", "$(id)", "--nat", "", "br-lan.7"].map(str::to_owned);
+        let setup = VmSetup { bridges_to_allow: names.into(), ..VmSetup::default() };
         assert_eq!(Vec::from_iter(bridges_to_allow(&setup)), ["vmbr0", "br-lan.7"]);
     }
 
     #[test]
     fn network_without_dhcp_is_neither_enough_nor_proposed() {
-        let mut setup = VmSetup::default();
-        setup.networks = vec!["backend".to_owned()];
-        setup.bridges_to_allow = vec!["br1".to_owned()];
+        let mut setup = VmSetup {
+            networks: vec!["backend".to_owned()],
+            bridges_to_allow: vec!["br1".to_owned()],
+            ..VmSetup::default()
+        };
         assert!(has_working_network(&setup) && best_bridge_to_allow(&setup) == Some("br1"));
         setup.without_dhcp = vec!["backend".to_owned(), "br1".to_owned()];
         assert!(!has_working_network(&setup) && best_bridge_to_allow(&setup).is_none());

@@ -11,17 +11,19 @@ pub(crate) const HIDDEN: &str = "••••••";
 /// Formats a value so that it parses back unchanged: a string without quotes if that is
 /// unambiguous, otherwise JSON.
 pub(crate) fn format_value(value: &Value) -> String {
-    let reads_back = |text: &str| {
-        // Browsers submit every line break as CR LF, so an unquoted string that contains CR would
-        // not survive a form submission.
-        let is_plain = !text.is_empty() && !text.contains('\r');
-        is_plain && values::parse_cli_value(text).is_ok_and(|read| read.as_str() == Some(text))
-    };
     match value {
         secret if is_sealed(secret) => HIDDEN.to_owned(),
         Value::String(text) if reads_back(text) => text.clone(),
         other => other.to_string(),
     }
+}
+
+/// Returns whether `text` is parsed as itself when it is submitted without quotes.
+fn reads_back(text: &str) -> bool {
+    // Browsers submit every line break as CR LF, so an unquoted string that contains CR would
+    // not survive a form submission.
+    let is_plain = !text.is_empty() && !text.contains('\r');
+    is_plain && values::parse_cli_value(text).is_ok_and(|read| read.as_str() == Some(text))
 }
 
 /// Formats the fields on one line, truncated to about `max_chars` characters.

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use std::iter::once;
+
 use maud::{Markup, html};
 use peerage_access_proto::Privilege;
 use peerage_api::access::pools::ListPools;
-use peerage_api::access::{ListGroups, ListTokens};
+use peerage_api::access::{Group, ListGroups, ListTokens, Token, User};
 use peerage_api::certs::ListCerts;
 use peerage_api::guests::GetTree;
 use peerage_api::settings::ListDocuments;
@@ -46,31 +48,23 @@ pub(super) fn render_privilege_suggestions() -> Markup {
 pub(super) async fn list_grantees(view: &View) -> Vec<(String, String)> {
     let labels = &view.messages().permissions;
     let colon = view.messages().forms.colon;
-    let choice = |kind: &str, label: &str, name: String| {
-        (format!("{kind}:{name}"), format!("{label}{colon}{name}"))
-    };
-    let users =
-        view.visible_users().await.into_iter().map(|user| choice("user", labels.user, user.name));
-    let groups = view
-        .visible_items(ListGroups {})
-        .await
-        .into_iter()
-        .map(|group| choice("group", labels.group, group.name));
-    let tokens = view
-        .visible_items(ListTokens {})
-        .await
-        .into_iter()
-        .map(|token| choice("token", labels.token, token.name));
+    let mut grantees = Vec::new();
+    for User { name, .. } in view.visible_users().await {
+        grantees.push((format!("user:{name}"), format!("{}{colon}{name}", labels.user)));
+    }
+    for Group { name, .. } in view.visible_items(ListGroups {}).await {
+        grantees.push((format!("group:{name}"), format!("{}{colon}{name}", labels.group)));
+    }
+    for Token { name, .. } in view.visible_items(ListTokens {}).await {
+        grantees.push((format!("token:{name}"), format!("{}{colon}{name}", labels.token)));
+    }
     let local = [
         ("local:others", labels.all_others),
         ("local:group", labels.all_groups),
         ("local:root", labels.all_roots),
     ];
-    users
-        .chain(groups)
-        .chain(tokens)
-        .chain(local.map(|(value, label)| (value.to_owned(), label.to_owned())))
-        .collect()
+    grantees.extend(local.map(|(value, label)| (value.to_owned(), label.to_owned())));
+    grantees
 }
 
 /// Renders the suggestions for paths on which roles are commonly granted.
@@ -90,20 +84,6 @@ pub(super) async fn render_path_suggestions(view: &View) -> Markup {
 pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
     let labels = &view.messages().permissions;
     let shell = &view.messages().shell;
-    let documents = async |section: &str| {
-        let request = ListDocuments { prefix: format!("{section}/"), ..ListDocuments::default() };
-        let paths = view
-            .visible_items(request)
-            .await
-            .into_iter()
-            .map(|document| format!("/settings/{}", document.path));
-        Vec::from_iter([format!("/settings/{section}")].into_iter().chain(paths))
-    };
-    let below = |root: &str, names: Vec<String>| {
-        Vec::from_iter(
-            [root.to_owned()].into_iter().chain(names.iter().map(|name| format!("{root}/{name}"))),
-        )
-    };
     let tree = view.visible_items(GetTree { target: String::new(), bare: false }).await;
     let guests = tree.iter().flat_map(|branch| &branch.guests);
     let guests =
@@ -113,15 +93,15 @@ pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
     let groups = [
         (
             shell.nodes,
-            below("/nodes", view.current_members().map(|member| member.name.clone()).collect()),
+            subtree_paths("/nodes", view.current_members().map(|member| member.name.clone())),
         ),
         (view.messages().guests.guests, guests.collect()),
-        (view.messages().pools.pools, below("/pools", pools.collect())),
-        (shell.storage, documents("storage").await),
-        (shell.network, documents("network").await),
-        (shell.settings, below("/settings", Vec::from_iter(visible_settings_sections(view).await))),
-        (shell.certificates, below("/certs", certs.collect())),
-        (shell.permissions, below("/access", vec!["users".to_owned()])),
+        (view.messages().pools.pools, subtree_paths("/pools", pools)),
+        (shell.storage, section_paths(view, "storage").await),
+        (shell.network, section_paths(view, "network").await),
+        (shell.settings, subtree_paths("/settings", visible_settings_sections(view).await)),
+        (shell.certificates, subtree_paths("/certs", certs)),
+        (shell.permissions, subtree_paths("/access", ["users".to_owned()])),
     ];
     html! {
         select.js-only #path-picker data-fills=(input) aria-label=(labels.pick_path) {
@@ -132,6 +112,19 @@ pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
             }
         }
     }
+}
+
+/// Returns the permission paths of a section and of its documents.
+async fn section_paths(view: &View, section: &str) -> Vec<String> {
+    let request = ListDocuments { prefix: format!("{section}/"), ..ListDocuments::default() };
+    let documents = view.visible_items(request).await;
+    let paths = documents.iter().map(|document| format!("/settings/{}", document.path));
+    once(format!("/settings/{section}")).chain(paths).collect()
+}
+
+/// Returns `root` and the path of each name below it.
+fn subtree_paths(root: &str, names: impl IntoIterator<Item = String>) -> Vec<String> {
+    once(root.to_owned()).chain(names.into_iter().map(|name| format!("{root}/{name}"))).collect()
 }
 
 /// Returns the first path segments of the documents that the user may see.

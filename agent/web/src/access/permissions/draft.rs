@@ -4,13 +4,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use maud::{Markup, html};
-use peerage_api::{ApiError, ApiResult, ErrorCode, Span};
+use peerage_api::{ApiError, ApiResult, Span};
 use serde::Deserialize;
 
 use super::return_to::PermissionsPage;
 use crate::page::render_field;
 use crate::view::View;
-use crate::widgets::input::{FieldError, Input};
+use crate::widgets::input::{FieldError, Input, bad_request, non_empty};
 
 /// The submitted fields of a form.
 #[derive(Debug, Default, Deserialize)]
@@ -25,7 +25,7 @@ impl SubmittedFields {
 
     /// Returns the trimmed value of a field, or `None` if it is empty.
     pub(super) fn non_empty_value(&self, name: &str) -> Option<String> {
-        Some(self.field_value(name).trim().to_owned()).filter(|text| !text.is_empty())
+        non_empty(self.field_value(name))
     }
 
     /// Returns all values of a multi-value field.
@@ -47,8 +47,10 @@ impl SubmittedFields {
 
     /// Parses a field as a duration. Returns `None` if it is empty.
     pub(super) fn parse_duration_field(&self, name: &str) -> ApiResult<Option<Span>> {
-        let wrong = |error| ApiError::new(ErrorCode::BadRequest, format!("{error}")).at(name);
-        self.non_empty_value(name).map(|text| text.parse().map_err(wrong)).transpose()
+        self.non_empty_value(name)
+            .map(|text| text.parse::<Span>())
+            .transpose()
+            .map_err(|error| bad_request(error).at(name))
     }
 
     /// Returns the page that the form was submitted from.
@@ -111,6 +113,24 @@ pub(super) struct TextInput<'a> {
     pub(super) is_required: bool,
     /// The id of the `datalist` with suggestions.
     pub(super) list: Option<&'a str>,
+}
+
+impl<'a> TextInput<'a> {
+    pub(super) fn with_value(initial_value: &'a str) -> Self {
+        Self { initial_value, ..Self::default() }
+    }
+
+    pub(super) fn with_example(example: &'a str) -> Self {
+        Self { example, ..Self::default() }
+    }
+
+    pub(super) fn help(self, help: &'a str) -> Self {
+        Self { help, ..self }
+    }
+
+    pub(super) fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
 }
 
 /// A form being rendered: either fresh, or refilled from a rejected submission.

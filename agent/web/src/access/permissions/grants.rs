@@ -62,7 +62,6 @@ async fn render_grants_table(
         checked.filter_map(|checked| Some((checked.grant.id, checked.warning?))),
     );
     let labels = &view.messages().permissions;
-    let may = |id| view.denial_reason(Privilege::AccessModify.on(Resource::Grant(id))).is_none();
     let mut grants = Vec::from_iter(grants);
     view.sort_rows(&mut grants, |grant, column| {
         Some(SortKey::text(match column {
@@ -120,7 +119,7 @@ async fn render_grants_table(
                         td.num {
                             @if !path.is_empty() && grant.path != path {
                                 span.soft { (labels.inherited) }
-                            } @else if may(&grant.id) {
+                            } @else if view.is_allowed(Privilege::AccessModify.on(Resource::Grant(&grant.id))) {
                                 (current_page.render_confirmation_link("end", &grant.id, view.messages().lists.remove))
                             }
                         }
@@ -154,7 +153,7 @@ async fn render_add_grant_form(
     let required =
         |example, help| TextInput { example, help, is_required: true, ..TextInput::default() };
     // A user who manages the permissions of one path may be unable to list users and roles.
-    let can_list = view.denial_reason(Privilege::AccessAudit.on(Resource::Access)).is_none();
+    let can_list = view.is_allowed(Privilege::AccessAudit.on(Resource::Access));
     let fields = html! {
         @match current_page {
             PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(current_page.to_form_value()); }
@@ -164,7 +163,7 @@ async fn render_add_grant_form(
         @if roles.is_empty() { (draft.render_text_input("role", labels.role, &required("Auditor", ""))) }
         @else { (draft.render_select("role", labels.role, labels.choose, roles.iter().map(|(id, label)| (&**id, &**label)))) }
         div.path-field { (draft.render_text_input("path", labels.on, &path)) (super::choices::render_path_picker(view, &draft.field_id("path")).await) }
-        (draft.render_text_input("until", labels.until, &TextInput { help: labels.until_help, ..TextInput::default() }))
+        (draft.render_text_input("until", labels.until, &TextInput::default().help(labels.until_help)))
         (draft.render_text_input("reason", labels.because, &TextInput::default()))
         div.field { (render_checkbox("forbid", labels.forbid, labels.forbid_help, draft.is_selected("forbid", "true", false))) }
     };

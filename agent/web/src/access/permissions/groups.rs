@@ -17,7 +17,7 @@ use crate::widgets::table::{Column, SortKey};
 /// Returns whether the user may change groups. This needs the privilege on `/`, because group
 /// membership affects grants on every path.
 fn can_modify_groups(view: &View) -> bool {
-    view.denial_reason(Privilege::AccessModify.on(Resource::Root)).is_none()
+    view.is_allowed(Privilege::AccessModify.on(Resource::Root))
 }
 
 /// Renders the panel that lists all groups.
@@ -28,7 +28,7 @@ pub(super) fn render_groups_panel(
 ) -> Markup {
     let labels = &view.messages().permissions;
     let draft = FormRenderer::new(view, "group", &PermissionsPage::All, rejected);
-    let name = TextInput { example: "operators", is_required: true, ..TextInput::default() };
+    let name = TextInput::with_example("operators").required();
     let fields = html! {
         (draft.render_text_input("name", labels.name, &name))
         (draft.render_text_input("comment", labels.comment, &TextInput::default()))
@@ -80,10 +80,9 @@ pub(super) async fn render_group_page(
     let mut granted = view.visible_grants().await;
     granted.retain(|grant| grant.to.strip_prefix("group:") == Some(&group.name));
     let draft = FormRenderer::new(view, "set-group", &current_page, rejected);
-    let line = |now| TextInput { initial_value: now, ..TextInput::default() };
     let fields = html! {
-        (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line(&group.name) }))
-        (draft.render_text_input("comment", labels.comment, &line(group.comment.as_deref().unwrap_or_default())))
+        (draft.render_text_input("name", labels.name, &TextInput::with_value(&group.name).required()))
+        (draft.render_text_input("comment", labels.comment, &TextInput::with_value(group.comment.as_deref().unwrap_or_default())))
     };
     let panels = html! {
         (render_members_panel(view, &current_page, group, &users, rejected))
@@ -124,9 +123,8 @@ fn render_members_panel(
     let labels = &view.messages().permissions;
     let may = can_modify_groups(view);
     let draft = FormRenderer::new(view, "join", current_page, rejected);
-    let is_direct = |user: &User| user.groups.contains(&group.name);
     let inside = users.iter().filter(|user| group.users.contains(&user.name));
-    let outside = users.iter().filter(|user| !is_direct(user));
+    let outside = users.iter().filter(|user| !user.groups.contains(&group.name));
     let mut outside = outside.map(|user| (user.id.as_str(), user.name.as_str())).peekable();
     html! {
         section.panel {
@@ -136,11 +134,12 @@ fn render_members_panel(
                 table.cards {
                     tbody {
                         @for user in inside {
+                            @let is_direct = user.groups.contains(&group.name);
                             tr data-key=(user.id) {
                                 td.lead-c { a href=(PermissionsPage::User(user.id.clone()).path()) { b { (user.name) } } }
-                                td { @if !is_direct(user) { span.soft { (labels.through_group) } } }
+                                td { @if !is_direct { span.soft { (labels.through_group) } } }
                                 td.num {
-                                    @if may && is_direct(user) { (current_page.render_action_button("quit", &user.id, labels.take_out)) }
+                                    @if may && is_direct { (current_page.render_action_button("quit", &user.id, labels.take_out)) }
                                 }
                             }
                         }

@@ -244,7 +244,7 @@ async fn render_overview(
     let labels = &view.messages().permissions;
     let facts =
         html! { li { ((labels.users)(users.len())) } li { ((labels.grants)(grants.len())) } };
-    let may_look = view.denial_reason(Privilege::AccessAudit.on(Resource::Access)).is_none();
+    let may_look = view.is_allowed(Privilege::AccessAudit.on(Resource::Access));
     let panel = match tab {
         Tab::Users => users::render_users_panel(
             view,

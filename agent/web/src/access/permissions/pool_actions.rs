@@ -1,14 +1,15 @@
 //! The actions of the forms on the Pools pages. Each calls one API operation.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
+use peerage_api::ApiResult;
 use peerage_api::access::pools::{AddPool, AddPoolGuest, RemovePool, RemovePoolGuest, SetPool};
 use peerage_api::guests::GetGuest;
-use peerage_api::{ApiError, ApiResult, ErrorCode};
 
 use super::draft::SubmittedFields;
 use super::return_to::PermissionsPage;
 use crate::menu::Page;
 use crate::view::View;
+use crate::widgets::input::bad_request;
 use crate::widgets::pool_tree::pool_url;
 
 /// The names of the forms.
@@ -62,7 +63,7 @@ async fn set_pool(view: &View, pool: String, submitted: &SubmittedFields) -> Api
 async fn move_guest(view: &View, action: &str, pool: String, guest: &str) -> ApiResult<Response> {
     let Some(GetGuest { node, engine, key }) = parse_guest(guest) else {
         let message = view.messages().forms.choose_one;
-        return Err(ApiError::new(ErrorCode::BadRequest, message).at("id"));
+        return Err(bad_request(message).at("id"));
     };
     let next = pool_url(&pool);
     let moved = if action == ADD_GUEST {

@@ -48,7 +48,7 @@ pub(super) fn paths_reaching(view: &View, guest: &Guest) -> Vec<String> {
 }
 
 fn has_privilege(view: &View, privilege: Privilege, path: &str) -> bool {
-    view.denial_reason(privilege.on(Resource::Path(path))).is_none()
+    view.is_allowed(privilege.on(Resource::Path(path)))
 }
 
 pub(super) async fn render_pool_list(view: &View, rejected: Option<&RejectedForm>) -> Response {
@@ -63,7 +63,7 @@ pub(super) async fn render_pool_list(view: &View, rejected: Option<&RejectedForm
     });
 
     let draft = FormRenderer::new(view, pool_actions::ADD, &PermissionsPage::Pools, rejected);
-    let name = TextInput { example: "dev", is_required: true, ..TextInput::default() };
+    let name = TextInput::with_example("dev").required();
     let panel = html! {
         section.panel #pools aria-label=(labels.pools) {
             @if pools.is_empty() {
@@ -294,9 +294,8 @@ fn render_details_form(
 ) -> Markup {
     let labels = &view.messages().permissions;
     let draft = FormRenderer::new(view, pool_actions::SET, page, rejected);
-    let name = TextInput { initial_value: &pool.name, is_required: true, ..TextInput::default() };
-    let initial_value = pool.comment.as_deref().unwrap_or_default();
-    let comment = TextInput { initial_value, ..TextInput::default() };
+    let name = TextInput::with_value(&pool.name).required();
+    let comment = TextInput::with_value(pool.comment.as_deref().unwrap_or_default());
     let fields = html! {
         (draft.render_text_input("name", labels.name, &name))
         (draft.render_text_input("comment", labels.comment, &comment))

@@ -16,7 +16,7 @@ use crate::view::View;
 use crate::widgets::table::{Column, SortKey};
 
 fn can_modify_roles(view: &View) -> bool {
-    view.denial_reason(Privilege::AccessModify.on(Resource::Root)).is_none()
+    view.is_allowed(Privilege::AccessModify.on(Resource::Root))
 }
 
 /// Returns the comment of a role. That of a built-in role is translated.
@@ -70,10 +70,9 @@ fn render_role_fields<'a>(view: &View, draft: &FormRenderer<'a>, role: Option<&'
         |privilege: &str| role.is_some_and(|role| role.rights.iter().any(|name| name == privilege));
     let name = role.map(|role| role.name.as_str()).unwrap_or_default();
     let comment = role.and_then(|role| role.comment.as_deref()).unwrap_or_default();
-    let line = |now| TextInput { initial_value: now, ..TextInput::default() };
     html! {
-        (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line(name) }))
-        (draft.render_text_input("comment", labels.comment, &line(comment)))
+        (draft.render_text_input("name", labels.name, &TextInput::with_value(name).required()))
+        (draft.render_text_input("comment", labels.comment, &TextInput::with_value(comment)))
         @if let Some(role) = role {
             @let now = role.rights.join(" ");
             input type="hidden" name=(original_field_name("rights")) value=(draft.value_to_show(&original_field_name("rights"), &now));

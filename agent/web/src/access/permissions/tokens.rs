@@ -58,7 +58,6 @@ pub(super) fn render_tokens_panel(
 
 fn render_tokens_table(view: &View, current_page: &PermissionsPage, tokens: &[Token]) -> Markup {
     let labels = &view.messages().permissions;
-    let may = |id| view.denial_reason(Privilege::AccessKeys.on(Resource::Token(id))).is_none();
     let mut tokens = Vec::from_iter(tokens);
     view.sort_rows(&mut tokens, |token, column| match column {
         "token" => Some(SortKey::text(&token.name)),
@@ -87,7 +86,8 @@ fn render_tokens_table(view: &View, current_page: &PermissionsPage, tokens: &[To
                         td data-th=(labels.until) {
                             @match &token.expires { Some(ends) => (view.render_relative_time(ends)), None => (labels.no_end) }
                         }
-                        td.num { @if may(&token.id) { (current_page.render_confirmation_link("revoke", &token.id, labels.revoke_ask)) } }
+                        @let may_revoke = view.is_allowed(Privilege::AccessKeys.on(Resource::Token(&token.id)));
+                        td.num { @if may_revoke { (current_page.render_confirmation_link("revoke", &token.id, labels.revoke_ask)) } }
                     }
                 }
             }
@@ -103,19 +103,18 @@ fn render_token_fields(
 ) -> Markup {
     let labels = &view.messages().permissions;
     let draft = FormRenderer::new(view, "token", current_page, rejected);
-    let line = |example, help| TextInput { example, help, ..TextInput::default() };
     html! {
-        (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line("ci", "") }))
+        (draft.render_text_input("name", labels.name, &TextInput::with_example("ci").required()))
         @match user {
             Some(user) => { input type="hidden" name="user" value=(user); }
             None => {
                 (draft.render_text_input("user", labels.who, &TextInput {
-                    is_required: true, list: Some(USERS), ..line("ada", "")
+                    list: Some(USERS), ..TextInput::with_example("ada").required()
                 }))
             }
         }
-        (draft.render_text_input("scope", labels.may, &line("read", labels.scope_help)))
-        (draft.render_text_input("until", labels.until, &line("90d", labels.ttl_help)))
+        (draft.render_text_input("scope", labels.may, &TextInput::with_example("read").help(labels.scope_help)))
+        (draft.render_text_input("until", labels.until, &TextInput::with_example("90d").help(labels.ttl_help)))
         @if needs_password(view, user) {
             (draft.render_password_input("current", labels.current, labels.current_help, "current-password"))
         }

@@ -92,7 +92,7 @@ fn render_group_memberships(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may = view.denial_reason(Privilege::AccessModify.on(Resource::Root)).is_none();
+    let may = view.is_allowed(Privilege::AccessModify.on(Resource::Root));
     let user = &details.user;
     let names = details.all_groups();
     let others = groups.iter().filter(|group| !names.contains(&group.name.as_str()));
@@ -187,14 +187,13 @@ fn render_details_form(
 ) -> Markup {
     let labels = &view.messages().permissions;
     let draft = FormRenderer::new(view, "set-user", current_page, rejected);
-    let line = |now| TextInput { initial_value: now, ..TextInput::default() };
     let comment = user.comment.as_deref();
     let mail = user.mail.as_deref();
     let fields = html! {
-        (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line(&user.name) }))
-        (draft.render_text_input("comment", labels.comment, &line(comment.unwrap_or_default())))
-        (draft.render_text_input("mail", labels.mail, &line(mail.unwrap_or_default())))
-        (draft.render_text_input("expires", labels.expires_after, &TextInput { help: labels.expires_help, ..line("") }))
+        (draft.render_text_input("name", labels.name, &TextInput::with_value(&user.name).required()))
+        (draft.render_text_input("comment", labels.comment, &TextInput::with_value(comment.unwrap_or_default())))
+        (draft.render_text_input("mail", labels.mail, &TextInput::with_value(mail.unwrap_or_default())))
+        (draft.render_text_input("expires", labels.expires_after, &TextInput::default().help(labels.expires_help)))
     };
     draft.render_collapsible_form(labels.set_details, &fields, labels.save)
 }

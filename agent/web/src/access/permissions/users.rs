@@ -18,7 +18,7 @@ pub(super) fn render_users_panel(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may_add = view.denial_reason(Privilege::AccessModify.on(Resource::Access)).is_none();
+    let may_add = view.is_allowed(Privilege::AccessModify.on(Resource::Access));
     let mut users = Vec::from_iter(users);
     view.sort_rows(&mut users, |details, column| {
         (column == "user-name").then(|| SortKey::text(&details.user.name))
@@ -67,7 +67,7 @@ pub(super) fn render_account_status(
 fn render_add_user_form(view: &View, groups: &[Group], rejected: Option<&RejectedForm>) -> Markup {
     let labels = &view.messages().permissions;
     let draft = FormRenderer::new(view, "user", &PermissionsPage::All, rejected);
-    let name = TextInput { example: "ada", is_required: true, ..TextInput::default() };
+    let name = TextInput::with_example("ada").required();
     let groups = groups.iter().map(|group| (group.id.as_str(), group.name.as_str()));
     let fields = html! {
         (draft.render_text_input("name", labels.name, &name))

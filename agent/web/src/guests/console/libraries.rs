@@ -90,11 +90,11 @@ impl Library {
             vec![configured.join(self.name), configured.join("node_modules").join(self.package)];
         candidates.extend(self.system_directories.iter().map(PathBuf::from));
 
-        let find_and_read = move || {
+        let result = run_isolated("web_libraries", READ_TIMEOUT, move || {
             let directory = candidates.into_iter().find(|path| self.is_installed_in(path))?;
             read(directory)
-        };
-        run_isolated("web_libraries", READ_TIMEOUT, find_and_read).await.ok()?
+        });
+        result.await.ok()?
     }
 
     fn is_installed_in(&self, directory: &Path) -> bool {
@@ -127,8 +127,8 @@ pub(super) async fn serve_file(
         return StatusCode::NOT_FOUND.into_response();
     };
 
-    let read_file = move |directory: PathBuf| fs::read(locate(&directory, &file)?).ok();
-    let Some(bytes) = library.read(&agent, read_file).await else {
+    let bytes = library.read(&agent, move |directory| fs::read(locate(&directory, &file)?).ok());
+    let Some(bytes) = bytes.await else {
         return StatusCode::NOT_FOUND.into_response();
     };
     let headers = [(CONTENT_TYPE, media_type), (CACHE_CONTROL, "private,max-age=86400")];

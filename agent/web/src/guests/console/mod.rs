@@ -46,7 +46,6 @@ async fn show_guest_console(
     let labels = &view.messages().console;
     let url = format!("{}/console", guest_url(&guest));
     let offered = ConsoleKind::offered_by(guest.engine, guest.kind);
-    let url_of = |kind: ConsoleKind| format!("{url}?kind={}", kind.as_str());
     let requested = view.query_value("kind");
     let chosen = offered.iter().find(|kind| requested.as_deref() == Some(kind.as_str()));
 
@@ -66,7 +65,7 @@ async fn show_guest_console(
         render_console(&view, *only_kind, socket_path).await
     } else {
         let kind = first_available(&view, &guest).await.unwrap_or(offered[0]);
-        return Redirect::to(&url_of(kind)).into_response();
+        return Redirect::to(&format!("{url}?kind={}", kind.as_str())).into_response();
     };
 
     // Identifies the guest's current run. The script reconnects when it changes, as after a start.
@@ -79,7 +78,7 @@ async fn show_guest_console(
         @if offered.len() > 1 {
             nav.tabs #console-kinds aria-label=(labels.console) {
                 @for kind in offered {
-                    a href=(url_of(*kind)) aria-current=[(chosen == Some(kind)).then_some("page")] {
+                    a href={ (url) "?kind=" (kind.as_str()) } aria-current=[(chosen == Some(kind)).then_some("page")] {
                         (kind_label(&view, *kind))
                     }
                 }
@@ -199,9 +198,6 @@ async fn render_console(view: &View, kind: ConsoleKind, path: &str) -> Markup {
 /// Renders the status and the buttons. The `data-` attributes give the script its translated texts.
 fn render_toolbar(view: &View, kind: ConsoleKind) -> Markup {
     let labels = &view.messages().console;
-    let button = |action: &str, label: &str| {
-        html! { button.btn type="button" data-action=(action) disabled { (label) } }
-    };
     html! {
         div.tools.js-only {
             span #console-status role="status"
@@ -216,18 +212,23 @@ fn render_toolbar(view: &View, kind: ConsoleKind) -> Markup {
                     input #console-scale type="checkbox" checked;
                     span { (labels.scale) }
                 }
-                (button("ctrl-alt-del", "Ctrl-Alt-Del"))
+                (render_tool_button("ctrl-alt-del", "Ctrl-Alt-Del"))
                 @let keyboard = view.messages().guest_pages.keyboard;
-                (button("keyboard", keyboard))
+                (render_tool_button("keyboard", keyboard))
                 // A phone shows its keyboard only while a text field has the focus.
                 textarea.vh #console-keys tabindex="-1" aria-label=(keyboard) autocapitalize="off"
                     autocomplete="off" autocorrect="off" spellcheck="false" {}
             }
-            (button("paste", labels.paste))
-            (button("fullscreen", labels.full_screen))
-            (button("disconnect", labels.disconnect))
+            (render_tool_button("paste", labels.paste))
+            (render_tool_button("fullscreen", labels.full_screen))
+            (render_tool_button("disconnect", labels.disconnect))
         }
     }
+}
+
+/// Renders a button that the script enables.
+fn render_tool_button(action: &str, label: &str) -> Markup {
+    html! { button.btn type="button" data-action=(action) disabled { (label) } }
 }
 
 fn render_paste_dialog(view: &View, kind: ConsoleKind) -> Markup {

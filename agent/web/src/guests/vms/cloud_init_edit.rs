@@ -4,7 +4,7 @@
 //! change names. The password and the user-data are never shown, so a blank field keeps them.
 
 use maud::{Markup, html};
-use peerage_api::guests::vms::{CloudInitDetails, CloudInitSetting, VmChanges, VmDetails};
+use peerage_api::guests::vms::{CloudInitSetting, VmChanges, VmDetails};
 
 use super::widgets::Widgets;
 use super::widgets::entries::{Entries, EntryError};
@@ -34,9 +34,8 @@ pub(super) fn join(items: &[impl ToString], separator: &str) -> String {
 
 pub(super) fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails) -> Markup {
     let labels = &widgets.view.messages().vms;
-    let has = |query: fn(&CloudInitDetails) -> bool| vm.cloud_init.as_ref().is_some_and(query);
-    let has_password = has(|settings| settings.has_password);
-    let has_user_data = has(|settings| settings.has_user_data);
+    let has_password = vm.cloud_init.as_ref().is_some_and(|settings| settings.has_password);
+    let has_user_data = vm.cloud_init.as_ref().is_some_and(|settings| settings.has_user_data);
     let user_data_help = if has_user_data { labels.blank_keeps } else { labels.user_data_help };
     let is_vm = !vm.id.is_container();
     let effect = if vm.template {

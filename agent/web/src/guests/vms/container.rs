@@ -27,25 +27,12 @@ pub(super) fn render_create_fields(widgets: &Widgets<'_>, offer: &NodeOffer<'_>)
     let messages = widgets.view.messages();
     let labels = &messages.vms;
     let NodeOffer { node, host, images, .. } = *offer;
-    let default_of = |name: &str| match name {
-        DISK_SIZE => Some(DEFAULT_DISK.to_string()),
-        _ if name == HardwareItem::Memory.as_str() => Some(DEFAULT_MEMORY.to_string()),
-        "cores" => Some("1".to_owned()),
-        _ => None,
-    };
-    let render_sizes = |controls| {
-        html! {
-            @for (name, control) in own_controls(controls) {
-                (widgets.control_with_default(host, name, control, default_of(name).as_deref()))
-            }
-        }
-    };
     let hardware = html! {
         (render_node_field(widgets, offer))
         (widgets.pool_select(&node.id))
-        (render_sizes(vm_controls()))
+        (render_sizes(widgets, host, vm_controls()))
         (widgets.storage_select(host, labels.storage_of_image))
-        (render_sizes(device_controls(DISK_FIELDS)))
+        (render_sizes(widgets, host, device_controls(DISK_FIELDS)))
         (render_network_select(widgets, offer))
         (render_common(widgets, host, own_controls(device_controls(NIC_FIELDS))))
         (widgets.field("start", labels.start).checkbox())
@@ -66,6 +53,21 @@ pub(super) fn render_create_fields(widgets: &Widgets<'_>, offer: &NodeOffer<'_>)
         }
         (Group { title: labels.hardware, about: labels.defaults_suffice, is_open: true }.render(&hardware))
         (render_advanced(widgets, host))
+    }
+}
+
+/// Renders the controls that apply to a container, each with its default.
+fn render_sizes(widgets: &Widgets<'_>, host: &VmHost, controls: Vec<NamedControl>) -> Markup {
+    html! {
+        @for (name, control) in own_controls(controls) {
+            @let default = match name {
+                DISK_SIZE => Some(DEFAULT_DISK.to_string()),
+                _ if name == HardwareItem::Memory.as_str() => Some(DEFAULT_MEMORY.to_string()),
+                "cores" => Some("1".to_owned()),
+                _ => None,
+            };
+            (widgets.control_with_default(host, name, control, default.as_deref()))
+        }
     }
 }
 

@@ -5,7 +5,6 @@
 //! model, share a row, which is named after its *main* field.
 
 use maud::{Markup, html};
-use peerage_api::guests::devices::DeviceDetails;
 use peerage_api::guests::vms::container::{ContainerDetails, HostMount};
 use peerage_api::guests::vms::fields::{
     Control, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, Placement, VM_FIELDS, VmField,
@@ -48,12 +47,10 @@ pub(super) fn named_row(name: &str, label: &str, value: Markup) -> Row {
 
 fn device_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
     let label = view.messages().passthrough.host_device;
-    let row = |device: &DeviceDetails| Row {
-        item: HardwareItem::Named(device.name.item()),
-        label: format!("{label} ({})", device.name),
-        value: html! { (device) },
-    };
-    vm.devices.iter().map(row).collect()
+    let rows = vm.devices.iter().map(|device| {
+        named_row(&device.name.item(), &format!("{label} ({})", device.name), html! { (device) })
+    });
+    rows.collect()
 }
 
 /// Returns the row that shows a hardware field and the fields that are related to it.

@@ -39,7 +39,6 @@ pub(super) use self::recover::render_recover_button;
 pub(super) use self::summary::VmSummary;
 
 pub(super) fn routes() -> Router<Agent> {
-    let vm_route = |page: &str| format!("/guests/{{node}}/{{engine}}/{{key}}/{page}");
     Router::new()
         .route(crate::widgets::wizard::PATH, get(create::show_form).post(create::review_or_create))
         .route(
@@ -81,4 +80,8 @@ pub(super) fn routes() -> Router<Agent> {
             get(backups::restore_disk::show_form).post(backups::restore_disk::restore_disk),
         )
         .route(backups::job::PATH, get(backups::job::show_form).post(backups::job::change_job))
+}
+
+fn vm_route(page: &str) -> String {
+    format!("/guests/{{node}}/{{engine}}/{{key}}/{page}")
 }

@@ -67,13 +67,11 @@ async fn query_hosts<'n>(
     nodes: Vec<&'n NodeOutline>,
     kind: Kind,
 ) -> Vec<(&'n NodeOutline, VmHost)> {
-    let ask = |node: &&NodeOutline| {
-        timeout(
-            ANSWER_TIMEOUT,
-            view.call(GetVmHost { node: node.id.clone(), container: kind == Kind::Container }),
-        )
-    };
-    let answers = join_all(nodes.iter().map(ask)).await;
+    let container = kind == Kind::Container;
+    let requests = nodes.iter().map(|node| {
+        timeout(ANSWER_TIMEOUT, view.call(GetVmHost { node: node.id.clone(), container }))
+    });
+    let answers = join_all(requests).await;
 
     let mut candidates: Vec<(&NodeOutline, VmHost)> = Vec::new();
     for (node, answer) in nodes.into_iter().zip(answers) {

@@ -190,7 +190,7 @@ fn render_storage_links(view: &View, node: &str, ids: &[String]) -> Markup {
 
 fn may_add_images(view: &View, storage: &str) -> bool {
     let path = format!("storage/{storage}");
-    view.denial_reason(Privilege::SettingsImages.on(Resource::Setting(&path))).is_none()
+    view.is_allowed(Privilege::SettingsImages.on(Resource::Setting(&path)))
 }
 
 /// Returns the storages that are active on a node, and that the user may use.
@@ -199,7 +199,7 @@ async fn usable_storages(view: &View, node: &str) -> Vec<ImageStorage> {
     storages.retain(|storage| {
         let path = format!("storage/{}", storage.id);
         storage.nodes.iter().any(|name| name == node)
-            && view.denial_reason(Privilege::SettingsUse.on(Resource::Setting(&path))).is_none()
+            && view.is_allowed(Privilege::SettingsUse.on(Resource::Setting(&path)))
     });
     storages
 }
@@ -230,7 +230,7 @@ pub(super) fn warning_if_no_network(view: &View, host: &VmHost) -> Markup {
 
 /// Returns whether the user may use all documents of a section, and so lacks no privilege for it.
 fn may_use_all(view: &View, section: &str) -> bool {
-    view.denial_reason(Privilege::SettingsUse.on(Resource::Setting(section))).is_none()
+    view.is_allowed(Privilege::SettingsUse.on(Resource::Setting(section)))
 }
 
 /// Renders a link to a page, or to the guide if the user may not open that page.

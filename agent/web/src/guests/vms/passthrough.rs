@@ -15,7 +15,7 @@ use crate::view::View;
 
 pub(super) fn may_pass_devices(page: &VmView) -> bool {
     let requirement = Privilege::GuestPassthrough.on(Resource::Node(&page.guest.node_id));
-    page.view.denial_reason(requirement).is_none()
+    page.view.is_allowed(requirement)
 }
 
 /// Returns the named devices of the VM's node that the VM does not have.

@@ -28,20 +28,21 @@ pub(super) const PATH: &str = "/guests/recover";
 /// Renders the button that opens the list, or the form for a VM whose node is down.
 pub(crate) fn render_recover_button(view: &View, guest: Option<&Guest>) -> Markup {
     let labels = &view.messages().vm_recovery;
-    let is_down = |id: &str| {
-        view.permitted_nodes().iter().any(|node| node.id == id && node.state == MemberState::Down)
-    };
     if targets(view).next().is_none() {
         return Markup::default();
     }
     match guest {
         None => html! { a.btn #recover-vms href=(PATH) { (labels.title) } },
-        Some(guest) if guest.engine == Engine::Libvirt && is_down(&guest.node_id) => {
+        Some(guest) if guest.engine == Engine::Libvirt && is_down(view, &guest.node_id) => {
             let vm = url_encoded(&guest.key, false);
             html! { a.btn.primary #recover-vm href={ (PATH) "?vm=" (vm) } { (labels.recover) } }
         }
         Some(_) => Markup::default(),
     }
+}
+
+fn is_down(view: &View, id: &str) -> bool {
+    view.permitted_nodes().iter().any(|node| node.id == id && node.state == MemberState::Down)
 }
 
 /// Returns the online nodes on which the user may recover VMs.

@@ -163,8 +163,7 @@ fn render_snapshot_form(widgets: &Widgets<'_>, guest: &Guest, list: &SnapshotLis
 
 fn render_tree(view: &View, guest: &Guest, list: &SnapshotList, may_change: bool) -> Markup {
     let labels = &view.messages().vm_backups;
-    let may_roll_back =
-        may_change && view.denial_reason(Privilege::GuestPower.on(guest.resource())).is_none();
+    let may_roll_back = may_change && view.is_allowed(Privilege::GuestPower.on(guest.resource()));
     let columns = [view.messages().vms.name, labels.time, labels.contents, labels.description]
         .map(|label| Column::new("", label));
     html! {

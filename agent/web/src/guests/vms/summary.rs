@@ -127,7 +127,7 @@ impl VmSummary {
     }
 
     pub(crate) fn render_notes(&self, view: &View, guest: &Guest) -> Markup {
-        let may_modify = view.denial_reason(Privilege::GuestModify.on(guest.resource())).is_none();
+        let may_modify = view.is_allowed(Privilege::GuestModify.on(guest.resource()));
         html! {
             @if let Some(notes) = self.details.as_ref().and_then(|vm| vm.notes.as_ref()) {
                 section.panel #notes {

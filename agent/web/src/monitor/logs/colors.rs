@@ -99,10 +99,10 @@ mod tests {
             ("\x1b[2Jé\x1b[", r"<>\u{1b}[2Jé\u{1b}["),
         ] {
             let line = LogLine::new(None, output.as_bytes());
-            let describe = |run: Run<'_>| {
+            let described = runs(&line.text).into_iter().map(|run| {
                 format!("<{}{}>{}", run.color, ["", "!"][usize::from(run.is_bold)], run.text)
-            };
-            assert_eq!(String::from_iter(runs(&line.text).into_iter().map(describe)), expected);
+            });
+            assert_eq!(String::from_iter(described), expected);
         }
     }
 }

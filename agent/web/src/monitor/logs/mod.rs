@@ -150,18 +150,17 @@ fn level_class(line: &LogLine) -> Option<&'static str> {
 
 /// Renders lines, oldest first. Each has a key, so that a live update keeps the reader's place.
 fn render_lines(view: &View, lines: &[&LogLine]) -> Markup {
-    let time =
-        |ms| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string();
     let mut repeats = BTreeMap::<u64, usize>::new();
-    let mut key = |line: &LogLine| {
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((line.time_ms, &line.text));
-        format!("{hash:x}-{}", repeats.entry(hash).and_modify(|count| *count += 1).or_default())
-    };
     html! {
         ol.log-lines {
             @for line in lines {
-                li data-key=(key(line)) class=[level_class(line)] {
-                    @if let Some(ms) = line.time_ms { (view.render_time(&time(ms))) " " }
+                @let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((line.time_ms, &line.text));
+                @let repeat = *repeats.entry(hash).and_modify(|count| *count += 1).or_default();
+                li data-key=(format!("{hash:x}-{repeat}")) class=[level_class(line)] {
+                    @if let Some(ms) = line.time_ms {
+                        @let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms));
+                        (view.render_time(&time.to_string())) " "
+                    }
                     code {
                         @for run in colors::runs(&line.text) {
                             @if run.color.is_empty() && !run.is_bold { (run.text) }
@@ -195,9 +194,7 @@ fn render_log_panel(view: &View, page: &LogPage) -> Markup {
     let (lines, has_older) = selection.apply(&page.lines);
     let newest_ms = page.lines.iter().filter_map(|line| line.time_ms).max();
     let until = selection.until_ms.or(newest_ms).unwrap_or_default().to_string();
-    let page_url = |number: usize| {
-        format!("{}&page={number}", view.url_with(&["until", "page"], Some(("until", &until))))
-    };
+    let paused_url = view.url_with(&["until", "page"], Some(("until", &until)));
     html! {
         section.panel #log aria-label=(labels.logs) data-live[selection.is_following() && selection.filter.is_empty()] {
             form.tools.task-filters role="search" {
@@ -205,7 +202,7 @@ fn render_log_panel(view: &View, page: &LogPage) -> Markup {
                 button.btn { (labels.filter) }
                 @if selection.is_following() {
                     span.s.alive { (labels.following) }
-                    @if newest_ms.is_some() { a.btn #pause href=(page_url(0)) { (labels.pause) } }
+                    @if newest_ms.is_some() { a.btn #pause href={ (paused_url) "&page=0" } { (labels.pause) } }
                 } @else {
                     a.btn #follow href=(view.url_with(&["until", "page"], None)) { (labels.follow) }
                 }
@@ -213,8 +210,8 @@ fn render_log_panel(view: &View, page: &LogPage) -> Markup {
             @if lines.is_empty() { div.nil { p { (if page.lines.is_empty() { labels.no_lines } else { labels.no_match }) } } }
             @else { div.log-window tabindex="0" role="group" aria-label=(labels.logs) { (render_lines(view, &lines)) } }
             div.foot {
-                @if has_older { a #older href=(page_url(selection.page + 1)) { (labels.older_lines) } }
-                @if selection.page > 0 { a #newer href=(page_url(selection.page - 1)) { (labels.newer_lines) } }
+                @if has_older { a #older href={ (paused_url) "&page=" (selection.page + 1) } { (labels.older_lines) } }
+                @if selection.page > 0 { a #newer href={ (paused_url) "&page=" (selection.page - 1) } { (labels.newer_lines) } }
                 @if !has_older && page.lines.len() == LINES_MAX { span.why { ((labels.only_last)(LINES_MAX)) } }
                 @if let Some(note) = &page.note { span.why { (view.render_message(note)) } }
             }
@@ -248,10 +245,6 @@ mod tests {
 
     #[test]
     fn pages_cover_each_line_once_while_the_log_grows() {
-        let log = |count: u64| {
-            let line = |n| LogLine::new(Some(n), format!("\x1b[32mLine\x1b[0m {n}.").as_bytes());
-            Vec::from_iter((0..count).map(line))
-        };
         let mut seen = Vec::new();
         for (page, count) in [(2, 700), (1, 600), (0, 450)] {
             let lines = log(count);
@@ -263,5 +256,11 @@ mod tests {
         assert_eq!(seen, Vec::from_iter(0..450));
         let filter = Selection { filter: "line 7.".to_owned(), ..Selection::default() };
         assert_eq!(filter.apply(&log(900)).0, [&log(8)[7]]);
+    }
+
+    fn log(count: u64) -> Vec<LogLine> {
+        (0..count)
+            .map(|n| LogLine::new(Some(n), format!("\x1b[32mLine\x1b[0m {n}.").as_bytes()))
+            .collect()
     }
 }

@@ -33,8 +33,7 @@ pub(crate) async fn acknowledge_alert(
 /// Renders the alerts of the node with this ID, if it has any.
 pub(super) async fn render_alerts(view: &View, node: &str) -> Markup {
     let alerts = view.call(ListAlerts { node: node.to_owned() }).await.unwrap_or_default();
-    let may_acknowledge =
-        view.denial_reason(AcknowledgeAlert::PRIVILEGE.on(Resource::Node(node))).is_none();
+    let may_acknowledge = view.is_allowed(AcknowledgeAlert::PRIVILEGE.on(Resource::Node(node)));
     html! {
         @if !alerts.is_empty() {
             section.panel #alerts {

@@ -30,11 +30,11 @@ pub(super) enum Unit {
 
 /// A chart of up to two series, each given as its label and its name in the history.
 pub(super) struct Chart<'c> {
-    pub(super) title: &'c str,
-    pub(super) unit: Unit,
-    pub(super) series: &'c [(&'c str, &'c str)],
+    title: &'c str,
+    unit: Unit,
+    series: &'c [(&'c str, &'c str)],
     /// The name of the series that is drawn as a dashed limit.
-    pub(super) limit: Option<&'c str>,
+    limit: Option<&'c str>,
 }
 
 /// The vertical axis.
@@ -110,7 +110,16 @@ fn runs(values: &[Option<f64>]) -> impl Iterator<Item = (usize, &[Option<f64>])>
     runs.scan(0, |next, run| Some((std::mem::replace(next, *next + run.len()), run)))
 }
 
-impl Chart<'_> {
+impl<'c> Chart<'c> {
+    pub(super) fn new(
+        title: &'c str,
+        unit: Unit,
+        series: &'c [(&'c str, &'c str)],
+        limit: Option<&'c str>,
+    ) -> Self {
+        Self { title, unit, series, limit }
+    }
+
     pub(super) fn render(&self, view: &View, history: &UsageHistory, range: Range) -> Markup {
         // An offline node has only its last hour, whichever range is selected.
         let range =
@@ -123,23 +132,14 @@ impl Chart<'_> {
             let count = history.series.values().map(Vec::len).max().unwrap_or(0);
             (points, step_s) = (count.clamp(2, POINTS_MAX), history.step_s);
         }
-        let values = |name: &str| {
-            let mut values =
-                Vec::from_iter((0..points).map(|at| *history.series.get(name)?.get(at)?));
-            // The current step may not have its first sample yet.
-            values[points - 1] = values[points - 1].or(values[points - 2]);
-            values
-        };
-        let series = self
-            .series
-            .iter()
-            .zip(["first", "second"])
-            .map(|((label, name), class)| (*label, class, values(name)));
-        let mut series = Vec::from_iter(
-            series.chain(self.limit.map(|name| (labels.total, "limit", values(name)))),
-        );
+        let series =
+            self.series.iter().zip(["first", "second"]).map(|((label, name), class)| {
+                (*label, class, series_values(history, name, points))
+            });
+        let mut series = Vec::from_iter(series.chain(
+            self.limit.map(|name| (labels.total, "limit", series_values(history, name, points))),
+        ));
         series.retain(|(_, class, values)| *class == "first" || values.iter().any(Option::is_some));
-        let peak = |values: &[Option<f64>]| values.iter().flatten().copied().reduce(f64::max);
         let scale = Scale::new(
             self.unit,
             series.iter().filter_map(|line| peak(&line.2)).fold(0.0, f64::max),
@@ -149,7 +149,6 @@ impl Chart<'_> {
             &format!("{} {}", scale.format(peak(&series[0].2)), scale.unit),
         );
         let start_s = history.start_s.min(view.agent.now_ms() / 1000);
-        let percent = |count: usize| format!("{:.1}%", count as f64 * 100.0 / points as f64);
         html! {
             figure.chart data-start=(start_s) data-step=(step_s) {
                 figcaption {
@@ -164,8 +163,8 @@ impl Chart<'_> {
                 div.y aria-hidden="true" { @for share in [1.0, 0.5, 0.0] { span { (format_number(scale.top * share)) } } }
                 svg role="img" aria-label=(description) {
                     @for (start, run) in runs(&series[0].2).filter(|(_, run)| run[0].is_none()) {
-                        rect x=(percent(start)) width=(percent(run.len())) height="100%" fill="url(#hatch)" {}
-                        @if run.len() as f64 >= LABELLED_GAP * points as f64 { text x=(percent(start + run.len() / 2)) y="40%" { (labels.no_data) } }
+                        rect x=(percent(start, points)) width=(percent(run.len(), points)) height="100%" fill="url(#hatch)" {}
+                        @if run.len() as f64 >= LABELLED_GAP * points as f64 { text x=(percent(start + run.len() / 2, points)) y="40%" { (labels.no_data) } }
                     }
                     svg viewBox={ "0 0 " (points) " 100" } preserveAspectRatio="none" {
                         path.rules d={ "M0 0H" (points) "M0 50H" (points) "M0 100H" (points) } {}
@@ -182,6 +181,22 @@ impl Chart<'_> {
             }
         }
     }
+}
+
+/// Returns the first `points` values of a series.
+fn series_values(history: &UsageHistory, name: &str, points: usize) -> Vec<Option<f64>> {
+    let mut values = Vec::from_iter((0..points).map(|at| *history.series.get(name)?.get(at)?));
+    // The current step may not have its first sample yet.
+    values[points - 1] = values[points - 1].or(values[points - 2]);
+    values
+}
+
+fn peak(values: &[Option<f64>]) -> Option<f64> {
+    values.iter().flatten().copied().reduce(f64::max)
+}
+
+fn percent(count: usize, points: usize) -> String {
+    format!("{:.1}%", count as f64 * 100.0 / points as f64)
 }
 
 /// Renders a time in UTC. The script converts it to the browser's zone.

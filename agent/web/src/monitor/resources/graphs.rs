@@ -76,15 +76,12 @@ pub(crate) async fn render_guest_graphs(
     let disk = [(labels.read, "disk_read"), (labels.write, "disk_write")];
     let network = [(labels.received, "net_in"), (labels.sent, "net_out")];
 
-    let render = |title, unit, series: &[(&str, &str)], limit| {
-        Chart { title, unit, series, limit }.render(view, &history, range)
-    };
     let charts = html! {
-        (render(labels.cpu, Unit::Cpus, &[(labels.used, "cpu")], None))
-        (render(labels.memory, Unit::Bytes, &[memory], memory_limit))
+        (Chart::new(labels.cpu, Unit::Cpus, &[(labels.used, "cpu")], None).render(view, &history, range))
+        (Chart::new(labels.memory, Unit::Bytes, &[memory], memory_limit).render(view, &history, range))
         @if has_statistics {
-            (render(labels.disk_io, Unit::BytesPerSecond, &disk, None))
-            (render(labels.network, Unit::Traffic, &network, None))
+            (Chart::new(labels.disk_io, Unit::BytesPerSecond, &disk, None).render(view, &history, range))
+            (Chart::new(labels.network, Unit::Traffic, &network, None).render(view, &history, range))
         }
     };
     render_panel(view, "two", history.partial.then_some(labels.unavailable), &charts)
@@ -92,30 +89,29 @@ pub(crate) async fn render_guest_graphs(
 
 /// Renders a graph for each storage, given as its path and the node that measures it.
 pub(crate) async fn render_storage_graphs(view: &View, storages: Vec<(String, String)>) -> Markup {
-    let labels = &view.messages().resources;
     let range = selected_range(view);
-    let render = async |(path, node): (String, String)| {
-        let title = format!("{} ({node})", path.trim_start_matches("storage/"));
-        let history = view.call(GetStorageHistory { node, path, range }).await.ok()?;
-        Some(
-            Chart {
-                title: &title,
-                unit: Unit::Bytes,
-                series: &[(labels.used, "used")],
-                limit: Some("total"),
-            }
-            .render(view, &history, range),
-        )
-    };
-    let charts = Vec::from_iter(
-        join_all(storages.into_iter().take(STORAGES_MAX).map(render)).await.into_iter().flatten(),
-    );
+    let charts = storages
+        .into_iter()
+        .take(STORAGES_MAX)
+        .map(|(path, node)| render_storage_chart(view, node, path, range));
+    let charts = Vec::from_iter(join_all(charts).await.into_iter().flatten());
     html! { @if !charts.is_empty() { (render_panel(view, "three", None, &html! { @for chart in charts { (chart) } })) } }
+}
+
+async fn render_storage_chart(
+    view: &View,
+    node: String,
+    path: String,
+    range: Range,
+) -> Option<Markup> {
+    let title = format!("{} ({node})", path.trim_start_matches("storage/"));
+    let history = view.call(GetStorageHistory { node, path, range }).await.ok()?;
+    let series = [(view.messages().resources.used, "used")];
+    Some(Chart::new(&title, Unit::Bytes, &series, Some("total")).render(view, &history, range))
 }
 
 fn render_host_charts(view: &View, history: &UsageHistory, count: usize) -> Markup {
     let labels = &view.messages().resources;
-    let chart = |title, unit, series, limit| Chart { title, unit, series, limit };
     let load = view.messages().nodes.load;
     let series = [
         [(labels.used, "cpu"), (labels.io_wait, "iowait")],
@@ -126,12 +122,12 @@ fn render_host_charts(view: &View, history: &UsageHistory, count: usize) -> Mark
         [(load, "load"), (labels.cpu, "cpus")],
     ];
     let charts = [
-        chart(labels.cpu, Unit::Share, &series[0], None),
-        chart(labels.memory, Unit::Bytes, &series[1], Some("memory_total")),
-        chart(labels.network, Unit::Traffic, &series[2], None),
-        chart(labels.disk_io, Unit::BytesPerSecond, &series[3], None),
-        chart(labels.pressure, Unit::Share, &series[4], None),
-        chart(load, Unit::Count, &series[5], None),
+        Chart::new(labels.cpu, Unit::Share, &series[0], None),
+        Chart::new(labels.memory, Unit::Bytes, &series[1], Some("memory_total")),
+        Chart::new(labels.network, Unit::Traffic, &series[2], None),
+        Chart::new(labels.disk_io, Unit::BytesPerSecond, &series[3], None),
+        Chart::new(labels.pressure, Unit::Share, &series[4], None),
+        Chart::new(load, Unit::Count, &series[5], None),
     ];
     html! { @for chart in charts.iter().take(count) { (chart.render(view, history, selected_range(view))) } }
 }

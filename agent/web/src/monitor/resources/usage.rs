@@ -42,12 +42,10 @@ impl ClusterUsage {
 
     /// Counts this host once. A member that is reached on loopback is on it, as in a demo.
     fn of_distinct_hosts(&self, view: &View) -> Vec<&NodeUsage> {
-        let is_loopback = |text: &String| {
-            text.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
-        };
         let (here, elsewhere): (Vec<_>, Vec<_>) = view.current_members().partition(|member| {
             member.is_self
-                || !member.addresses.is_empty() && member.addresses.iter().all(is_loopback)
+                || !member.addresses.is_empty()
+                    && member.addresses.iter().all(|text| is_loopback(text))
         });
         let here = here
             .into_iter()
@@ -60,38 +58,27 @@ impl ClusterUsage {
     pub(crate) fn render_tiles(&self, view: &View) -> Markup {
         let labels = &view.messages().resources;
         let hosts = self.of_distinct_hosts(view);
-        let sum = |read: fn(&NodeUsage) -> Option<(u64, u64)>| {
-            hosts
-                .iter()
-                .filter_map(|host| read(host))
-                .fold((0u64, 0u64), |a, b| (a.0.saturating_add(b.0), a.1.saturating_add(b.1)))
-        };
         let cpus = hosts.iter().filter_map(|host| figure(host, "cpu").zip(figure(host, "cpus")));
         let (busy, cpus) =
             cpus.fold((0.0, 0.0), |sum, (used, cpus)| (sum.0 + used * cpus, sum.1 + cpus));
         let may_see_storage =
-            view.denial_reason(Privilege::SettingsAudit.on(Resource::Setting("storage"))).is_none();
+            view.is_allowed(Privilege::SettingsAudit.on(Resource::Setting("storage")));
         let storage = match Some(view.agent.total_storage())
             .filter(|storage| may_see_storage && storage.1 > 0)
         {
             Some(total) => (view.messages().shell.storage, total),
             None => (
                 labels.root_disks,
-                sum(|host| {
+                sum_bytes(&hosts, |host| {
                     root_disk(host)
                         .map(|disk| (disk.used, disk.used.saturating_add(disk.available)))
                 }),
             ),
         };
-        let tile = |title: &str, share: f64, value: &str, rest: &str| {
-            html! {
-                div.tile data-live { (render_ring(share)) div { h2 { (title) } p.value { (value) } p.small.soft { (rest) } } }
-            }
-        };
         html! {
-            @if cpus > 0.0 { (tile(labels.cpu, busy / cpus, &format!("{busy:.1}"), &(view.messages().nodes.processors)(cpus as u32))) }
-            @for (title, (used, total)) in [(labels.memory, sum(|host| bytes(host, "memory"))), storage].into_iter().filter(|row| row.1.1 > 0) {
-                (tile(title, share(used, total), &ByteSize(used).to_binary_units(), &(view.messages().nodes.of_memory)(&ByteSize(total).to_binary_units())))
+            @if cpus > 0.0 { (render_tile(labels.cpu, busy / cpus, &format!("{busy:.1}"), &(view.messages().nodes.processors)(cpus as u32))) }
+            @for (title, (used, total)) in [(labels.memory, sum_bytes(&hosts, |host| bytes(host, "memory"))), storage].into_iter().filter(|row| row.1.1 > 0) {
+                (render_tile(title, share(used, total), &ByteSize(used).to_binary_units(), &(view.messages().nodes.of_memory)(&ByteSize(total).to_binary_units())))
             }
         }
     }
@@ -131,6 +118,24 @@ impl ClusterUsage {
                 }
             }
         }
+    }
+}
+
+fn is_loopback(text: &str) -> bool {
+    text.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
+}
+
+/// Adds up the used and the total bytes that `read` returns for each host.
+fn sum_bytes(hosts: &[&NodeUsage], read: fn(&NodeUsage) -> Option<(u64, u64)>) -> (u64, u64) {
+    hosts
+        .iter()
+        .filter_map(|host| read(host))
+        .fold((0u64, 0u64), |a, b| (a.0.saturating_add(b.0), a.1.saturating_add(b.1)))
+}
+
+fn render_tile(title: &str, share: f64, value: &str, rest: &str) -> Markup {
+    html! {
+        div.tile data-live { (render_ring(share)) div { h2 { (title) } p.value { (value) } p.small.soft { (rest) } } }
     }
 }
 

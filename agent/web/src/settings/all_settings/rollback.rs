@@ -9,8 +9,7 @@ use peerage_api::settings::audit::RevertedDocument;
 use peerage_api::settings::impact::ListImpact;
 use peerage_api::settings::rollback::{RevertSettings, RollbackOutcome};
 use peerage_api::settings::{Document, Fields, ListDocuments};
-use peerage_api::since::SinceError;
-use peerage_api::{ApiError, ApiResult, ErrorCode, Since, Wait};
+use peerage_api::{ApiError, ApiResult, Since, Wait};
 use serde::Deserialize;
 
 use super::{
@@ -20,6 +19,7 @@ use super::{
 use crate::page::render_field;
 use crate::settings::impact::{read_states, render_impact};
 use crate::view::View;
+use crate::widgets::input::bad_request;
 
 /// URL path of the page.
 pub(crate) const PATH: &str = "/earlier";
@@ -45,8 +45,7 @@ pub(crate) async fn preview_or_roll_back(
     Form(submitted): Form<RollbackForm>,
 ) -> Response {
     let going = async {
-        let wrong = |error: SinceError| ApiError::new(ErrorCode::BadRequest, error.to_string());
-        let at = submitted.at.trim().parse::<Since>().map_err(wrong)?;
+        let at = submitted.at.trim().parse::<Since>().map_err(bad_request)?;
         // Convert a relative time to an absolute one, which the preview form submits. The rollback
         // then matches what the preview showed.
         let at = Since::At(at.ms(view.agent.now_ms()));
@@ -101,12 +100,11 @@ async fn render_rollback_preview(
         &dry_run_outcome.documents[..dry_run_outcome.documents.len().min(PREVIEW_DOCUMENTS_MAX)];
     let mut now = fetch_reverted_field_values(view, None, first).await;
     let mut then = fetch_reverted_field_values(view, Some(at), first).await;
-    let difference = |RevertedDocument { path, .. }: &RevertedDocument| Difference {
+    let first = Vec::from_iter(first.iter().map(|RevertedDocument { path, .. }| Difference {
         path: path.clone(),
         before: now.remove(path).unwrap_or_default(),
         after: then.remove(path).unwrap_or_default(),
-    };
-    let first = Vec::from_iter(first.iter().map(difference));
+    }));
     let button = html! { button.btn.danger.primary name="seen" value="true" { (view.messages().all_settings.go_back) } };
     let request =
         ListImpact::between(&read_states(view, None).await, &read_states(view, Some(at)).await);
@@ -131,14 +129,13 @@ async fn fetch_reverted_field_values(
 ) -> BTreeMap<String, Fields> {
     let reverted: BTreeMap<_, _> =
         reverted.iter().map(|document| (&document.path, document)).collect();
-    let changed = |Document { path, mut fields, .. }| {
-        let RevertedDocument { set, unset, .. } = reverted.get(&path)?;
-        fields.retain(|field, _| set.contains(field) || unset.contains(field));
-        Some((path, fields))
-    };
-    view.visible_items(ListDocuments { at, ..ListDocuments::default() })
-        .await
-        .into_iter()
-        .filter_map(changed)
-        .collect()
+    let request = ListDocuments { at, ..ListDocuments::default() };
+    let mut values = BTreeMap::new();
+    for Document { path, mut fields, .. } in view.visible_items(request).await {
+        if let Some(RevertedDocument { set, unset, .. }) = reverted.get(&path) {
+            fields.retain(|field, _| set.contains(field) || unset.contains(field));
+            values.insert(path, fields);
+        }
+    }
+    values
 }

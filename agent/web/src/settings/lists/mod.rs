@@ -17,7 +17,7 @@ use maud::{Markup, html};
 use peerage_api::settings::{Document, ListDocuments, StampedDocument};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_server::api::{Agent, FeedEvent};
+use peerage_server::api::Agent;
 use peerage_settings::Section;
 
 use self::add_menu::render_add_button;
@@ -72,10 +72,10 @@ async fn show_page(view: View, page: Page) -> Response {
             &error.hint("the page All Settings lists the settings that you may read"),
         );
     }
-    let load = async |section| {
+    let loads = sections.iter().map(|section| async {
         (load_documents(&view, section).await, Statuses::load(&view, section, None).await)
-    };
-    let loaded = futures_util::future::join_all(sections.iter().map(|section| load(section))).await;
+    });
+    let loaded = futures_util::future::join_all(loads).await;
     let own = view.agent.names().0;
     let measured = loaded.iter().flat_map(|(documents, statuses)| {
         documents.iter().filter_map(|document| {
@@ -127,8 +127,8 @@ async fn survey_section<'v>(
     statuses: &Statuses,
 ) -> Option<Survey<'v>> {
     let need = Need::of_section(section.name)?;
-    let is_disabled = |document: &Document| document.fields.get("disable") == Some(&true.into());
-    let is_unused = documents.iter().all(is_disabled);
+    let is_unused =
+        documents.iter().all(|document| document.fields.get("disable") == Some(&true.into()));
     let failing = documents.iter().flat_map(|document| statuses.failing_nodes(&document.path));
     let failing = BTreeSet::from_iter(failing);
     Some(Survey::ask(view, need, |node| is_unused || failing.contains(&*node.name)).await)
@@ -190,13 +190,10 @@ async fn show_node_network(view: View, Path(node): Path<String>) -> Response {
 
 /// Announces the trials of the page's documents that were recently reverted.
 fn render_reverts(view: &View, page: Page) -> Markup {
-    let is_revert = |event: &FeedEvent| {
+    let events = view.latest_events(REVERTS_MAX, |event| {
         event.data["reverted"] == true
             && event.data["path"].as_str().and_then(Page::listing) == Some(page)
-    };
-    let caller = view.request_context.who.as_ref().ok();
-    let events =
-        caller.and_then(|caller| view.agent.latest_events(caller, REVERTS_MAX, is_revert).ok());
+    });
     html! {
         @for event in events.unwrap_or_default() {
             @if let Some(path) = event.data["path"].as_str() && view.seconds_since(&event.at).is_some_and(|age| age < REVERT_SHOWN_SECONDS) {

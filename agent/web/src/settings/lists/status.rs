@@ -138,15 +138,16 @@ pub(super) fn render_status(view: &View, path: &str, nodes: &[NodeStatus]) -> Ma
     if matches!(worst.state, DocumentState::Disabled | DocumentState::StoredOnly) {
         return html! { span.s.(class) { (word) } };
     }
-    let count = |state| nodes.iter().filter(|status| status.state == state).count();
+    let active = nodes.iter().filter(|status| status.state == DocumentState::Active).count();
+    let like_worst = nodes.iter().filter(|status| status.state == worst.state).count();
     let is_open = is_open(view, path);
     html! {
         a.opener href=(view.url_with(&["open", "saved", "undone", "tested"], (!is_open).then_some(("open", path)))) aria-expanded=(is_open)
             data-again[worst.state == DocumentState::Pending && nodes.len() <= POLLED_NODES_MAX] {
-            span.s.(class) data-mark { ((labels.active_on)(count(DocumentState::Active), nodes.len())) }
+            span.s.(class) data-mark { ((labels.active_on)(active, nodes.len())) }
         }
         @if worst.state != DocumentState::Active {
-            span.sub2 { ((labels.state_on)(word, &worst.node, count(worst.state) - 1)) }
+            span.sub2 { ((labels.state_on)(word, &worst.node, like_worst - 1)) }
         } @else if let Some(warned) = nodes.iter().find(|status| status.reason.is_some()) {
             @let more = nodes.iter().filter(|status| status.reason.is_some()).count() - 1;
             span.sub2 { ((labels.state_on)(labels.warning, &warned.node, more)) }

@@ -152,24 +152,13 @@ fn ordered_rows<'r>(
             ..row
         }
     }));
-    let parent_of = |id: &str| {
-        let fields = &documents
-            .get(
-                documents
-                    .binary_search_by(|document| document.path.cmp(&format!("network/{id}")))
-                    .ok()?,
-            )?
-            .fields;
-        fields.get("vnet").or(fields.get("zone"))?.as_str()
-    };
-    // The length is bounded, because a merge can produce a cycle.
-    let ancestry =
-        |id: &'r str| Vec::from_iter(std::iter::successors(Some(id), |id| parent_of(id)).take(3));
     rows.sort_by_cached_key(|row| {
-        Vec::from_iter(ancestry(row.id).into_iter().rev().map(SortKey::text))
+        Vec::from_iter(ancestry(documents, row.id).into_iter().rev().map(SortKey::text))
     });
     if view.query_value("sort").is_none() {
-        rows.iter_mut().for_each(|row| row.depth = ancestry(row.id).len() - 1);
+        for row in &mut rows {
+            row.depth = ancestry(documents, row.id).len() - 1;
+        }
     }
     view.sort_rows(&mut rows, |row, column| match column {
         "type" => row.text(TYPE).map(|name| SortKey::text(type_label(view, section, name))),
@@ -180,6 +169,18 @@ fn ordered_rows<'r>(
         _ => Some(SortKey::text(row.id)),
     });
     rows
+}
+
+/// Returns `id`, followed by the IDs of its VNet and its zone, where it has them.
+fn ancestry<'r>(documents: &'r [Document], id: &'r str) -> Vec<&'r str> {
+    let ancestors = std::iter::successors(Some(id), |id| {
+        let path = format!("network/{id}");
+        let index = documents.binary_search_by(|document| document.path.cmp(&path)).ok()?;
+        let fields = &documents[index].fields;
+        fields.get("vnet").or(fields.get("zone"))?.as_str()
+    });
+    // The length is bounded, because a merge can produce a cycle.
+    ancestors.take(3).collect()
 }
 
 /// Renders the buttons for what usually follows: a VNet in a zone, a matcher for a target.

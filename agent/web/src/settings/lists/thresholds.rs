@@ -29,23 +29,6 @@ pub(super) async fn render_thresholds(view: &View) -> Markup {
         .pop()
         .map(|document| document.fields)
         .unwrap_or_default();
-    let describe = |name: &str, value: Option<&Value>| match Threshold::of_field(name, value)
-        .filter(|_| Threshold::FIELDS.contains(&name))
-    {
-        Some(threshold) => (labels.threshold)(
-            threshold.above,
-            &view.format_duration(threshold.duration.as_secs()),
-            threshold.clear,
-        ),
-        None if Threshold::FIELDS.contains(&name) => labels.no_alert.to_owned(),
-        None => {
-            let default = section.rule(name).and_then(|rule| rule.default?.parse::<bool>().ok());
-            let value = value.cloned().or(default.map(Value::from));
-            value.map_or(forms.not_set.to_owned(), |value| {
-                describe_value(view, Some(section), name, &value)
-            })
-        }
-    };
     html! {
         section.panel #thresholds {
             header.ruled { h2 { (labels.thresholds) } }
@@ -53,12 +36,35 @@ pub(super) async fn render_thresholds(view: &View) -> Markup {
                 @for rule in section.form_fields(None).into_iter().filter(|rule| is_alert_field(rule.name)) {
                     @let label = field_label(view, Some(section), None, rule.name);
                     @let value = fields.get(rule.name);
+                    @let text = describe_alert_field(view, section, rule.name, value);
                     tr data-key=(rule.name) {
                         th scope="row" { @if view.can_modify_setting(section.name) { a href={ (document_url(section.name)) "?field=" (rule.name) } { (label) } } @else { (label) } }
-                        td.break { @match value { Some(_) => (describe(rule.name, value)), None => span.soft { ((forms.default)(&describe(rule.name, None))) } } }
+                        td.break { @match value { Some(_) => (text), None => span.soft { ((forms.default)(&text)) } } }
                     }
                 }
             } }
         }
+    }
+}
+
+fn describe_alert_field(
+    view: &View,
+    section: &Section,
+    name: &str,
+    value: Option<&Value>,
+) -> String {
+    let labels = &view.messages().resources;
+    if Threshold::FIELDS.contains(&name) {
+        let Some(threshold) = Threshold::of_field(name, value) else {
+            return labels.no_alert.to_owned();
+        };
+        let duration = view.format_duration(threshold.duration.as_secs());
+        return (labels.threshold)(threshold.above, &duration, threshold.clear);
+    }
+
+    let default = section.rule(name).and_then(|rule| rule.default?.parse::<bool>().ok());
+    match value.cloned().or(default.map(Value::from)) {
+        Some(value) => describe_value(view, Some(section), name, &value),
+        None => view.messages().forms.not_set.to_owned(),
     }
 }

@@ -43,7 +43,6 @@ pub(crate) fn describe_value(
     if is_sealed(value) || rule.is_some_and(|rule| rule.secret) {
         return HIDDEN.to_owned();
     }
-    let join = |parts: Vec<String>| parts.join(labels.separator);
     match value {
         Value::Bool(is_on) => if *is_on { labels.yes } else { labels.no }.to_owned(),
         Value::String(text) if text.trim_start().starts_with("-----BEGIN") => {
@@ -60,19 +59,20 @@ pub(crate) fn describe_value(
             label.map_or(text.as_str(), |label| view.language.pick(label)).to_owned()
         }
         Value::Array(items) => {
-            join(items.iter().map(|item| describe_value(view, section, name, item)).collect())
+            let items = items.iter().map(|item| describe_value(view, section, name, item));
+            Vec::from_iter(items).join(labels.separator)
         }
         Value::Object(entries) => {
             let is_map = rule.is_some_and(|rule| matches!(rule.kind, Kind::Named(_)));
-            let entry = |(key, value): (&String, &Value)| {
+            let entries = entries.iter().map(|(key, value)| {
                 let nested = format!("{name}.{key}");
                 let label = section
                     .filter(|_| !is_map)
                     .and_then(|section| section.field_label(None, &nested));
                 let label = label.map_or(key.as_str(), |label| view.language.pick(label));
                 format!("{label}{}{}", labels.colon, describe_value(view, section, &nested, value))
-            };
-            join(entries.iter().map(entry).collect())
+            });
+            Vec::from_iter(entries).join(labels.separator)
         }
         other => to_text(other),
     }
@@ -104,12 +104,12 @@ pub(crate) fn render_summary(view: &View, path: &str, fields: &Fields, skipped: 
         names.sort_by_key(|name| {
             (*name != TYPE, rules.iter().position(|rule| rule.name == *name).unwrap_or(usize::MAX))
         });
-        let is_advanced = |name: &str| {
-            rules.iter().any(|rule| {
-                rule.name == name && section.field_group(type_name, rule) == FieldGroup::Advanced
-            })
-        };
-        names.retain(|name| !is_advanced(name) || ["comment", "disable", "nodes"].contains(name));
+        names.retain(|name| {
+            let is_advanced = rules.iter().any(|rule| {
+                rule.name == *name && section.field_group(type_name, rule) == FieldGroup::Advanced
+            });
+            !is_advanced || ["comment", "disable", "nodes"].contains(name)
+        });
         // Secrets and templates are of no use in a list.
         names.retain(|name| {
             section.rule(name).is_none_or(|rule| !rule.secret)

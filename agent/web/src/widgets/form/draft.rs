@@ -36,6 +36,11 @@ impl Changes {
         self.set.is_empty() && self.unset.is_empty()
     }
 
+    /// Returns the value that `field` has once these changes are applied to `current`.
+    pub(super) fn value_after<'f>(&'f self, current: &'f Fields, field: &str) -> Option<&'f Value> {
+        if self.contains(field) { self.set.get(field) } else { current.get(field) }
+    }
+
     pub(super) fn contains(&self, field: &str) -> bool {
         self.set.contains_key(field) || self.unset.iter().any(|name| name == field)
     }
@@ -104,10 +109,9 @@ impl Draft {
         section: &'static Section,
         pairs: &[(String, String)],
     ) -> (Self, Button) {
-        let value = |name: &str| pairs.iter().find(|pair| pair.0 == name).map(|pair| pair.1.trim());
-        let mut draft = Self::blank(section, value("_type"), &[]);
-        (draft.id, draft.is_new) =
-            (value("_id").unwrap_or_default().to_owned(), value("_new").is_some());
+        let mut draft = Self::blank(section, first_value(pairs, "_type"), &[]);
+        draft.id = first_value(pairs, "_id").unwrap_or_default().to_owned();
+        draft.is_new = first_value(pairs, "_new").is_some();
         for (name, text) in pairs {
             match name.strip_prefix(STORED) {
                 Some(field) => draft
@@ -117,8 +121,8 @@ impl Draft {
                 None => draft.inputs.push(name, text),
             }
         }
-        draft.focus = value("_row").map(str::to_owned);
-        let button = match value("_do") {
+        draft.focus = first_value(pairs, "_row").map(str::to_owned);
+        let button = match first_value(pairs, "_do") {
             Some("save") => Button::Save,
             Some("try") => Button::Try,
             Some("back") => Button::Edit,
@@ -237,6 +241,10 @@ impl Draft {
             );
         }
     }
+}
+
+fn first_value<'p>(pairs: &'p [(String, String)], name: &str) -> Option<&'p str> {
+    pairs.iter().find(|pair| pair.0 == name).map(|pair| pair.1.trim())
 }
 
 fn is_secret(rule: &Rule, value: &Value) -> bool {

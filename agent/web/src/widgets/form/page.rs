@@ -62,13 +62,6 @@ impl FormPage {
             .or(draft.focus.as_deref().and_then(|name| name.split('.').next()));
         let widgets =
             Widgets { view, draft, errors, choices: &choices, focus, conflicts: &self.conflicts };
-        let label = |name: &'static str| {
-            if name == ID {
-                labels.id
-            } else {
-                field_label(view, Some(draft.section), draft.type_name, name)
-            }
-        };
         let is_open = advanced.iter().any(|rule| {
             wrong.contains(&rule.name)
                 || focus == Some(rule.name)
@@ -80,7 +73,7 @@ impl FormPage {
             @if !wrong.is_empty() {
                 div.notice.bad role="alert" {
                     i.g.fail aria-hidden="true" {}
-                    p { b { ((labels.errors)(wrong.len())) } @for name in &wrong { " " a href={ "#field-" (name) } { (label(name)) } } }
+                    p { b { ((labels.errors)(wrong.len())) } @for name in &wrong { " " a href={ "#field-" (name) } { (input_label(view, draft, name)) } } }
                 }
             }
             form.panel.form #draft data-draft method="post" action=(self.action) novalidate {
@@ -104,7 +97,7 @@ impl FormPage {
                     details.advanced open[is_open] {
                         summary {
                             b { (labels.advanced) } " "
-                            small { (Vec::from_iter(advanced.iter().take(PREVIEWED_FIELDS).map(|rule| label(rule.name))).join(labels.separator)) @if advanced.len() > PREVIEWED_FIELDS { "…" } }
+                            small { (Vec::from_iter(advanced.iter().take(PREVIEWED_FIELDS).map(|rule| input_label(view, draft, rule.name))).join(labels.separator)) @if advanced.len() > PREVIEWED_FIELDS { "…" } }
                         }
                         div.body.fields.two { @for rule in &advanced { (widgets.render_field(rule)) } }
                     }
@@ -144,6 +137,14 @@ impl FormPage {
             }
         };
         view.page_with_sidebar(&title, self.parent.guide_topic(), None, &content)
+    }
+}
+
+fn input_label(view: &View, draft: &Draft, name: &'static str) -> &'static str {
+    if name == ID {
+        view.messages().forms.id
+    } else {
+        field_label(view, Some(draft.section), draft.type_name, name)
     }
 }
 

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use peerage_api::cluster::members::MemberState;
 use peerage_api::network::{Interface, ListInterfaces};
 use peerage_api::settings::Fields;
+use peerage_server::api::NodeOutline;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -38,26 +39,23 @@ impl FormErrors {
         changes: &Changes,
         current: &Fields,
     ) {
-        let after = |name: &str| match changes.contains(name) {
-            true => changes.set.get(name),
-            false => current.get(name),
-        };
-        let field = PORT_FIELDS.into_iter().find(|field| after(field).is_some());
+        let field =
+            PORT_FIELDS.into_iter().find(|field| changes.value_after(current, field).is_some());
         let Some(field) = field.filter(|_| draft.section.name == "network") else { return };
-        if after("disable") == Some(&Value::Bool(true)) {
+        if changes.value_after(current, "disable") == Some(&Value::Bool(true)) {
             return;
         }
 
         let mut checks = Vec::new();
         for node in view.permitted_nodes().iter().filter(|node| node.state == MemberState::Alive) {
-            let applies = |nodes: Option<&Value>| {
-                nodes.is_none() || texts(nodes).any(|name| name == node.name || name == node.id)
-            };
-            let mut ports = Vec::from_iter(texts(after(field)));
-            if applies(current.get("nodes")) {
+            let mut ports = Vec::from_iter(texts(changes.value_after(current, field)));
+            if applies_on(node, current.get("nodes")) {
                 ports.retain(|port| texts(current.get(field)).all(|old| old != *port));
             }
-            if applies(after("nodes")) && !ports.is_empty() && checks.len() < ASKED_MAX {
+            if applies_on(node, changes.value_after(current, "nodes"))
+                && !ports.is_empty()
+                && checks.len() < ASKED_MAX
+            {
                 checks.push((node, ports));
             }
         }
@@ -89,6 +87,11 @@ impl FormErrors {
     }
 }
 
+/// Returns whether a document whose field `nodes` has this value applies on `node`.
+fn applies_on(node: &NodeOutline, nodes: Option<&Value>) -> bool {
+    nodes.is_none() || texts(nodes).any(|name| name == node.name || name == node.id)
+}
+
 fn texts(list: Option<&Value>) -> impl Iterator<Item = &str> {
     list.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
 }
@@ -96,13 +99,13 @@ fn texts(list: Option<&Value>) -> impl Iterator<Item = &str> {
 /// Returns how the host's own configuration uses an interface. What peerage has made is left out,
 /// because the validation of the documents covers it.
 fn host_use<'i>(interfaces: &'i [Interface], name: &str) -> Option<HostUse<'i>> {
-    let find = |name: &str| interfaces.iter().find(|own| own.name == name && !own.managed);
-    let interface = find(name)?;
+    let unmanaged = interfaces.iter().filter(|interface| !interface.managed);
+    let interface = unmanaged.clone().find(|interface| interface.name == name)?;
     if let Some(address) = interface.addresses.iter().find(|cidr| !cidr.starts_with("fe80:")) {
         return Some(HostUse::Address(address));
     }
-    let master = find(interface.master.as_deref()?)?;
-    Some(HostUse::PortOf(&master.name))
+    let master = interface.master.as_deref()?;
+    unmanaged.map(|interface| &*interface.name).find(|name| *name == master).map(HostUse::PortOf)
 }
 
 #[cfg(test)]
@@ -113,11 +116,6 @@ mod tests {
 
     #[test]
     fn only_interfaces_of_the_hosts_own_configuration_are_in_use() {
-        let interface = |name: &str, addresses: &[&str], master: Option<&str>, managed: bool| {
-            let fields = json!({"name": name, "state": "up", "mtu": 1500, "addresses": addresses,
-                "master": master, "guest_ports": 0, "managed": managed});
-            serde_json::from_value::<Interface>(fields).unwrap()
-        };
         let interfaces = [
             interface("eth0", &["fe80::1/64", "192.0.2.7/24"], None, false),
             interface("eth1", &["fe80::2/64"], None, false),
@@ -131,5 +129,11 @@ mod tests {
         for free in ["eth1", "eth3", "ours", "eth9"] {
             assert_eq!(host_use(&interfaces, free), None, "{free}");
         }
+    }
+
+    fn interface(name: &str, addresses: &[&str], master: Option<&str>, managed: bool) -> Interface {
+        let fields = json!({"name": name, "state": "up", "mtu": 1500, "addresses": addresses,
+            "master": master, "guest_ports": 0, "managed": managed});
+        serde_json::from_value::<Interface>(fields).unwrap()
     }
 }

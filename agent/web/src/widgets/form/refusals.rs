@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
-use peerage_api::cluster::members::Member;
 use peerage_api::host::allowlist::CheckAllowlist;
 use peerage_api::settings::{Fields, GetDocument};
 use serde_json::Value;
@@ -22,10 +21,8 @@ pub(crate) async fn render_refusals(
     changes: &Changes,
     current: &Fields,
 ) -> Markup {
-    let value = |name: &str| {
-        changes.set.get(name).or(current.get(name).filter(|_| !changes.contains(name)))
-    };
-    let text = |name: &str| value(name).and_then(Value::as_str).map(str::to_owned);
+    let text =
+        |name: &str| changes.value_after(current, name).and_then(Value::as_str).map(str::to_owned);
     let is_storage = draft.section.name == "storage";
     let commands =
         Vec::from_iter(["run", "check", "reload"].into_iter().filter_map(text)).join(",");
@@ -34,16 +31,16 @@ pub(crate) async fn render_refusals(
         storage_type: draft.type_name.filter(|_| is_storage).map(str::to_owned),
         place: text(if is_storage { "path" } else { "file" }),
         commands: Some(commands).filter(|commands| !commands.is_empty()),
-        secrets: value("secrets").is_some(),
+        secrets: changes.value_after(current, "secrets").is_some(),
     };
-    let has_effect = value("disable") != Some(&Value::Bool(true))
+    let has_effect = changes.value_after(current, "disable") != Some(&Value::Bool(true))
         && !draft.type_name.is_some_and(|name| draft.section.is_type_stored_only(name));
     let verdicts = if has_effect { view.visible_items(request).await } else { Vec::new() };
     if verdicts.is_empty() {
         return Markup::default();
     }
     // A subnet applies only where its vnet does, and that only where its zone does.
-    let mut scopes = Vec::from_iter(value("nodes").cloned());
+    let mut scopes = Vec::from_iter(changes.value_after(current, "nodes").cloned());
     let mut parent = text("vnet").or(text("zone")).filter(|_| draft.section.name == "network");
     for _ in 0..PARENTS_MAX {
         let Some(id) = parent.take() else { break };
@@ -53,13 +50,13 @@ pub(crate) async fn render_refusals(
         scopes.extend(fields.remove("nodes"));
         parent = fields.get("zone").and_then(Value::as_str).map(str::to_owned);
     }
-    let is_in_scope = |member: &&Member| {
-        let mut lists = scopes.iter().filter_map(Value::as_array);
-        lists.all(|nodes| nodes.iter().any(|node| *node == member.name || *node == member.id))
-    };
     let mut refusing = BTreeMap::<&str, Vec<&str>>::new();
     let mut unchecked = Vec::new();
-    for member in view.current_members().filter(is_in_scope) {
+    for member in view.current_members() {
+        let mut lists = scopes.iter().filter_map(Value::as_array);
+        if !lists.all(|nodes| nodes.iter().any(|node| *node == member.name || *node == member.id)) {
+            continue;
+        }
         match verdicts
             .iter()
             .find(|verdict| verdict.id == member.id)

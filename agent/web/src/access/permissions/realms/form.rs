@@ -9,7 +9,7 @@ use peerage_access::realms::{redirect_url, web_origin};
 use peerage_api::access::realms::{
     AddRealm, GroupRule, RealmDetails, RealmOptions, RealmType, SetRealm, realm_name,
 };
-use peerage_api::{ApiError, ApiResult, AtField as _, ErrorCode};
+use peerage_api::{ApiError, ApiResult, AtField as _};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -21,7 +21,7 @@ use crate::access::permissions::draft::original_field_name;
 use crate::access::permissions::tabs::Tab;
 use crate::page::{render_checkbox, render_field};
 use crate::view::View;
-use crate::widgets::input::{FieldError, Input};
+use crate::widgets::input::{FieldError, Input, bad_request};
 
 const FLAGS: [&str; 2] = ["autocreate", "enabled"];
 
@@ -74,8 +74,7 @@ impl Fields {
                 if FLAGS.contains(&name) { Value::from(text == "true") } else { Value::from(text) };
             changed.insert(name.to_owned(), value);
         }
-        serde_json::from_value(Value::Object(changed))
-            .map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))
+        serde_json::from_value(Value::Object(changed)).map_err(bad_request)
     }
 
     /// Returns the rules that the field `name` has and the field `other` lacks.

@@ -23,7 +23,7 @@ pub(super) const MANAGE: Requirement<'static> = Privilege::AccessModify.on(Resou
 
 pub(in crate::access::permissions) async fn render_realms_panel(view: &View) -> Markup {
     let labels = &view.messages().realms;
-    let may_manage = view.denial_reason(MANAGE).is_none();
+    let may_manage = view.is_allowed(MANAGE);
     let realms = match view.call(ListRealms {}).await {
         Ok(realms) => realms,
         Err(error) => return view.render_error(&error),

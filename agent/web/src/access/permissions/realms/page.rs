@@ -48,23 +48,23 @@ pub(super) async fn run_action(
         Err(error) => return view.render_error_page(&error),
     };
     let realm = details.realm.clone();
-    let text = |name| fields.non_empty_value(name);
 
     let error = match fields.field_value("do") {
         "sync" => view.call(SyncRealm { realm, force: false }).await.err(),
         "link" => {
             let request = LinkUser {
                 realm,
-                user: text("user").unwrap_or_default(),
-                login: text("login"),
-                subject: text("subject"),
+                user: fields.non_empty_value("user").unwrap_or_default(),
+                login: fields.non_empty_value("login"),
+                subject: fields.non_empty_value("subject"),
                 replace: fields.field_value("replace") == "true",
             };
             view.call(request).await.err()
         }
         _ => {
             let url = return_origin(&details, origin.clone());
-            let findings = view.call(TestRealm { realm, login: text("sample"), url }).await;
+            let findings =
+                view.call(TestRealm { realm, login: fields.non_empty_value("sample"), url }).await;
             return render_page(&view, &details, origin, &fields, findings).await;
         }
     };
@@ -90,7 +90,7 @@ async fn render_page(
     result: Result<Vec<Finding>, ApiError>,
 ) -> Response {
     let labels = &view.messages().realms;
-    let may_manage = view.denial_reason(MANAGE).is_none();
+    let may_manage = view.is_allowed(MANAGE);
     let findings = result.as_ref().unwrap_or(&realm.problems);
     let is_directory = realm.kind.is_directory();
     let mut redirect_urls = realm.redirect_urls.clone();
@@ -161,19 +161,20 @@ async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedField
                     }
                 }
             }
-            @if view.denial_reason(MANAGE).is_none() { (render_link_form(view, realm, fields)) }
+            @if view.is_allowed(MANAGE) { (render_link_form(view, realm, fields)) }
         }
     }
 }
 
 fn render_link_form(view: &View, realm: &RealmDetails, fields: &SubmittedFields) -> Markup {
     let labels = &view.messages().realms;
-    let input = |name, label, help| Input::new(name, label, fields.field_value(name)).help(help);
-    let user_input = input("user", view.messages().sign_in.user, labels.link_help).required();
+    let user_input = Input::new("user", view.messages().sign_in.user, fields.field_value("user"));
+    let user_input = user_input.help(labels.link_help).required();
     let key_input = if realm.kind.is_directory() {
-        input("login", labels.login, labels.login_help)
+        Input::new("login", labels.login, fields.field_value("login")).help(labels.login_help)
     } else {
-        input("subject", labels.subject, labels.subject_help)
+        Input::new("subject", labels.subject, fields.field_value("subject"))
+            .help(labels.subject_help)
     };
 
     html! {

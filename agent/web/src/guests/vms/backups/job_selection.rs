@@ -52,27 +52,21 @@ fn names_vm(value: &str, uuid: &str) -> bool {
 
 /// Sets the fields from a job's filters.
 pub(super) fn fill(entries: &mut Entries, target: &str, exclude: &str, vms: &[Guest]) {
-    let mut tick = |prefix: &str, values: Vec<&str>| {
-        for value in values {
-            let vm = vms.iter().find(|vm| names_vm(value, &vm.key));
-            entries.set(&format!("{prefix}{}", vm.map_or(value, |vm| &vm.key)), true);
-        }
-    };
     let included = values_of(target, "id").filter(|_| exclude.is_empty());
     let excluded = if exclude.is_empty() { Some(Vec::new()) } else { values_of(exclude, "id") };
     let tags = values_of(target, "tag").filter(|tags| tags.len() == 1);
     let pools = values_of(target, "pool").filter(|pools| pools.len() == 1);
     let selection = match (included, excluded) {
         (Some(included), _) => {
-            tick(INCLUDED, included);
+            tick(entries, INCLUDED, included, vms);
             VMS
         }
         (None, Some(excluded)) if target == ALL || tags.is_some() => {
-            tick(EXCLUDED, excluded);
+            tick(entries, EXCLUDED, excluded, vms);
             if target == ALL { ALL } else { TAG }
         }
         (None, Some(excluded)) if pools.is_some() => {
-            tick(EXCLUDED, excluded);
+            tick(entries, EXCLUDED, excluded, vms);
             POOL
         }
         _ => {
@@ -84,6 +78,14 @@ pub(super) fn fill(entries: &mut Entries, target: &str, exclude: &str, vms: &[Gu
     entries.set("selection", selection);
     entries.set("tag", tags.map_or("", |tags| tags[0]));
     entries.set("pool", pools.map_or("", |pools| pools[0]));
+}
+
+/// Ticks the checkbox of each VM that `values` names.
+fn tick(entries: &mut Entries, prefix: &str, values: Vec<&str>, vms: &[Guest]) {
+    for value in values {
+        let vm = vms.iter().find(|vm| names_vm(value, &vm.key));
+        entries.set(&format!("{prefix}{}", vm.map_or(value, |vm| &vm.key)), true);
+    }
 }
 
 /// Returns the UUIDs whose checkboxes with this prefix are ticked.
@@ -107,12 +109,12 @@ fn filter_by_id(ids: &[&str]) -> String {
 /// Returns the filters `target` and `exclude`.
 pub(super) fn parse(view: &View, entries: &Entries) -> Result<(String, String), EntryError> {
     let labels = &view.messages().guest_pages;
+    let if_empty = labels.choose_value;
     let excluded = filter_by_id(&ticked(entries, EXCLUDED));
-    let require_choice = |field| entries.require::<String>(field, labels.choose_value);
     match entries.raw("selection") {
         ALL => Ok((ALL.to_owned(), excluded)),
-        TAG => Ok((format!("tag:{}", require_choice("tag")?), excluded)),
-        POOL => Ok((format!("pool:{}", require_choice("pool")?), excluded)),
+        TAG => Ok((format!("tag:{}", entries.require::<String>("tag", if_empty)?), excluded)),
+        POOL => Ok((format!("pool:{}", entries.require::<String>("pool", if_empty)?), excluded)),
         VMS => match ticked(entries, INCLUDED).as_slice() {
             [] => Err(EntryError::at("selection", labels.choose_vm)),
             ids => Ok((filter_by_id(ids), String::new())),
@@ -158,24 +160,25 @@ fn render_checkboxes(widgets: &Widgets<'_>, legend: &str, prefix: &str, vms: &[G
     // The job keeps a VM that is not listed now, for example because its node is offline.
     let mut unlisted = ticked(widgets.entries, prefix);
     unlisted.retain(|id| vms.iter().all(|vm| vm.key != *id));
-    let checkbox = |id: &str, name: &str, note: &str| {
-        let field = format!("{prefix}{id}");
-        html! {
-            li { label {
-                input type="checkbox" name=(field) value="true" checked[widgets.entries.has(&field)];
-                span.break { (name) " " small { (note) } }
-            } }
-        }
-    };
     html! {
         fieldset {
             legend { (legend) }
             div.picker { ul {
-                @for vm in vms { (checkbox(&vm.key, &vm.name, &vm.node)) }
-                @for id in &unlisted { (checkbox(id, id, widgets.view.messages().guests.unknown)) }
+                @for vm in vms { (render_checkbox(widgets.entries, prefix, &vm.key, &vm.name, &vm.node)) }
+                @for id in &unlisted { (render_checkbox(widgets.entries, prefix, id, id, widgets.view.messages().guests.unknown)) }
             } }
             @if vms.is_empty() && unlisted.is_empty() { p.help { (widgets.view.messages().vm_backups.no_vms) } }
         }
+    }
+}
+
+fn render_checkbox(entries: &Entries, prefix: &str, id: &str, name: &str, note: &str) -> Markup {
+    let field = format!("{prefix}{id}");
+    html! {
+        li { label {
+            input type="checkbox" name=(field) value="true" checked[entries.has(&field)];
+            span.break { (name) " " small { (note) } }
+        } }
     }
 }
 

@@ -47,7 +47,7 @@ fn render_unless_forbidden(view: &View, error: &ApiError) -> Markup {
 
 fn render_jobs(view: &View, jobs: &[BackupJobDetails], coverage: &BackupCoverage) -> Markup {
     let labels = &view.messages().vm_backups;
-    let may_write = view.denial_reason(Privilege::GuestBackup.on(Resource::Root)).is_none();
+    let may_write = view.is_allowed(Privilege::GuestBackup.on(Resource::Root));
     let columns = [labels.job, labels.schedule, labels.target, labels.storage, labels.retention]
         .map(|label| Column::new("", label));
     html! {
@@ -130,7 +130,7 @@ fn render_coverage(view: &View, coverage: &BackupCoverage) -> Markup {
     let is_any_due = vms.iter().any(|vm| vm.state == BackupState::Due);
     let labels = &view.messages().vm_backups;
     let shown = if view.query_value("all").is_some() { vms.len() } else { ROWS_MAX };
-    let may_browse = view.denial_reason(Privilege::GuestBackup.on(Resource::Anywhere)).is_none();
+    let may_browse = view.is_allowed(Privilege::GuestBackup.on(Resource::Anywhere));
     let columns = [labels.vm, labels.node, labels.state, labels.jobs, labels.last_good]
         .map(|label| Column::new("", label));
     html! {

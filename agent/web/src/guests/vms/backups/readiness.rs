@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use peerage_api::guests::backups::BackupCoverage;
-use peerage_server::api::NodeOutline;
 
 use crate::guests::vms::widgets::render_warning;
 use crate::menu::Page;
@@ -16,8 +15,10 @@ use crate::widgets::setup::{Need, Survey};
 /// hosts with VMs matter, once there are any.
 pub(super) async fn load_notice(view: &View, coverage: &BackupCoverage) -> Markup {
     let with_vms = BTreeSet::from_iter(coverage.vms.iter().map(|vm| vm.node_id.as_str()));
-    let is_wanted = |node: &NodeOutline| with_vms.is_empty() || with_vms.contains(&*node.id);
-    if let Some(notice) = Survey::ask(view, Need::Backups, is_wanted).await.render_notice(view) {
+    let survey = Survey::ask(view, Need::Backups, |node| {
+        with_vms.is_empty() || with_vms.contains(&*node.id)
+    });
+    if let Some(notice) = survey.await.render_notice(view) {
         return notice;
     }
     if view.can_read_setting("storage") && view.storages_for("backup").is_empty() {

@@ -71,7 +71,7 @@ async fn changeable_vms(view: &View) -> Vec<Guest> {
         // Only an outdated entry of the list has an age.
         vm.age_s.is_none()
             && vm.engine_state != TEMPLATE_STATUS
-            && view.denial_reason(Privilege::GuestModify.on(vm.resource())).is_none()
+            && view.is_allowed(Privilege::GuestModify.on(vm.resource()))
     });
     vms
 }

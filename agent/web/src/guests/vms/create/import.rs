@@ -26,7 +26,7 @@ pub(crate) const PATH: &str = "/storage/{storage}/archives/{name}/import";
 
 pub(crate) fn render_import_button(view: &View) -> Markup {
     html! {
-        @if view.denial_reason(Privilege::GuestCreate.on(Resource::Anywhere)).is_none() {
+        @if view.is_allowed(Privilege::GuestCreate.on(Resource::Anywhere)) {
             a.btn #import-vm href=(IMPORT_PATH) { (view.messages().vm_import.import) }
         }
     }

@@ -191,9 +191,9 @@ fn render_row_fields(
     row: &HardwareItem,
 ) -> Markup {
     let mut fields = fields_in_row(row);
-    let is_known = |field: &VmField| vm.hardware_revision.is_some() || (field.get)(vm).is_some();
     fields.retain(|field| {
-        field.change.is_some() && is_known(field) && has_field(vm, field.item.as_str())
+        let is_known = vm.hardware_revision.is_some() || (field.get)(vm).is_some();
+        field.change.is_some() && is_known && has_field(vm, field.item.as_str())
     });
     let controls: Vec<_> =
         fields.iter().map(|field| (field.item.as_str(), &field.control)).collect();

@@ -15,8 +15,8 @@ use peerage_api::text::url_encoded;
 
 use super::kind::from_template_label;
 use crate::guests::vms::details::{
-    Row, VmStage, cloud_init_rows, cloud_init_title, find_mount, hardware_rows, option_rows,
-    rare_rows, render_warnings,
+    Row, VmStage, cloud_init_rows, cloud_init_title, find_mount, hardware_rows, named_row,
+    option_rows, rare_rows, render_warnings,
 };
 use crate::guests::vms::fields::item_label;
 use crate::guests::vms::job::fetch_job_warnings;
@@ -40,24 +40,23 @@ pub(crate) async fn show_hardware(mut page: VmView) -> Response {
     let may_modify = denied.is_none();
     let buttons = render_header_buttons(&page, may_modify);
 
-    let table = |rows: Vec<Row>| render_table(&page, &rows, may_modify);
     let rare = rare_rows(view, vm);
     let content = html! {
         div.stack {
             (render_warnings(view, vm))
             @if !vm.pending.is_empty() { (render_pending(&page, may_modify)) }
             section.panel #hardware aria-label=(labels.hardware) {
-                (table(hardware_rows(view, vm, VmStage::Existing)))
+                (render_table(&page, &hardware_rows(view, vm, VmStage::Existing), may_modify))
                 @if !rare.is_empty() {
                     details.advanced #more-hardware {
                         summary { b { (labels.more_hardware) } }
-                        (table(rare))
+                        (render_table(&page, &rare, may_modify))
                     }
                 }
             }
             section.panel #options {
                 header { h2 { (labels.options) } }
-                (table(all_option_rows(view, vm)))
+                (render_table(&page, &all_option_rows(view, vm), may_modify))
             }
             (render_cloud_init(&page, may_modify))
             (render_notes(&page, may_modify))
@@ -70,22 +69,17 @@ pub(crate) async fn show_hardware(mut page: VmView) -> Response {
 /// Returns the options, with those that only an existing VM has.
 fn all_option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
     let mut rows = option_rows(view, vm);
-    let row = |name: &str, label: &str, value: Markup| Row {
-        item: HardwareItem::Named(name.to_owned()),
-        label: label.to_owned(),
-        value,
-    };
     let messages = view.messages();
     let onboot = rows.iter().position(|row| row.item == HardwareItem::Onboot);
     let order = startup::render_value(view, &vm.startup);
     rows.insert(
         onboot.map_or(rows.len(), |position| position + 1),
-        row("startup", messages.vm_changes.startup, order),
+        named_row("startup", messages.vm_changes.startup, order),
     );
     if !vm.template && !vm.id.is_container() {
-        rows.push(row("failover", messages.failover.title, failover::render_value(view, vm)));
+        rows.push(named_row("failover", messages.failover.title, failover::render_value(view, vm)));
     }
-    rows.insert(0, row("name", messages.vms.name, html! { (vm.name) }));
+    rows.insert(0, named_row("name", messages.vms.name, html! { (vm.name) }));
     rows
 }
 
@@ -173,10 +167,9 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
 pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> Markup {
     let labels = &view.messages().vms;
     let url = guest_url(guest);
-    let may = |privilege: Privilege, resource| view.denial_reason(privilege.on(resource)).is_none();
-    let may_modify = may(Privilege::GuestModify, guest.resource());
-    let may_clone =
-        may(Privilege::GuestClone, guest.resource()) && view.can_create_vm_on(&guest.node_id);
+    let may_modify = view.is_allowed(Privilege::GuestModify.on(guest.resource()));
+    let may_clone = view.is_allowed(Privilege::GuestClone.on(guest.resource()))
+        && view.can_create_vm_on(&guest.node_id);
     html! {
         @if guest.is_manageable() && (may_clone || may_modify) {
             details.pop #vm-menu {
@@ -219,8 +212,10 @@ fn render_table(page: &VmView, rows: &[Row], may_modify: bool) -> Markup {
 
 /// Returns whether a row, or any field that it shows, has a pending change.
 fn is_pending(changes: &[PendingChange], row: &HardwareItem) -> bool {
-    let has_change = |item: &HardwareItem| changes.iter().any(|change| change.item == *item);
-    has_change(row) || fields_in_row(row).iter().any(|field| has_change(&field.item))
+    let fields = fields_in_row(row);
+    changes
+        .iter()
+        .any(|change| change.item == *row || fields.iter().any(|field| field.item == change.item))
 }
 
 fn render_row_buttons(page: &VmView, item: &HardwareItem, label: &str) -> Markup {
@@ -242,6 +237,12 @@ struct RowButton {
     form_path: String,
     /// The text of the button.
     action: &'static str,
+}
+
+impl RowButton {
+    fn new(edit: &str, device: &str, action: &'static str) -> Self {
+        Self { form_path: format!("{edit}?device={}", url_encoded(device, false)), action }
+    }
 }
 
 fn row_buttons(page: &VmView, item: &HardwareItem) -> Vec<RowButton> {
@@ -282,46 +283,48 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
     let VmView { view, vm, .. } = page;
     let labels = &view.messages().vms;
     let lists = &view.messages().lists;
-    let device = url_encoded(name, false);
-    let button = |edit: &str, action: &'static str| RowButton {
-        form_path: format!("{edit}?device={device}"),
-        action,
-    };
 
     if find_mount(vm, name).is_some() {
-        return vec![button("remove-mount", lists.remove)];
+        return vec![RowButton::new("remove-mount", name, lists.remove)];
     }
     if let Some(disk) = vm.disks.iter().find(|disk| disk.name == name) {
         if vm.id.is_container() {
-            let move_disk = button("move-disk", view.messages().vm_changes.move_disk);
-            return vec![move_disk, button("grow-disk", labels.grow)];
+            let move_disk = RowButton::new("move-disk", name, view.messages().vm_changes.move_disk);
+            return vec![move_disk, RowButton::new("grow-disk", name, labels.grow)];
         }
         let mut buttons = vec![
-            button("set-disk", lists.edit),
-            button("move-disk", view.messages().vm_changes.move_disk),
+            RowButton::new("set-disk", name, lists.edit),
+            RowButton::new("move-disk", name, view.messages().vm_changes.move_disk),
         ];
         if vm.template {
             return buttons;
         }
         let attach_or_grow = if disk.detached {
-            button("attach-disk", labels.attach)
+            RowButton::new("attach-disk", name, labels.attach)
         } else {
-            button("grow-disk", labels.grow)
+            RowButton::new("grow-disk", name, labels.grow)
         };
-        buttons.extend([attach_or_grow, button("remove-disk", lists.remove)]);
+        buttons.extend([attach_or_grow, RowButton::new("remove-disk", name, lists.remove)]);
         return buttons;
     }
     if vm.cds.iter().any(|cd| cd.name == name) {
-        return vec![button("set-cd", lists.edit), button("remove-cd", lists.remove)];
+        return vec![
+            RowButton::new("set-cd", name, lists.edit),
+            RowButton::new("remove-cd", name, lists.remove),
+        ];
     }
     if let Some(of_host) = vm.devices.iter().find(|other| other.name.item() == name) {
         let has_form = of_host.kind == DeviceKind::Pci && may_pass_devices(page);
-        let mut buttons = Vec::from_iter(has_form.then(|| button("set-device", lists.edit)));
-        buttons.push(button("remove-device", lists.remove));
+        let mut buttons =
+            Vec::from_iter(has_form.then(|| RowButton::new("set-device", name, lists.edit)));
+        buttons.push(RowButton::new("remove-device", name, lists.remove));
         return buttons;
     }
     if vm.nets.iter().any(|card| card.name == name) {
-        return vec![button("set-net", lists.edit), button("remove-net", lists.remove)];
+        return vec![
+            RowButton::new("set-net", name, lists.edit),
+            RowButton::new("remove-net", name, lists.remove),
+        ];
     }
     Vec::new()
 }
@@ -352,20 +355,23 @@ fn render_pending(page: &VmView, may_modify: bool) -> Markup {
 }
 
 pub(crate) fn render_changes(view: &View, changes: &[PendingChange]) -> Markup {
-    // Only cloud-init has words in place of its values.
-    let render_value = |item: &HardwareItem, value: &str| match item {
-        HardwareItem::CloudInit => view.render_phrase(value),
-        _ => html! { (value) },
-    };
     html! {
         dl.diff.labelled {
             @for PendingChange { item, current, next } in changes {
                 dt { (item_label(view, item)) }
                 dd {
-                    @if let Some(current) = current { del { (render_value(item, current)) } }
-                    ins { (render_value(item, next.as_deref().unwrap_or(view.messages().vms.is_removed))) }
+                    @if let Some(current) = current { del { (render_value(view, item, current)) } }
+                    ins { (render_value(view, item, next.as_deref().unwrap_or(view.messages().vms.is_removed))) }
                 }
             }
         }
+    }
+}
+
+/// Renders a value of `item`. Only cloud-init has words in place of its values.
+fn render_value(view: &View, item: &HardwareItem, value: &str) -> Markup {
+    match item {
+        HardwareItem::CloudInit => view.render_phrase(value),
+        _ => html! { (value) },
     }
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::ApiError;
+
+use crate::widgets::input::bad_request;
 use serde::Deserialize;
 
 /// Pairs of a field's name in API requests and its name in the forms, where the two differ. An
@@ -28,11 +30,7 @@ pub(crate) struct EntryError {
 
 impl EntryError {
     pub(crate) fn at(field: &'static str, message: impl Display) -> Self {
-        Self {
-            field: Some(field.to_owned()),
-            error: ApiError::new(ErrorCode::BadRequest, message.to_string()),
-            others: Box::default(),
-        }
+        Self { field: Some(field.to_owned()), error: bad_request(message), others: Box::default() }
     }
 
     /// Returns this error or one of the others, if it is about the field.
@@ -123,6 +121,8 @@ impl Entries {
 
 #[cfg(test)]
 mod tests {
+    use peerage_api::ErrorCode;
+
     use super::*;
 
     #[test]
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn error_is_shown_only_at_the_field_that_it_names() {
-        let error = ApiError::new(ErrorCode::BadRequest, "the memory is wrong");
+        let error = bad_request("the memory is wrong");
         assert_eq!(EntryError::from(error.clone()).field, None);
         assert_eq!(EntryError::from(error.at("ssh_keys")).field.as_deref(), Some("keys"));
     }

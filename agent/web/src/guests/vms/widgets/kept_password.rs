@@ -71,9 +71,8 @@ impl Entries {
 
         let user = user_of(view);
         let mut kept = kept_passwords();
-        let is_own = |entry: &KeptPassword| entry.user == user;
-        if kept.iter().filter(|entry| is_own(entry)).count() == PASSWORDS_PER_USER_MAX
-            && let Some(oldest) = kept.iter().position(is_own)
+        if kept.iter().filter(|entry| entry.user == user).count() == PASSWORDS_PER_USER_MAX
+            && let Some(oldest) = kept.iter().position(|entry| entry.user == user)
         {
             kept.remove(oldest);
         }
@@ -94,8 +93,10 @@ impl Entries {
     pub(crate) fn with_password(&self, view: &View) -> Result<Self, EntryError> {
         let mut entries = self.clone();
         if self.raw(PASSWORD).is_empty() && !self.raw(TOKEN).is_empty() {
-            let expired = || EntryError::at(PASSWORD, view.messages().vms.password_again);
-            entries.set(PASSWORD, self.find_password(view).ok_or_else(expired)?);
+            let Some(password) = self.find_password(view) else {
+                return Err(EntryError::at(PASSWORD, view.messages().vms.password_again));
+            };
+            entries.set(PASSWORD, password);
         }
         entries.0.remove(TOKEN);
         Ok(entries)

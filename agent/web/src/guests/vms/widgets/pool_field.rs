@@ -14,7 +14,7 @@ impl View {
     }
 
     fn can_create_vm_without_pool(&self, node: &str) -> bool {
-        self.denial_reason(Privilege::GuestCreate.on(Resource::Node(node))).is_none()
+        self.is_allowed(Privilege::GuestCreate.on(Resource::Node(node)))
     }
 
     fn pools_for_new_vms(&self, node: &str) -> Vec<String> {
