@@ -17,13 +17,22 @@ use super::discovery::sorted_entries;
 /// The unit of the times in `/proc`: a hundredth of a second (USER_HZ).
 const TICK: Duration = Duration::from_millis(10);
 
+/// The numbers of the fields of `/proc/PID/stat`, from proc_pid_stat(5).
+const STAT_PPID: usize = 4;
+const STAT_UTIME: usize = 14;
+const STAT_STIME: usize = 15;
+const STAT_STARTTIME: usize = 22;
+
 /// Name prefixes of container cgroups.
 const CGROUP_PREFIXES: [&str; 5] =
     ["docker-", "libpod-", "lxc.payload", "machine-", "systemd-nspawn@"];
 
 /// Maximum depth to which a container's nested cgroups are read.
 const DEPTH_MAX: usize = 3;
+/// Maximum number of processes whose memory is added up for a container.
 const PROCESSES_MAX: usize = 256;
+/// Maximum number of processes among which to look for a container's init.
+const INIT_CANDIDATES_MAX: usize = 16;
 
 /// Name prefixes of the network interfaces that a host creates for guests.
 const GUEST_INTERFACE_PREFIXES: [&str; 12] =
@@ -41,55 +50,46 @@ pub struct Usage {
 /// Returns the usage of a VM from its process, or of a container from the cgroup of its init
 /// process.
 pub fn usage_of(pid: u32, kind: Kind) -> Usage {
-    let Some(group) = cgroup_path(pid)
-        .filter(|_| kind == Kind::Container)
-        .and_then(|path| container_cgroup(&path))
-    else {
-        let ticks =
-            stat_field(pid, 14).zip(stat_field(pid, 15)).map(|(user, system)| user + system);
+    if kind == Kind::Container
+        && let Some(path) = cgroup_path(pid)
+        && let Some(group) = container_cgroup(&path)
+    {
+        let cpu = parse_keyed_number(&read_text(group.join("cpu.stat")), "usage_usec ");
         return Usage {
-            cpu: ticks.map(|ticks| TICK.mul_f64(ticks as f64)),
-            memory_kib: resident_kib(pid),
+            cpu: cpu.map(Duration::from_micros),
+            memory_kib: Some(cgroup_memory_kib(&group)),
         };
-    };
-    let read = |file: &str| fs::read_to_string(group.join(file)).ok();
-    // Exclude reclaimable page cache, as `docker stats` does.
-    let counted =
-        read("memory.current").and_then(|text| text.trim().parse::<u64>().ok()).map(|bytes| {
-            let cached =
-                read("memory.stat").and_then(|text| parse_keyed_number(&text, "inactive_file "));
-            bytes.saturating_sub(cached.unwrap_or(0)) / 1024
-        });
-    Usage {
-        cpu: read("cpu.stat")
-            .and_then(|text| parse_keyed_number(&text, "usage_usec "))
-            .map(Duration::from_micros),
-        memory_kib: counted.or_else(|| {
-            Some(pids_in_cgroup(&group, DEPTH_MAX).into_iter().filter_map(resident_kib).sum())
-        }),
     }
+    Usage { cpu: cpu_time(pid), memory_kib: resident_kib(pid) }
+}
+
+fn cpu_time(pid: u32) -> Option<Duration> {
+    let ticks = stat_field(pid, STAT_UTIME)? + stat_field(pid, STAT_STIME)?;
+    Some(TICK.mul_f64(ticks as f64))
+}
+
+fn resident_kib(pid: u32) -> Option<u64> {
+    parse_keyed_number(&read_proc_status(pid), "VmRSS:")
+}
+
+fn cgroup_memory_kib(group: &Path) -> u64 {
+    let Ok(bytes) = read_text(group.join("memory.current")).trim().parse::<u64>() else {
+        // The cgroup has no memory controller.
+        return pids_in_cgroup(group, DEPTH_MAX).into_iter().filter_map(resident_kib).sum();
+    };
+    // Exclude reclaimable page cache, as `docker stats` does.
+    let cached = parse_keyed_number(&read_text(group.join("memory.stat")), "inactive_file ");
+    bytes.saturating_sub(cached.unwrap_or(0)) / 1024
 }
 
 /// Returns the addresses in a process's network namespace. A container that shares the host's
 /// network has none of its own.
 pub fn network_of(pid: u32) -> Network {
-    let read = |process: &str| {
-        let file = |name: &str| {
-            fs::read_to_string(format!("/proc/{process}/net/{name}")).unwrap_or_default()
-        };
-        let routes = file("fib_trie");
-        let ipv6 = file("if_inet6");
-        let routes: Vec<&str> = routes.lines().map(str::trim).collect();
-        let local = routes.windows(2).filter(|pair| pair[1] == "/32 host LOCAL");
-        let ipv4 = local.filter_map(|pair| pair[0].strip_prefix("|-- ")?.parse().ok());
-        let ipv6 = ipv6.lines().filter_map(|line| u128::from_str_radix(line.get(..32)?, 16).ok());
-        let all = ipv4.chain(ipv6.map(|bits| Ipv6Addr::from(bits).into()));
-        all.filter(|address: &IpAddr| !address.is_loopback()).collect::<Vec<IpAddr>>()
-    };
-    let its = read(&pid.to_string());
-    let hosts = read("self");
+    let of_guest = local_addresses(&pid.to_string());
+    let of_host = local_addresses("self");
+
     let mut network = Network::default();
-    for address in its.into_iter().filter(|address| !hosts.contains(address)) {
+    for address in of_guest.into_iter().filter(|address| !of_host.contains(address)) {
         match address {
             IpAddr::V6(address) if address.is_unicast_link_local() => {
                 network.macs.extend(mac_from_link_local(address))
@@ -100,6 +100,33 @@ pub fn network_of(pid: u32) -> Network {
     network
 }
 
+/// Returns the addresses in the network namespace of `/proc/{process}`, except loopback.
+fn local_addresses(process: &str) -> Vec<IpAddr> {
+    let mut addresses = Vec::new();
+
+    // The routing trie has each IPv4 address on one line, and the type of its route on the next.
+    let trie = read_text(format!("/proc/{process}/net/fib_trie"));
+    for (leaf, route) in trie.lines().zip(trie.lines().skip(1)) {
+        if route.trim() == "/32 host LOCAL"
+            && let Some(address) = leaf.trim().strip_prefix("|-- ")
+        {
+            addresses.extend(address.parse::<IpAddr>());
+        }
+    }
+
+    // Each line starts with an IPv6 address in 32 hexadecimal digits.
+    for line in read_text(format!("/proc/{process}/net/if_inet6")).lines() {
+        if let Some(digits) = line.get(..32)
+            && let Ok(bits) = u128::from_str_radix(digits, 16)
+        {
+            addresses.push(Ipv6Addr::from(bits).into());
+        }
+    }
+
+    addresses.retain(|address| !address.is_loopback());
+    addresses
+}
+
 /// The host's ARP table: IPv4 addresses by MAC address. Used to find the addresses of VMs.
 #[derive(Debug, Default)]
 pub struct Neighbours(BTreeMap<String, Vec<IpAddr>>);
@@ -107,15 +134,15 @@ pub struct Neighbours(BTreeMap<String, Vec<IpAddr>>);
 impl Neighbours {
     /// Reads the host's ARP table.
     pub fn read() -> Self {
-        let mut all = Self::default();
-        for line in fs::read_to_string("/proc/net/arp").unwrap_or_default().lines() {
+        let mut table = Self::default();
+        for line in read_text("/proc/net/arp").lines() {
             if let [address, _, _, hardware, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
                 && let (Ok(address), Some(mac)) = (address.parse(), mac(hardware))
             {
-                all.0.entry(mac).or_default().push(address);
+                table.0.entry(mac).or_default().push(address);
             }
         }
-        all
+        table
     }
 
     /// Returns the IP addresses of these MAC addresses.
@@ -126,12 +153,16 @@ impl Neighbours {
 
 /// Returns the host's MAC addresses, excluding interfaces created for guests.
 pub fn own_macs() -> Vec<String> {
-    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let own = all.filter(|interface| {
-        !GUEST_INTERFACE_PREFIXES.iter().any(|start| interface.interface_name.starts_with(start))
-    });
-    let mut macs: Vec<String> =
-        own.filter_map(|interface| mac(&interface.address?.as_link_addr()?.to_string())).collect();
+    let mut macs = Vec::new();
+    for interface in nix::ifaddrs::getifaddrs().into_iter().flatten() {
+        let name = &interface.interface_name;
+        if !GUEST_INTERFACE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+            && let Some(address) = interface.address
+            && let Some(link) = address.as_link_addr()
+        {
+            macs.extend(mac(&link.to_string()));
+        }
+    }
     macs.sort();
     macs.dedup();
     macs
@@ -140,36 +171,41 @@ pub fn own_macs() -> Vec<String> {
 /// Counts an engine's running containers by their cgroups. Returns `None` if that is not possible
 /// for this engine.
 pub fn count_running_by_cgroups(source: Source) -> Option<u32> {
-    let count = |folder: &str, start: &str, end: &str| {
-        let is_id = |id: &str| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let is_container = |path: &PathBuf| {
-            let name = path.file_name().and_then(|name| name.to_str());
-            name.and_then(|name| name.strip_prefix(start)?.strip_suffix(end)).is_some_and(is_id)
-        };
-        sorted_entries(&cgroup_dir(folder)).into_iter().filter(is_container).count() as u32
-    };
     match (source.engine, source.user) {
         (Engine::Docker, _) => {
-            Some(count("/system.slice", "docker-", ".scope") + count("/docker", "", ""))
+            let by_systemd = count_containers("/system.slice", "docker-", ".scope");
+            let by_cgroupfs = count_containers("/docker", "", "");
+            Some(by_systemd + by_cgroupfs)
         }
-        (Engine::Podman, None) => Some(count("/machine.slice", "libpod-", ".scope")),
-        (Engine::Podman, Some(user)) => Some(count(
-            &format!("/user.slice/user-{user}.slice/user@{user}.service/user.slice"),
-            "libpod-",
-            ".scope",
-        )),
+        (Engine::Podman, None) => Some(count_containers("/machine.slice", "libpod-", ".scope")),
+        (Engine::Podman, Some(user)) => {
+            let slice = format!("/user.slice/user-{user}.slice/user@{user}.service/user.slice");
+            Some(count_containers(&slice, "libpod-", ".scope"))
+        }
         // The engine does not answer until the last container with a start at boot runs. Its other
         // instances look like those of LXC, so a count of zero means unknown.
         (Engine::Incus, _) => {
             let prefix = format!("lxc.payload.{PROJECT}_");
-            let is_container = |path: &&PathBuf| {
-                path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix))
-            };
-            let count = sorted_entries(&cgroup_dir("")).iter().filter(is_container).count();
+            let count = child_cgroups("").filter(|name| name.starts_with(&prefix)).count();
             (count > 0).then_some(count as u32)
         }
         _ => None,
     }
+}
+
+/// Counts the cgroups in `parent` whose name is a container ID between `prefix` and `suffix`.
+fn count_containers(parent: &str, prefix: &str, suffix: &str) -> u32 {
+    let containers = child_cgroups(parent).filter(|name| {
+        let id = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
+        id.is_some_and(|id| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    });
+    containers.count() as u32
+}
+
+/// Returns the names of the entries in the cgroup with this path.
+fn child_cgroups(path: &str) -> impl Iterator<Item = String> {
+    let entries = sorted_entries(&cgroup_dir(path)).into_iter();
+    entries.filter_map(|entry| Some(entry.file_name()?.to_string_lossy().into_owned()))
 }
 
 pub(super) fn process_exists(pid: u32) -> bool {
@@ -177,7 +213,7 @@ pub(super) fn process_exists(pid: u32) -> bool {
 }
 
 pub(super) fn parent_pid(pid: u32) -> Option<u32> {
-    stat_field(pid, 4)?.try_into().ok()
+    stat_field(pid, STAT_PPID)?.try_into().ok()
 }
 
 /// Returns the start time of a process, in Unix milliseconds.
@@ -185,9 +221,8 @@ pub(super) fn start_time_ms(pid: u32) -> Option<u64> {
     // Cached, because the kernel recomputes the boot time when the clock is set, which would shift
     // every start time.
     static BOOT_S: OnceLock<Option<u64>> = OnceLock::new();
-    let boot_s = (*BOOT_S
-        .get_or_init(|| parse_keyed_number(&fs::read_to_string("/proc/stat").ok()?, "btime ")))?;
-    Some(boot_s * 1000 + stat_field(pid, 22)? * TICK.as_millis() as u64)
+    let boot_s = *BOOT_S.get_or_init(|| parse_keyed_number(&read_text("/proc/stat"), "btime "));
+    Some(boot_s? * 1000 + stat_field(pid, STAT_STARTTIME)? * TICK.as_millis() as u64)
 }
 
 /// Returns whether a process is stopped by a signal.
@@ -204,8 +239,8 @@ pub(super) fn is_in_container(pid: u32) -> bool {
 
 /// Returns the path of a process in the unified cgroup hierarchy.
 pub(super) fn cgroup_path(pid: u32) -> Option<String> {
-    let all = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    all.lines().find_map(|line| line.strip_prefix("0::")).map(str::to_owned)
+    let cgroups = read_text(format!("/proc/{pid}/cgroup"));
+    cgroups.lines().find_map(|line| line.strip_prefix("0::")).map(str::to_owned)
 }
 
 /// Returns the directory of the cgroup with this path.
@@ -218,54 +253,67 @@ pub(super) fn cgroup_dir(path: &str) -> PathBuf {
 }
 
 pub(super) fn is_frozen(group: &Path) -> bool {
-    fs::read_to_string(group.join("cgroup.events")).is_ok_and(|events| events.contains("frozen 1"))
+    read_text(group.join("cgroup.events")).contains("frozen 1")
 }
 
 /// Returns the init process of the container in this cgroup. systemd moves itself into
 /// `init.scope`.
 pub(super) fn init_pid(group: &Path) -> Option<u32> {
-    let oldest = |folder: &str| {
-        let all = pids_in_cgroup(&group.join(folder), 0).into_iter().take(16);
-        all.min_by_key(|pid| (stat_field(*pid, 22).unwrap_or(u64::MAX), *pid))
-    };
-    ["init.scope", "ns/init.scope", "", "ns"].into_iter().find_map(oldest)
+    ["init.scope", "ns/init.scope", "", "ns"]
+        .iter()
+        .find_map(|child| oldest_pid(&group.join(child)))
+}
+
+fn oldest_pid(group: &Path) -> Option<u32> {
+    let candidates = pids_in_cgroup(group, 0).into_iter().take(INIT_CANDIDATES_MAX);
+    candidates.min_by_key(|&pid| (stat_field(pid, STAT_STARTTIME).unwrap_or(u64::MAX), pid))
 }
 
 /// Returns a container's top-level cgroup, given the cgroup path of one of its processes.
 fn container_cgroup(path: &str) -> Option<PathBuf> {
-    let parts: Vec<&str> = path.split('/').collect();
-    let is_its = |pair: &[&str]| {
-        CGROUP_PREFIXES.iter().any(|start| pair[1].starts_with(start))
-            || ["docker", "lxc"].contains(&pair[0])
-    };
-    let at = parts.windows(2).position(is_its)?;
-    Some(cgroup_dir(&parts[..at + 2].join("/")))
+    let names: Vec<&str> = path.split('/').collect();
+    let depth = (1..names.len()).find(|&depth| {
+        ["docker", "lxc"].contains(&names[depth - 1])
+            || CGROUP_PREFIXES.iter().any(|prefix| names[depth].starts_with(prefix))
+    })?;
+    Some(cgroup_dir(&names[..=depth].join("/")))
 }
 
+/// Returns the processes in a cgroup and in `depth` levels below it, up to [`PROCESSES_MAX`].
 fn pids_in_cgroup(group: &Path, depth: usize) -> Vec<u32> {
-    let own = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
-    let own = own.lines().filter_map(|line| line.parse().ok());
-    let below =
-        (depth > 0).then(|| fs::read_dir(group).ok()).flatten().into_iter().flatten().flatten();
-    let below = below.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    own.chain(below.flat_map(|entry| pids_in_cgroup(&entry.path(), depth - 1)))
-        .take(PROCESSES_MAX)
-        .collect()
+    let own = read_text(group.join("cgroup.procs"));
+    let mut pids: Vec<u32> = own.lines().filter_map(|line| line.parse().ok()).collect();
+    if depth > 0
+        && let Ok(entries) = fs::read_dir(group)
+    {
+        for entry in entries.flatten() {
+            if pids.len() >= PROCESSES_MAX {
+                break;
+            }
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                pids.extend(pids_in_cgroup(&entry.path(), depth - 1));
+            }
+        }
+    }
+    pids.truncate(PROCESSES_MAX);
+    pids
 }
 
-/// Reads a field of `/proc/PID/stat` by its number in proc_pid_stat(5). The process name may
-/// contain spaces.
+/// Reads a field of `/proc/PID/stat` by its number.
 fn stat_field(pid: u32, field: usize) -> Option<u64> {
-    let line = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    line.rsplit_once(") ")?.1.split(' ').nth(field - 3)?.parse().ok()
+    let line = read_text(format!("/proc/{pid}/stat"));
+    // Field 2 is the name of the process, in parentheses. It may contain spaces.
+    let (_, from_third) = line.rsplit_once(") ")?;
+    from_third.split(' ').nth(field - 3)?.parse().ok()
 }
 
 fn read_proc_status(pid: u32) -> String {
-    fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default()
+    read_text(format!("/proc/{pid}/status"))
 }
 
-fn resident_kib(pid: u32) -> Option<u64> {
-    parse_keyed_number(&read_proc_status(pid), "VmRSS:")
+/// Reads a file, or returns no text if that fails: a process or a cgroup can vanish at any time.
+fn read_text(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(path).unwrap_or_default()
 }
 
 /// Parses the number on the line that begins with `key`.
