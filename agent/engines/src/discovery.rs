@@ -77,9 +77,6 @@ impl EngineSite {
     /// Looks for an engine at its default location. Returns `None` if it is not installed. Reads
     /// files, so it may block.
     pub fn detect(source: Source) -> Option<Self> {
-        let first = |paths: &[&str]| paths.iter().map(PathBuf::from).find(|path| path.exists());
-        let beside =
-            |programs: &[&str], location: &str| first(programs).map(|_| PathBuf::from(location));
         let location = match (source.engine, source.user) {
             (Engine::Podman, Some(user)) => {
                 Some(format!("/run/user/{user}/podman/podman.sock").into())
@@ -89,33 +86,39 @@ impl EngineSite {
                 // The podman-docker package makes this a symlink to Podman's socket.
                 let is_podman =
                     fs::read_link("/run/docker.sock").is_ok_and(|to| to.ends_with("podman.sock"));
-                beside(
+                if_installed(
                     &["/run/docker.sock", "/usr/bin/dockerd", "/usr/sbin/dockerd"],
                     "/run/docker.sock",
                 )
                 .filter(|_| !is_podman)
             }
-            (Engine::Podman, _) => {
-                beside(&["/usr/bin/podman", "/usr/local/bin/podman"], "/run/podman/podman.sock")
-            }
-            (Engine::Incus, _) => first(&[
+            (Engine::Podman, _) => if_installed(
+                &["/usr/bin/podman", "/usr/local/bin/podman"],
+                "/run/podman/podman.sock",
+            ),
+            (Engine::Incus, _) => first_existing(&[
                 "/var/lib/incus/unix.socket",
                 "/run/incus/unix.socket",
                 "/var/snap/lxd/common/lxd/unix.socket",
                 "/var/lib/lxd/unix.socket",
             ]),
             (Engine::Libvirt, _) => {
-                first(&["/run/libvirt/virtqemud-sock-ro", "/run/libvirt/libvirt-sock-ro"])
-                    .or_else(|| beside(&["/usr/sbin/libvirtd"], "/run/libvirt/libvirt-sock-ro"))
-                    .or_else(|| beside(&["/usr/sbin/virtqemud"], "/run/libvirt/virtqemud-sock-ro"))
+                first_existing(&["/run/libvirt/virtqemud-sock-ro", "/run/libvirt/libvirt-sock-ro"])
+                    .or_else(|| {
+                        if_installed(&["/usr/sbin/libvirtd"], "/run/libvirt/libvirt-sock-ro")
+                    })
+                    .or_else(|| {
+                        if_installed(&["/usr/sbin/virtqemud"], "/run/libvirt/virtqemud-sock-ro")
+                    })
             }
-            (Engine::Machined, _) => {
-                beside(&["/usr/lib/systemd/systemd-machined", "/lib/systemd/systemd-machined"], BUS)
-                    .filter(|bus| bus.exists())
-            }
-            (Engine::Lxc, _) => beside(&["/usr/bin/lxc-start"], "/var/lib/lxc"),
-            (Engine::Pve, _) => beside(&["/usr/sbin/qm"], "/etc/pve"),
-            (Engine::Qemu, _) => beside(
+            (Engine::Machined, _) => if_installed(
+                &["/usr/lib/systemd/systemd-machined", "/lib/systemd/systemd-machined"],
+                BUS,
+            )
+            .filter(|bus| bus.exists()),
+            (Engine::Lxc, _) => if_installed(&["/usr/bin/lxc-start"], "/var/lib/lxc"),
+            (Engine::Pve, _) => if_installed(&["/usr/sbin/qm"], "/etc/pve"),
+            (Engine::Qemu, _) => if_installed(
                 &[
                     "/usr/share/qemu",
                     "/usr/local/share/qemu",
@@ -208,9 +211,19 @@ impl EngineSite {
     /// Returns whether the files in `mtimes` reveal every change to a running guest. If not, the
     /// driver stays subscribed to events while a guest runs.
     pub(super) fn mtimes_reveal_all_changes(&self, mtimes: &Mtimes) -> bool {
-        let is_database = |path: &Path| PODMAN_DATABASES.iter().any(|one| path == Path::new(one));
-        mtimes.iter().any(|(path, changed)| changed.is_some() && is_database(path))
+        mtimes.iter().any(|(path, changed)| {
+            changed.is_some() && PODMAN_DATABASES.iter().any(|database| path == Path::new(database))
+        })
     }
+}
+
+/// Returns `location` if any of the files `signs` exists.
+fn if_installed(signs: &[&str], location: &str) -> Option<PathBuf> {
+    first_existing(signs).map(|_| location.into())
+}
+
+fn first_existing(paths: &[&str]) -> Option<PathBuf> {
+    paths.iter().map(PathBuf::from).find(|path| path.exists())
 }
 
 /// Returns the sorted entries of a directory, or nothing if it cannot be read.
@@ -232,13 +245,11 @@ pub(super) fn with_mtime(path: PathBuf) -> (PathBuf, Option<SystemTime>) {
 fn podman_users() -> Vec<u32> {
     let table = fs::read(SOCKETS).unwrap_or_default();
     let table = String::from_utf8_lossy(&table);
-    let user = |line: &str| {
-        line.split_once(" /run/user/")?.1.strip_suffix("/podman/podman.sock")?.parse().ok()
-    };
+    let mut users = Vec::from_iter(table.lines().filter_map(|line| {
+        line.split_once(" /run/user/")?.1.strip_suffix("/podman/podman.sock")?.parse::<u32>().ok()
+    }));
     // Keep only users who are logged in, because any user can give a socket any name.
-    let is_signed_in =
-        |user: &u32| *user != 0 && Path::new(&format!("/run/systemd/users/{user}")).exists();
-    let mut users: Vec<u32> = table.lines().filter_map(user).filter(is_signed_in).collect();
+    users.retain(|user| *user != 0 && Path::new(&format!("/run/systemd/users/{user}")).exists());
     users.sort_unstable();
     users.dedup();
     users.truncate(USERS_MAX);

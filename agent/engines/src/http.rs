@@ -200,9 +200,10 @@ impl Connection {
 pub(super) async fn parse_json<T: DeserializeOwned + Send + 'static>(
     body: Bytes,
 ) -> Result<T, EngineError> {
-    let is_large = body.len() >= LARGE_BYTES;
-    let read = move || serde_json::from_slice(&body);
-    let read =
-        if is_large { spawn_blocking(read).await.map_err(EngineError::failed)? } else { read() };
+    let read = if body.len() >= LARGE_BYTES {
+        spawn_blocking(move || serde_json::from_slice(&body)).await.map_err(EngineError::failed)?
+    } else {
+        serde_json::from_slice(&body)
+    };
     read.map_err(|error| EngineError::failed(format!("its response cannot be parsed: {error}")))
 }

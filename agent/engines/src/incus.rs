@@ -284,11 +284,12 @@ impl Driver for Incus {
             guests.iter_mut().filter(|guest| matches!(guest.state, State::Running | State::Paused))
         {
             let key = (guest.id.clone(), guest.since_ms);
-            let is_old = |(run, at): &(InstanceState, Instant)| {
+            let known = before.remove(&key);
+            let is_old = known.as_ref().is_some_and(|(run, at)| {
                 (guest.kind == Kind::Vm || run.pid == 0) && at.elapsed() >= STATE_REFRESH_INTERVAL
-            };
-            let (run, at) = match before.remove(&key) {
-                Some(known) if !is_old(&known) || begun.elapsed() >= STATE_TIMEOUT => known,
+            });
+            let (run, at) = match known {
+                Some(known) if !is_old || begun.elapsed() >= STATE_TIMEOUT => known,
                 None if begun.elapsed() >= STATE_TIMEOUT => {
                     self.needs_relist = true;
                     continue;

@@ -243,8 +243,9 @@ async fn open_domain(site: &EngineSite, id: &str) -> Result<(LibvirtRpc, Domain)
         open_connection(Path::new(place.strip_suffix("-ro").unwrap_or(&place)), false).await?;
     let domain =
         list_domains(&mut rpc, 0).await?.into_iter().find(|domain| domain.uuid_string() == id);
-    let missing = || EngineError::failed(format!("there is no domain {}", id.escape_debug()));
-    Ok((rpc, domain.ok_or_else(missing)?))
+    let domain = domain
+        .ok_or_else(|| EngineError::failed(format!("there is no domain {}", id.escape_debug())))?;
+    Ok((rpc, domain))
 }
 
 /// Connects to libvirt's QEMU driver, whatever `uri_default` names. On a host without it, connects to
@@ -276,29 +277,33 @@ async fn list_domains(rpc: &mut LibvirtRpc, flags: u32) -> Result<Vec<Domain>, E
 /// Extracts the MAC addresses and the first disk from domain XML. libvirt writes each element on
 /// its own line, in a fixed format.
 fn parse_devices(xml: &str) -> Devices {
-    let value = |line: &str, start: &str| {
-        Some(line.trim().strip_prefix(start)?.split('\'').next()?.to_owned())
-    };
-    let attribute = |line: &str, name: &str| {
-        Some(line.split_once(&format!(" {name}='"))?.1.split('\'').next()?.to_owned())
-    };
+    let macs = xml
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("<mac address='")?.split('\'').next());
+    (macs.map(str::to_owned).collect(), first_disk_source(xml))
+}
+
+/// Returns the source of the first disk, or of the first CD or floppy if there is no disk.
+fn first_disk_source(xml: &str) -> Option<String> {
     let disks =
         Vec::from_iter(xml.split("<disk ").skip(1).filter_map(|rest| rest.split("</disk>").next()));
-    let is_medium = |disk: &&&str| {
-        ["device='cdrom'", "device='floppy'"].iter().any(|device| disk.contains(device))
-    };
-    let source = disks.iter().find(|disk| !is_medium(disk)).or(disks.first());
+    let fixed = disks
+        .iter()
+        .find(|disk| !disk.contains("device='cdrom'") && !disk.contains("device='floppy'"));
     let source =
-        source.and_then(|disk| disk.lines().find(|line| line.trim().starts_with("<source ")));
-    let disk = source.and_then(|line| {
-        let pair = |first, separator, second| {
-            Some(format!("{}{separator}{}", attribute(line, first)?, attribute(line, second)?))
-        };
-        (["file", "dev", "dir"].iter().find_map(|name| attribute(line, name)))
-            .or_else(|| pair("pool", '/', "volume"))
-            .or_else(|| pair("protocol", ':', "name"))
-    });
-    (xml.lines().filter_map(|line| value(line, "<mac address='")).collect(), disk)
+        fixed.or(disks.first())?.lines().find(|line| line.trim().starts_with("<source "))?;
+
+    if let Some(path) = ["file", "dev", "dir"].iter().find_map(|name| attribute(source, name)) {
+        return Some(path.to_owned());
+    }
+    if let Some((pool, volume)) = attribute(source, "pool").zip(attribute(source, "volume")) {
+        return Some(format!("{pool}/{volume}"));
+    }
+    Some(format!("{}:{}", attribute(source, "protocol")?, attribute(source, "name")?))
+}
+
+fn attribute<'e>(element: &'e str, name: &str) -> Option<&'e str> {
+    element.split_once(&format!(" {name}='"))?.1.split('\'').next()
 }
 
 /// Maps a `virDomainState` and its reason to a state and virsh's label for it.

@@ -90,30 +90,28 @@ pub async fn read_journal(units: &[String], query: &LogQuery) -> Result<LogPage,
 /// Returns the file to which a container's console, or else LXC itself, logs.
 fn lxc_log_file(place: &Path, name: &str) -> Result<PathBuf, EngineError> {
     let path = place.join(name).join("config");
-    let read = || {
-        // The helper reads the file that this one names, so nobody else may be able to write it.
-        let (file, metadata) = open_regular(&path)?;
-        if metadata.mode() & 0o022 != 0
-            || ![0, rustix::process::geteuid().as_raw()].contains(&metadata.uid())
-        {
-            return Err(io::Error::other("users other than root can write it"));
-        }
-        io::read_to_string(file.take(FILE_BYTES_MAX))
-    };
-    let config = read().map_err(|error| EngineError::from_io(&path, &error))?;
-    let value = |key: &str| {
-        config
-            .lines()
-            .filter_map(|line| line.split_once('='))
-            .rfind(|entry| entry.0.trim() == key)
-            .map(|entry| PathBuf::from(entry.1.trim()))
-    };
-    value("lxc.console.logfile").or_else(|| value("lxc.log.file")).ok_or_else(|| {
+    let config = read_lxc_config(&path).map_err(|error| EngineError::from_io(&path, &error))?;
+    let entries = config.lines().filter_map(|line| line.split_once('='));
+    let log_file = ["lxc.console.logfile", "lxc.log.file"]
+        .into_iter()
+        .find_map(|wanted| entries.clone().rfind(|(key, _)| key.trim() == wanted));
+    log_file.map(|(_, value)| PathBuf::from(value.trim())).ok_or_else(|| {
         EngineError::failed(format!(
             "it has no log: set lxc.console.logfile in {}, and restart it",
             path.display()
         ))
     })
+}
+
+fn read_lxc_config(path: &Path) -> io::Result<String> {
+    // The helper reads the file that this one names, so nobody else may be able to write it.
+    let (file, metadata) = open_regular(path)?;
+    if metadata.mode() & 0o022 != 0
+        || ![0, rustix::process::geteuid().as_raw()].contains(&metadata.uid())
+    {
+        return Err(io::Error::other("users other than root can write it"));
+    }
+    io::read_to_string(file.take(FILE_BYTES_MAX))
 }
 
 /// A guest's owner may be able to put a link or a pipe in the place of a file.
@@ -129,14 +127,17 @@ fn read_file(
     query: &LogQuery,
     time_of: fn(&str) -> Option<u64>,
 ) -> Result<LogPage, EngineError> {
-    let read = || {
-        let (mut file, metadata) = open_regular(path)?;
-        let offset = file.seek(SeekFrom::Start(metadata.len().saturating_sub(FILE_BYTES_MAX)))?;
-        let mut bytes = Vec::new();
-        file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-        Ok(LogPage::from_buffer(&bytes, offset, query, time_of))
-    };
-    read().map_err(|error: io::Error| EngineError::from_io(path, &error))
+    let (bytes, offset) = read_tail(path).map_err(|error| EngineError::from_io(path, &error))?;
+    Ok(LogPage::from_buffer(&bytes, offset, query, time_of))
+}
+
+/// Returns the end of a file, and the offset at which it starts.
+fn read_tail(path: &Path) -> io::Result<(Vec<u8>, u64)> {
+    let (mut file, metadata) = open_regular(path)?;
+    let offset = file.seek(SeekFrom::Start(metadata.len().saturating_sub(FILE_BYTES_MAX)))?;
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok((bytes, offset))
 }
 
 /// Parses the start of a line such as `2026-01-02 03:04:05.678+0000: starting up`.

@@ -47,12 +47,12 @@ impl GuestScanner for Lxc {
         let running =
             sockets.lines().filter_map(|line| line.split_once(" @")?.1.strip_suffix("/command"));
         let running: Vec<&Path> = running.map(Path::new).collect();
-        let guest = |folder: &PathBuf| {
+        let guests = folders.iter().filter_map(|folder| {
             let name = folder.file_name()?.to_str()?;
             let is_own = !self.has_pve || name.parse::<u32>().is_err();
             is_own.then(|| read_container(folder, name, running.contains(&folder.as_path())))
-        };
-        Ok(folders.iter().filter_map(guest).collect())
+        });
+        Ok(guests.collect())
     }
 }
 
@@ -64,23 +64,20 @@ fn read_container(folder: &Path, name: &str, is_running: bool) -> Guest {
         true => (State::Running, "RUNNING"),
     };
     let config = fs::read_to_string(folder.join("config")).unwrap_or_default();
-    let pairs = || {
-        config
-            .lines()
-            .filter_map(|line| line.split_once('='))
-            .map(|(key, value)| (key.trim(), value.trim()))
-    };
-    let starts = pairs().any(|pair| pair == ("lxc.start.auto", "1"));
+    let pairs = config.lines().filter_map(|line| line.split_once('='));
+    let pairs = Vec::from_iter(pairs.map(|(key, value)| (key.trim(), value.trim())));
+    let starts = pairs.contains(&("lxc.start.auto", "1"));
     let pid = is_running.then(|| processes::init_pid(&group)).flatten();
     Guest {
         pid,
         since_ms: pid.and_then(processes::start_time_ms),
-        macs: pairs()
+        macs: pairs
+            .iter()
             .filter(|(key, _)| key.ends_with(".hwaddr"))
-            .map(|(_, mac)| mac.to_owned())
+            .map(|(_, mac)| mac.to_string())
             .collect(),
         manager: starts.then(|| Manager::new(ManagerKind::Autostart, "")),
-        is_transient: pairs().any(|pair| pair == ("lxc.ephemeral", "1")),
+        is_transient: pairs.contains(&("lxc.ephemeral", "1")),
         ..Guest::new(Engine::Lxc, name, name, Kind::Container, state, word)
     }
 }

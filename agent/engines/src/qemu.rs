@@ -79,7 +79,7 @@ fn read_guest(pid: u32) -> Option<Guest> {
 fn parse_cmdline(pid: u32, line: &str) -> Option<Guest> {
     let args: Vec<&str> = line.split('\0').collect();
     let value = |option: &str| args.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
-    let options = || args.iter().flat_map(|word| word.split(','));
+    let mut options = args.iter().flat_map(|word| word.split(','));
     // libvirt starts a QEMU without a machine to probe its capabilities.
     let is_probe = value("-machine").is_some_and(|machine| machine.starts_with("none"));
     if line.is_empty() || is_probe || MANAGED_MARKERS.iter().any(|sign| line.contains(sign)) {
@@ -92,8 +92,8 @@ fn parse_cmdline(pid: u32, line: &str) -> Option<Guest> {
     let id = value("-uuid").map_or_else(|| pid.to_string(), str::to_ascii_lowercase);
     Some(Guest {
         pid: Some(pid),
-        macs: options().filter_map(|option| mac(option.strip_prefix("mac=")?)).collect(),
-        image: options()
+        macs: options.clone().filter_map(|option| mac(option.strip_prefix("mac=")?)).collect(),
+        image: options
             .find_map(|option| option.strip_prefix("file="))
             .or(value("-hda"))
             .map(str::to_owned),

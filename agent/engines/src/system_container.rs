@@ -40,16 +40,12 @@ pub(super) fn not_running_error() -> GuestError {
 pub(super) fn check_isolation(pid: u32) -> Result<(), HostAccess> {
     let container = Path::new("/proc").join(pid.to_string());
     let host = Path::new("/proc/self");
-    let read = |process: &Path, name| match fs::read(process.join(name)) {
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-        Err(_) => Err(HostAccess::Unknown),
-    };
     // In a host that is itself a container, the map of its own namespace does not start at 0.
     for name in ["user", "mnt", "pid", "net", "ipc", "uts"] {
-        let namespace = |process: &Path| {
+        let [inside, outside] = [&container, host].map(|process| {
             fs::read_link(process.join("ns").join(name)).map_err(|_| HostAccess::Unknown)
-        };
-        if namespace(&container)? == namespace(host)? {
+        });
+        if inside? == outside? {
             return Err(if name == "user" {
                 HostAccess::Privileged
             } else {
@@ -57,6 +53,11 @@ pub(super) fn check_isolation(pid: u32) -> Result<(), HostAccess> {
             });
         }
     }
-    check_uid_map(&read(&container, "uid_map")?)?;
-    check_mounts(&read(&container, "mountinfo")?, &read(host, "mountinfo")?)
+    check_uid_map(&read_proc_file(&container, "uid_map")?)?;
+    check_mounts(&read_proc_file(&container, "mountinfo")?, &read_proc_file(host, "mountinfo")?)
+}
+
+fn read_proc_file(process: &Path, name: &str) -> Result<String, HostAccess> {
+    let bytes = fs::read(process.join(name)).map_err(|_| HostAccess::Unknown)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -52,14 +52,11 @@ impl Bus {
 
     /// Returns a unit's `ActiveState`, such as `active` or `failed`.
     pub(super) async fn unit_active_state(&self, unit: &str) -> Result<String, EngineError> {
-        let escaped = |byte: u8| match byte.is_ascii_alphanumeric() {
+        let escaped = unit.bytes().map(|byte| match byte.is_ascii_alphanumeric() {
             true => char::from(byte).to_string(),
             false => format!("_{byte:02x}"),
-        };
-        let object = format!(
-            "/org/freedesktop/systemd1/unit/{}",
-            unit.bytes().map(escaped).collect::<String>()
-        );
+        });
+        let object = format!("/org/freedesktop/systemd1/unit/{}", String::from_iter(escaped));
         let wanted = ("org.freedesktop.systemd1.Unit", "ActiveState");
         let reply = self
             .call_method((SYSTEMD, &object), "org.freedesktop.DBus.Properties.Get", &wanted)
@@ -86,21 +83,21 @@ pub(super) fn bus_error(error: zbus::Error) -> EngineError {
 /// start the service.
 pub(super) async fn awaits_socket_activation(name: &str) -> bool {
     let Ok(bus) = Bus::connect(Path::new(BUS)).await else { return false };
-    let runs = async |kind: &str| {
-        let state = bus.unit_active_state(&format!("{name}.{kind}")).await;
-        state.map(|state| state == "active" || state == "reloading")
-    };
-    runs("service").await == Ok(false) && runs("socket").await == Ok(true)
+    is_running(&bus, &format!("{name}.service")).await == Ok(false)
+        && is_running(&bus, &format!("{name}.socket")).await == Ok(true)
+}
+
+async fn is_running(bus: &Bus, unit: &str) -> Result<bool, EngineError> {
+    Ok(matches!(&*bus.unit_active_state(unit).await?, "active" | "reloading"))
 }
 
 /// Returns whether a system unit has a unit file. May block.
 pub fn unit_exists(unit: &str) -> bool {
     let template = unit.split_once('@').map(|(name, _)| format!("{name}@.service"));
-    let is_in = |folder: &&str| {
-        let has = |file: &str| Path::new(folder).join(file).exists();
-        has(unit) || template.as_deref().is_some_and(has)
-    };
-    UNIT_DIRS.iter().any(is_in)
+    UNIT_DIRS.iter().map(Path::new).any(|folder| {
+        folder.join(unit).exists()
+            || template.as_ref().is_some_and(|file| folder.join(file).exists())
+    })
 }
 
 /// Returns whether `unit` really runs the container with this name and id. Any image can carry a
@@ -146,8 +143,8 @@ async fn is_podman_unit(source: Source, unit: &str) -> Result<bool, EngineError>
 }
 
 fn is_service_name(unit: &str) -> bool {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@:._-\\".contains(c);
-    unit.ends_with(".service") && unit.chars().all(is_plain)
+    unit.ends_with(".service")
+        && unit.chars().all(|c| c.is_ascii_alphanumeric() || "@:._-\\".contains(c))
 }
 
 /// Returns the words of the command in an `ExecStart` value from `systemctl show`.

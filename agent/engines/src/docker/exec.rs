@@ -133,18 +133,13 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
 
 /// Returns whether the container at this URL path exists, and has no /bin/sh.
 async fn lacks_shell(site: &EngineSite, container: &str) -> bool {
-    let status = |file: &str| {
-        let path = format!("{container}/archive?path={file}");
-        async move {
-            EngineHttpClient::new(site)
-                .request(Method::HEAD, &path, "")
-                .await
-                .ok()
-                .map(|response| response.status())
-        }
-    };
-    status("/bin/sh").await == Some(StatusCode::NOT_FOUND)
-        && status("/").await == Some(StatusCode::OK)
+    file_status(site, container, "/bin/sh").await == Some(StatusCode::NOT_FOUND)
+        && file_status(site, container, "/").await == Some(StatusCode::OK)
+}
+
+async fn file_status(site: &EngineSite, container: &str, file: &str) -> Option<StatusCode> {
+    let path = format!("{container}/archive?path={file}");
+    Some(EngineHttpClient::new(site).request(Method::HEAD, &path, "").await.ok()?.status())
 }
 
 impl ExecInstance {

@@ -77,13 +77,11 @@ impl Docker {
         let path = format!("/v4.0.0/libpod/containers/{}/json", url_encoded(id, false));
         let body = self.client.request(Method::GET, &path, "").await.and_then(success_body).ok()?;
         let file = PathBuf::from(parse_json::<Value>(body).await.ok()?["OCIConfigPath"].as_str()?);
-        let read = move || {
-            serde_json::from_reader(BufReader::new(
-                open_regular(&file).ok()?.0.take(CONFIG_BYTES_MAX),
-            ))
-            .ok()
-        };
-        run_isolated("OCIConfigPath", CONFIG_TIMEOUT, read).await.ok()?
+        let config = run_isolated("OCIConfigPath", CONFIG_TIMEOUT, move || {
+            let (file, _) = open_regular(&file).ok()?;
+            serde_json::from_reader(BufReader::new(file.take(CONFIG_BYTES_MAX))).ok()
+        });
+        config.await.ok()?
     }
 
     /// Returns the containers whose files this one reaches through `/proc/PID/root`. Its own
@@ -92,11 +90,6 @@ impl Docker {
         &mut self,
         container: &Value,
     ) -> Result<Vec<String>, EngineError> {
-        let init_of = |container: &Value| {
-            PathBuf::from(format!("/proc/{}", container["State"]["Pid"].as_u64().unwrap_or(0)))
-        };
-        let namespace =
-            |process: &Path, name: &str| fs::read_link(process.join("ns").join(name)).ok();
         let [pids, mounts] = ["pid", "mnt"].map(|name| namespace(&init_of(container), name));
         // Inspecting every container is slow, so first look for a process that could belong to one.
         let mut processes =
@@ -116,4 +109,13 @@ impl Docker {
         }
         Ok(found)
     }
+}
+
+/// Returns the directory in `/proc` of a container's init process.
+fn init_of(container: &Value) -> PathBuf {
+    PathBuf::from(format!("/proc/{}", container["State"]["Pid"].as_u64().unwrap_or(0)))
+}
+
+fn namespace(process: &Path, name: &str) -> Option<PathBuf> {
+    fs::read_link(process.join("ns").join(name)).ok()
 }

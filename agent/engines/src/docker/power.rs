@@ -114,8 +114,7 @@ async fn within<T>(
     if !order.uses_timeout_of_guest() {
         return call.await;
     }
-    let late = |_| {
+    timeout(limit + order.grace_period(), call).await.map_err(|_| {
         EngineError::new(Health::Hung, format!("it does not answer within {} s", limit.as_secs()))
-    };
-    timeout(limit + order.grace_period(), call).await.map_err(late)?
+    })?
 }

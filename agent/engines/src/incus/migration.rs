@@ -32,25 +32,25 @@ pub(super) async fn migrate(
         true => incus.get_metadata("/1.0/cluster/members?recursion=1").await?,
         false => Vec::new(),
     };
-    let failed = |why: &str| Ok(CheckKind::State.failed(why).into());
     let Some(target) =
         migration.find_member(members.iter().map(|member| member.server_name.as_str()))
     else {
-        return failed(&format!("{name} is not in the guest's Incus cluster"));
+        let why = format!("{name} is not in the guest's Incus cluster");
+        return Ok(CheckKind::State.failed(why).into());
     };
     if members.iter().any(|member| member.server_name == target && member.status != "Online") {
-        return failed(&format!("Incus does not see {name} as online"));
+        return Ok(CheckKind::State.failed(format!("Incus does not see {name} as online")).into());
     }
     let instance: Instance = incus.get_metadata(&instance_path(id, "")).await?;
     let is_stateful = instance.is_enabled("migration.stateful");
-    let unmovable = |why: &str| Ok(CheckKind::State.failed(why).for_any_target().into());
     if migration.is_running && migration.guest.kind == Kind::Container {
-        return unmovable("Incus cannot move a running container reliably: stop it first");
+        let why = "Incus cannot move a running container reliably: stop it first";
+        return Ok(CheckKind::State.failed(why).for_any_target().into());
     }
     if migration.is_running && !is_stateful {
-        return unmovable(
-            "Incus moves a running VM only with migration.stateful=true: set that, or stop the VM",
-        );
+        let why =
+            "Incus moves a running VM only with migration.stateful=true: set that, or stop the VM";
+        return Ok(CheckKind::State.failed(why).for_any_target().into());
     }
     let mut checks = MigrationChecks::from(
         CheckKind::State

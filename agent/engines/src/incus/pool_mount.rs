@@ -31,8 +31,8 @@ pub fn find_stale_pool_mount(pool: &str, source: &str) -> Option<String> {
         return None;
     }
 
-    let is_stale = |(_, dir): &&(&str, &str)| is_stale(&Path::new(dir).join(pool), source_dir);
-    let (unit, dir) = POOL_DIRS.iter().find(is_stale)?;
+    let (unit, dir) =
+        POOL_DIRS.iter().find(|(_, dir)| is_stale(&Path::new(dir).join(pool), source_dir))?;
     // A restart does not release a pool on Btrfs, and a copy of its files would lack the subvolumes.
     if fs::metadata(Path::new(dir).join(pool)).is_ok_and(|root| root.ino() == SUBVOLUME_INODE) {
         return Some(format!(
@@ -50,9 +50,12 @@ pub fn find_stale_pool_mount(pool: &str, source: &str) -> Option<String> {
 }
 
 fn is_stale(mount_point: &Path, source: &Path) -> bool {
-    let identity = |path: &Path| fs::metadata(path).map(|dir| (dir.dev(), dir.ino())).ok();
-    let is_mounted = mount_point.join("containers").exists();
-    is_mounted && identity(mount_point) != identity(source)
+    mount_point.join("containers").exists()
+        && device_and_inode(mount_point) != device_and_inode(source)
+}
+
+fn device_and_inode(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).map(|dir| (dir.dev(), dir.ino())).ok()
 }
 
 /// Fails if a container of peerage would not start from its storage's current disk.

@@ -147,9 +147,10 @@ impl Fields {
         let count = self.number(&format!("{group}.count"))?.min(DEVICES_MAX);
         let mut devices = DeviceCounters::new();
         for index in 0..count {
-            let bytes = |direction| self.number(&format!("{group}.{index}.{direction}.bytes"));
+            let [inward, outward] = [inward, outward]
+                .map(|direction| self.number(&format!("{group}.{index}.{direction}.bytes")));
             if let Some(TypedValue::Text(name)) = self.0.get(&format!("{group}.{index}.name"))
-                && let Some(counters) = bytes(inward).zip(bytes(outward))
+                && let Some(counters) = inward.zip(outward)
             {
                 devices.insert(name.clone(), counters);
             }

@@ -151,11 +151,11 @@ async fn moves_conntrack_state(node: &str) -> bool {
 async fn run_migration(argv: &[&str], output: &OutputSink) -> Result<Option<String>, EngineError> {
     let (log_writer, log) = watch::channel(MigrationLog::default());
     let output = output.clone();
-    let on_line = move |line: &str| {
+    let status = stream_command(argv, EngineMigration::TIMEOUT, move |line: &str| {
         output.send(line);
         log_writer.send_modify(|log| log.add_line(line));
-    };
-    let status = stream_command(argv, EngineMigration::TIMEOUT, on_line).await?;
+    })
+    .await?;
     if status.success() {
         return Ok(None);
     }

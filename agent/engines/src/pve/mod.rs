@@ -90,8 +90,9 @@ impl Pve {
 
     /// Returns the ids of the guests that the HA manager controls.
     fn ha_guests(&self) -> Vec<String> {
-        let read = |file| self.read_file(file).unwrap_or_default();
-        ha::managed_guests(&read("ha/resources.cfg"), &read("ha/manager_status"))
+        let resources = self.read_file("ha/resources.cfg").unwrap_or_default();
+        let status = self.read_file("ha/manager_status").unwrap_or_default();
+        ha::managed_guests(&resources, &status)
     }
 }
 
@@ -147,31 +148,26 @@ async fn kind_of(site: &EngineSite, id: &str) -> Result<Kind, EngineError> {
 /// Completes a guest from its configuration. Returns `None` for a template.
 fn with_config(guest: Guest, config: &str, cluster: Option<&str>) -> Option<Guest> {
     // Stop at the first snapshot section.
-    let pairs = || {
-        config
-            .lines()
-            .take_while(|line| !line.starts_with('['))
-            .filter_map(|line| line.split_once(": "))
-    };
-    let value = |key: &str| pairs().find(|pair| pair.0 == key).map(|pair| pair.1.trim());
-    let options = |text: &str| text.split([',', '=']).map(str::to_owned).collect::<Vec<_>>();
+    let lines = config.lines().take_while(|line| !line.starts_with('['));
+    let pairs = Vec::from_iter(lines.filter_map(|line| line.split_once(": ")));
+    let value = |key: &str| pairs.iter().find(|pair| pair.0 == key).map(|pair| pair.1.trim());
     if value("template") == Some("1") {
         return None;
     }
     let autostart =
         (value("onboot") == Some("1")).then(|| Manager::new(ManagerKind::Autostart, ""));
-    let networks =
-        pairs().filter(|(key, _)| key.starts_with("net")).flat_map(|(_, value)| options(value));
+    let networks = pairs
+        .iter()
+        .filter(|(key, _)| key.starts_with("net"))
+        .flat_map(|(_, value)| value.split([',', '=']));
     let tags =
         value("tags").unwrap_or_default().split([';', ',', ' ']).filter(|tag| !tag.is_empty());
     Some(Guest {
         name: value("name").or(value("hostname")).map_or(guest.name, str::to_owned),
-        macs: networks.filter_map(|option| mac(&option)).collect(),
+        macs: networks.filter_map(mac).collect(),
         manager: guest.manager.or(autostart),
         tags: tags.map(str::to_owned).collect(),
-        machine: options(value("smbios1").unwrap_or_default())
-            .iter()
-            .find_map(|value| machine_id_hash(value)),
+        machine: value("smbios1").unwrap_or_default().split([',', '=']).find_map(machine_id_hash),
         pve: Some(PveDetails::new(cluster, value("startup").unwrap_or_default())),
         ..guest
     })

@@ -62,8 +62,9 @@ pub(crate) async fn reset_vm(site: &EngineSite, id: &str) -> Result<(), EngineEr
 async fn wait_for_container_exit(id: &str, deadline: Instant) -> Result<(), EngineError> {
     loop {
         let id = id.to_owned();
-        let find = move || Runtime::of_this_host().find_process(&id, Kind::Container);
-        if !matches!(spawn_blocking(find).await, Ok(Process::Alive { .. })) {
+        let process =
+            spawn_blocking(move || Runtime::of_this_host().find_process(&id, Kind::Container));
+        if !matches!(process.await, Ok(Process::Alive { .. })) {
             return Ok(());
         }
         if Instant::now() >= deadline {
