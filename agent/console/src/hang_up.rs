@@ -46,12 +46,15 @@ fn signal_all(pids: &[Pid], signal: Signal) {
 pub(crate) fn children_in_containers(parent: Pid) -> Vec<Pid> {
     let own = fs::read_link("/proc/self/ns/pid").ok();
     let parent = parent.as_raw_nonzero().to_string();
-    let child = |entry: fs::DirEntry| {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let children = entries.filter_map(|entry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let stat = fs::read(entry.path().join("stat")).ok()?;
-        let is_child =
-            String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)? == parent;
-        (is_child && Some(fs::read_link(entry.path().join("ns/pid")).ok()?) != own).then_some(pid)
-    };
-    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(child).collect()
+        if String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)? != parent {
+            return None;
+        }
+        let namespace = fs::read_link(entry.path().join("ns/pid")).ok()?;
+        (Some(namespace) != own).then_some(pid)
+    });
+    children.collect()
 }

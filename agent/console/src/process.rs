@@ -90,18 +90,18 @@ impl AttachedProcess {
         size: Option<TerminalSize>,
         owner: Option<u32>,
     ) -> io::Result<Self> {
-        // Most commands work without this.
-        let hand_over = |stream: BorrowedFd<'_>| drop(fchown(stream, owner, None));
         let (input, stdout, stderr, terminal) = if let Some(size) = size {
             let (master, slave) = open_terminal(size)?;
-            hand_over(slave.as_fd());
+            hand_over(slave.as_fd(), owner);
             command.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave);
             (master.try_clone()?, master.try_clone()?, None, Some(master))
         } else {
             let stdin = io::pipe()?;
             let stdout = io::pipe()?;
             let stderr = io::pipe()?;
-            [stdin.0.as_fd(), stdout.1.as_fd(), stderr.1.as_fd()].into_iter().for_each(hand_over);
+            for stream in [stdin.0.as_fd(), stdout.1.as_fd(), stderr.1.as_fd()] {
+                hand_over(stream, owner);
+            }
             command.stdin(stdin.0).stdout(stdout.1).stderr(stderr.1);
             (stdin.1.into(), stdout.0.into(), Some(stderr.0.into()), None)
         };
@@ -115,6 +115,11 @@ impl AttachedProcess {
             output: Mutex::new(ProcessOutput { child: command.spawn()?, exited_at: None, streams }),
         })
     }
+}
+
+/// Makes `owner` the owner of a stream. A failure is ignored, since most commands work without it.
+fn hand_over(stream: BorrowedFd<'_>, owner: Option<u32>) {
+    let _ = fchown(stream, owner, None);
 }
 
 #[async_trait]
@@ -190,8 +195,8 @@ impl Attachment for AttachedProcess {
 
 impl OutputStream {
     fn new(channel: Channel, descriptor: Option<OwnedFd>) -> io::Result<Self> {
-        let register = |fd| Receiver::from_owned_fd_unchecked(to_nonblocking(fd)?);
-        Ok(Self { channel, descriptor: descriptor.map(register).transpose()?, drained_bytes: 0 })
+        let receiver = descriptor.map(|fd| Receiver::from_owned_fd_unchecked(to_nonblocking(fd)?));
+        Ok(Self { channel, descriptor: receiver.transpose()?, drained_bytes: 0 })
     }
 
     /// Waits for output. Returns `None` once at the end, and never returns after that.
