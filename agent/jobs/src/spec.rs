@@ -22,8 +22,7 @@ impl JobSpec {
     /// Describes a job that a holder of `privilege` on the task's subject can cancel. `effect` says
     /// what that does, and what it cannot undo.
     pub fn cancellable(task: TaskRecord, privilege: Privilege, effect: &'static str) -> Self {
-        let mut job = JobState::default();
-        job.privilege = privilege.to_string();
+        let job = JobState { privilege: privilege.to_string(), ..JobState::default() };
         let rules = CancelRules { is_cancellable: true, explanation: effect, owner: None };
         Self { task: TaskEntry { job: Some(job), ..task.into() }, rules }
     }
