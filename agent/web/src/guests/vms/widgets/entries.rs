@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use peerage_api::ApiError;
+use serde::Deserialize;
 
 use crate::widgets::input::bad_request;
-use serde::Deserialize;
 
 /// Pairs of a field's name in API requests and its name in the forms, where the two differ. An
 /// error from the API has the first name, and must be shown at the input with the second.
