@@ -264,8 +264,8 @@ fn client_environment() -> ClientEnvironment {
 fn print_guide(topic: Option<&str>, console: &mut Console) -> Exit {
     let text = match topic {
         None => {
-            let line = |topic: &Topic| format!("{:22}{}", topic.name, topic.about());
-            let topics: Vec<_> = TOPICS.iter().map(line).collect();
+            let topics: Vec<_> =
+                TOPICS.iter().map(|topic| format!("{:22}{}", topic.name, topic.about())).collect();
             topics.join("\n") + "\n\npeerage guide TOPIC prints one; every node has them at /guide"
         }
         Some(name) => match Topic::named(name) {
@@ -286,11 +286,6 @@ fn resolve_join_token(mut flags: Flags) -> Result<Flags, ApiError> {
     match flags.join.as_deref() {
         None => Ok(flags),
         Some(ON_STDIN) => {
-            let token_error = |error: &dyn std::fmt::Display| {
-                let message = format!("--join {ON_STDIN} could not read Join Information: {error}");
-                ApiError::new(ErrorCode::BadRequest, message)
-                    .hint("pass the output of `peerage invite` on stdin, or use --join-file FILE")
-            };
             let bytes = reexec::read_token_from_stdin().map_err(|error| token_error(&error))?;
             let read = text::decode_text(&bytes).map_err(|error| token_error(&error))?;
             let token = text::join_wrapped_token(&read);
@@ -351,20 +346,7 @@ fn flags_from_args(args: AgentArgs) -> Flags {
 
 /// Lists the configuration entries for `config show`.
 fn config_settings(config: &Config) -> Vec<Setting> {
-    let setting = |config_entry: &config::ConfigEntry| Setting {
-        key: config_entry.key,
-        value: match (config_entry.key, config_entry.value.as_slice()) {
-            ("advertise" | "link" | "web_trusted_origins" | "web_trusted_proxies", addresses) => {
-                Value::from(addresses)
-            }
-            (key, [value]) if config::FLAGS.contains(&key) => Value::from(value == "true"),
-            (_, [value]) => Value::from(value.as_str()),
-            (_, []) => Value::Null,
-            (_, values) => Value::from(values),
-        },
-        source: config_entry.source.clone(),
-    };
-    config.entries().iter().map(setting).collect()
+    config.entries().iter().map(to_setting).collect()
 }
 
 /// Converts a configuration error to an API error. An invalid configuration yields exit code 2, on
@@ -394,4 +376,26 @@ fn to_api_error(error: anyhow::Error) -> ApiError {
     let needs_operator = error.downcast_ref().is_some_and(StoreError::needs_operator);
     let code = if needs_operator { ErrorCode::Refused } else { ErrorCode::Failed };
     ApiError::new(code, format!("{error:#}"))
+}
+
+fn token_error(error: &dyn std::fmt::Display) -> ApiError {
+    let message = format!("--join {ON_STDIN} could not read Join Information: {error}");
+    ApiError::new(ErrorCode::BadRequest, message)
+        .hint("pass the output of `peerage invite` on stdin, or use --join-file FILE")
+}
+
+fn to_setting(config_entry: &config::ConfigEntry) -> Setting {
+    Setting {
+        key: config_entry.key,
+        value: match (config_entry.key, config_entry.value.as_slice()) {
+            ("advertise" | "link" | "web_trusted_origins" | "web_trusted_proxies", addresses) => {
+                Value::from(addresses)
+            }
+            (key, [value]) if config::FLAGS.contains(&key) => Value::from(value == "true"),
+            (_, [value]) => Value::from(value.as_str()),
+            (_, []) => Value::Null,
+            (_, values) => Value::from(values),
+        },
+        source: config_entry.source.clone(),
+    }
 }

@@ -33,22 +33,23 @@ impl AllowlistFile for LocalAllowlist {
     }
 
     fn entries(&self) -> Vec<AllowlistEntry> {
-        let entry = |capability: Capability| {
-            let CapabilityStatus { name, allowed, limited, details, types, .. } =
-                self.0.status(capability);
-            let section = capability.section();
-            let manual_step = self.0.manual_step(capability);
-            AllowlistEntry { name, allowed, limited, details, types, section, manual_step }
-        };
-        Capability::ALL.into_iter().map(entry).collect()
+        Capability::ALL
+            .into_iter()
+            .map(|capability| {
+                let CapabilityStatus { name, allowed, limited, details, types, .. } =
+                    self.0.status(capability);
+                let section = capability.section();
+                let manual_step = self.0.manual_step(capability);
+                AllowlistEntry { name, allowed, limited, details, types, section, manual_step }
+            })
+            .collect()
     }
 
     fn set_allowed(&mut self, name: &str, is_allowed: bool) -> Result<(), ApiError> {
-        let unknown = || ApiError::new(ErrorCode::BadRequest, format!("cannot allow {name:?}"));
-        let capability = Capability::ALL
-            .into_iter()
-            .find(|capability| capability.name() == name)
-            .ok_or_else(unknown)?;
+        let capability =
+            Capability::ALL.into_iter().find(|capability| capability.name() == name).ok_or_else(
+                || ApiError::new(ErrorCode::BadRequest, format!("cannot allow {name:?}")),
+            )?;
         if is_allowed { self.0.allow(capability) } else { self.0.deny(capability) }
             .map_err(to_api_error)
     }

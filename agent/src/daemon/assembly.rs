@@ -125,12 +125,11 @@ pub(crate) async fn assemble_with_queues(
         refusals: Arc::default(),
     };
     let mut router = Router::new();
-    let lend = |receiver| Arc::new(Mutex::new(receiver));
     let inbound = Inbound {
-        datagrams: Arc::new(Mutex::new(router.datagrams(DATAGRAMS_MAX))),
-        vitals: Arc::new(Mutex::new(router.messages(StreamKind::Vitals, MESSAGES_MAX))),
-        digests: Arc::new(Mutex::new(router.messages(StreamKind::Digest, DIGESTS_MAX))),
-        frames: Arc::new(Mutex::new(router.frames(FRAMES_MAX))),
+        datagrams: lend(router.datagrams(DATAGRAMS_MAX)),
+        vitals: lend(router.messages(StreamKind::Vitals, MESSAGES_MAX)),
+        digests: lend(router.messages(StreamKind::Digest, DIGESTS_MAX)),
+        frames: lend(router.frames(FRAMES_MAX)),
         sessions: lend(router.sessions(StreamKind::Sync, SESSIONS_MAX)),
         questions: lend(router.sessions(StreamKind::InviteUses, SESSIONS_MAX)),
         clocks: lend(router.sessions(StreamKind::Clock, SESSIONS_MAX)),
@@ -212,6 +211,11 @@ async fn verify_journal_periodically(store: Store, notices: Notices) {
         };
         notices.set(NoticeTopic::Journal, state);
     }
+}
+
+/// Lets each membership of this process use a receiver in turn.
+fn lend<T>(receiver: T) -> Arc<Mutex<T>> {
+    Arc::new(Mutex::new(receiver))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The checks of `peerage doctor` that need no agent: what would keep one from starting.
 
 use std::io::ErrorKind;
-use std::net::{TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -87,7 +87,28 @@ fn check_data_dir(folder: &Path) -> Option<Finding> {
 
 fn check_ports(config: &Config) -> Vec<Finding> {
     let candidates = config.listen.candidates();
-    let problem = |protocol: &str, key: &str, address, kind| match kind {
+    let errors: Option<Vec<_>> = candidates
+        .iter()
+        .map(|address| Some((*address, UdpSocket::bind(address).err()?.kind())))
+        .collect();
+    let mesh = errors
+        .into_iter()
+        .flatten()
+        .find_map(|(address, kind)| bind_problem("UDP", "listen", address, kind));
+    let web = candidates.last().and_then(|mesh| config.web.listen.address(config.listen, *mesh));
+    let web = web.and_then(|address| {
+        bind_problem("TCP", "web", address, TcpListener::bind(address).err()?.kind())
+    });
+    mesh.into_iter().chain(web).collect()
+}
+
+fn bind_problem(
+    protocol: &str,
+    key: &str,
+    address: SocketAddr,
+    kind: ErrorKind,
+) -> Option<Finding> {
+    match kind {
         ErrorKind::AddrInUse => Some(Finding::failed(
             "port",
             format!("another program uses {protocol} {address}"),
@@ -99,18 +120,5 @@ fn check_ports(config: &Config) -> Vec<Finding> {
             format!("correct `{key}` in peerage.toml: `ip address` shows the addresses"),
         )),
         _ => None,
-    };
-    let errors: Option<Vec<_>> = candidates
-        .iter()
-        .map(|address| Some((*address, UdpSocket::bind(address).err()?.kind())))
-        .collect();
-    let mesh = errors
-        .into_iter()
-        .flatten()
-        .find_map(|(address, kind)| problem("UDP", "listen", address, kind));
-    let web = candidates.last().and_then(|mesh| config.web.listen.address(config.listen, *mesh));
-    let web = web.and_then(|address| {
-        problem("TCP", "web", address, TcpListener::bind(address).err()?.kind())
-    });
-    mesh.into_iter().chain(web).collect()
+    }
 }

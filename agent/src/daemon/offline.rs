@@ -96,8 +96,10 @@ fn can_write_without_user_switch(dir_metadata: &Metadata) -> bool {
 /// Returns the name of the user who runs this command.
 fn invoking_user() -> String {
     let uid = rustix::process::getuid().as_raw();
-    let named = || HostUser::of(uid).map(|user| user.name);
-    std::env::var(SUDO_USER).ok().or_else(named).unwrap_or_else(|| format!("uid {uid}"))
+    std::env::var(SUDO_USER)
+        .ok()
+        .or_else(|| HostUser::of(uid).map(|user| user.name))
+        .unwrap_or_else(|| format!("uid {uid}"))
 }
 
 /// Checks that a directory contains an agent's data. An unreadable directory gives a different

@@ -55,19 +55,24 @@ impl Node {
     /// Makes the agent read the engines of this host, except those that the host's configuration
     /// turns off. If that cannot be read, the agent reads none.
     pub(super) fn show_guests(&mut self) {
-        let text = |(name, value): (OsString, OsString)| {
-            name.into_string().ok().zip(value.into_string().ok())
-        };
-        let Ok(config) =
-            Config::load(&Flags::default(), &std::env::vars_os().filter_map(text).collect())
-        else {
+        let Ok(config) = Config::load(
+            &Flags::default(),
+            &std::env::vars_os()
+                .filter_map(|(name, value): (OsString, OsString)| {
+                    name.into_string().ok().zip(value.into_string().ok())
+                })
+                .collect(),
+        ) else {
             return;
         };
-        let line = |(engine, socket): (_, &Option<PathBuf>)| {
-            let socket = socket.as_ref().map_or("off".into(), |path| path.to_string_lossy());
-            format!("guests.{engine} = {}\n", serde_json::Value::from(socket))
-        };
-        self.guests = config.guests.iter().map(line).collect();
+        self.guests = config
+            .guests
+            .iter()
+            .map(|(engine, socket): (_, &Option<PathBuf>)| {
+                let socket = socket.as_ref().map_or("off".into(), |path| path.to_string_lossy());
+                format!("guests.{engine} = {}\n", serde_json::Value::from(socket))
+            })
+            .collect();
     }
 
     pub(super) fn name(&self) -> &str {

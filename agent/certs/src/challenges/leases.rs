@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use peerage_certs_proto::challenge::{NAMES_MAX, key_authorization};
 use peerage_certs_proto::{Method, Plugin};
-use peerage_helper::{HelperClient, HelperError};
+use peerage_helper::HelperClient;
 use peerage_helper_proto::Request;
 use peerage_types::id::NodeId;
 use tokio::net::TcpListener;
