@@ -147,40 +147,48 @@ pub fn decrypt(passphrase: &str, from: impl Read, mut to: impl Write) -> Result<
     Ok(to.flush()?)
 }
 
+fn read_line(from: &mut impl BufRead) -> Result<String, DecryptError> {
+    let mut line = Vec::new();
+    from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+    String::from_utf8(line).map_err(|_| DecryptError::Damaged)
+}
+
+/// Decodes the base64 of exactly `len` bytes.
+fn decode_exact(text: Option<&str>, len: usize) -> Result<Vec<u8>, DecryptError> {
+    let bytes = text.and_then(|text| BASE64_NOPAD.decode(text.as_bytes()).ok());
+    bytes.filter(|bytes| bytes.len() == len).ok_or(DecryptError::Damaged)
+}
+
+/// Returns the salt and the work factor in the arguments of an scrypt stanza.
+fn parse_scrypt_arguments(arguments: &str) -> Option<(Vec<u8>, u8)> {
+    let (salt, digits) = arguments.strip_suffix('\n')?.split_once(' ')?;
+    let work_factor = digits.parse::<u8>().ok().filter(|n| *n > 0 && n.to_string() == digits)?;
+    Some((decode_exact(Some(salt), RANDOM_LEN).ok()?, work_factor))
+}
+
 /// Reads and authenticates the header, and returns the file key.
 fn read_header(
     passphrase: &str,
     from: &mut impl BufRead,
 ) -> Result<Zeroizing<Vec<u8>>, DecryptError> {
-    let mut read_line = || {
-        let mut line = Vec::new();
-        from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-        String::from_utf8(line).map_err(|_| DecryptError::Damaged)
-    };
-    let version = read_line()?;
-    let stanza = read_line()?;
+    let version = read_line(from)?;
+    let stanza = read_line(from)?;
     let recipient = stanza.strip_prefix("-> ").and_then(|rest| rest.split_once(' '));
     if version != VERSION_LINE || recipient.is_some_and(|(kind, _)| kind != "scrypt") {
         return Err(DecryptError::Unsupported);
     }
-    let body = read_line()?;
-    let footer = read_line()?;
-    let decode = |text: &str, len: usize| {
-        BASE64_NOPAD.decode(text.as_bytes()).ok().filter(|bytes| bytes.len() == len)
-    };
-    let parse = || {
-        let (salt, digits) = recipient?.1.strip_suffix('\n')?.split_once(' ')?;
-        let work_factor =
-            digits.parse::<u8>().ok().filter(|n| *n > 0 && n.to_string() == digits)?;
-        let wrapped = decode(body.strip_suffix('\n')?, RANDOM_LEN + TAG_LEN)?;
-        // The scrypt stanza must be the only one, so the MAC follows it.
-        let mac = decode(footer.strip_prefix("--- ")?.strip_suffix('\n')?, 32)?;
-        Some((decode(salt, RANDOM_LEN)?, work_factor, Zeroizing::new(wrapped), mac))
-    };
-    let (salt, work_factor, mut file_key, mac) = parse().ok_or(DecryptError::Damaged)?;
+    let body = read_line(from)?;
+    let footer = read_line(from)?;
+
+    let arguments = recipient.and_then(|(_, arguments)| parse_scrypt_arguments(arguments));
+    let (salt, work_factor) = arguments.ok_or(DecryptError::Damaged)?;
+    let mut file_key = Zeroizing::new(decode_exact(body.strip_suffix('\n'), RANDOM_LEN + TAG_LEN)?);
+    // The scrypt stanza must be the only one, so the MAC follows it.
+    let mac = decode_exact(footer.strip_prefix("--- ").and_then(|mac| mac.strip_suffix('\n')), 32)?;
     if work_factor > WORK_FACTOR_MAX {
         return Err(DecryptError::WorkFactor(work_factor));
     }
+
     open(&wrapping_key(passphrase, &salt, work_factor), [0; NONCE_LEN], &mut file_key)
         .ok_or(DecryptError::WrongPassphrase)?;
     file_key.truncate(RANDOM_LEN);

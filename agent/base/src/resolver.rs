@@ -110,10 +110,9 @@ impl Entry {
         let failure = match result {
             Ok(ips) => {
                 let ips: Vec<IpAddr> = ips.into_iter().map(|ip| ip.to_canonical()).collect();
-                let usable = |ip: &&IpAddr| is_dialable(**ip);
                 let mut answer = Vec::new();
                 let known = self.addresses.iter().filter(|ip| ips.contains(ip));
-                for ip in known.chain(ips.iter().filter(usable)) {
+                for ip in known.chain(ips.iter().filter(|ip| is_dialable(**ip))) {
                     if answer.len() < ANSWERS_MAX && !answer.contains(ip) {
                         answer.push(*ip);
                     }
@@ -184,14 +183,12 @@ impl Resolver {
             let _ = timeout(WAIT_MAX, in_flight.changed()).await;
         }
         let names = self.lock_cache();
-        let unresolved = |cause| UnresolvedNameError { name: name.clone(), cause };
-        match names.get(name) {
-            Some(entry) if !entry.addresses.is_empty() => Ok(entry.addresses.clone()),
-            Some(Entry { failure: Some(failure), in_flight: None, .. }) => {
-                Err(unresolved(failure.clone()))
-            }
-            _ => Err(unresolved(format!("no answer within {}s", WAIT_MAX.as_secs()).into())),
-        }
+        let cause = match names.get(name) {
+            Some(entry) if !entry.addresses.is_empty() => return Ok(entry.addresses.clone()),
+            Some(Entry { failure: Some(failure), in_flight: None, .. }) => failure.clone(),
+            _ => format!("no answer within {}s", WAIT_MAX.as_secs()).into(),
+        };
+        Err(UnresolvedNameError { name: name.clone(), cause })
     }
 
     /// Resolves `addresses` from the cache only, in order, using at most [`NAMES_MAX`] names.
