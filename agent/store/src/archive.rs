@@ -41,38 +41,38 @@ pub(super) fn archive_replica(
 fn write_partial_backup(disk: &mut impl Disk, backups: &Path) -> Result<PathBuf, StoreError> {
     let partial = backups.join(PARTIAL);
     ensure_backup_dir(backups)?;
-    let attempt = || -> io::Result<()> {
-        match fs::remove_dir_all(&partial) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        DirBuilder::new().recursive(true).mode(0o700).create(&partial)?;
-        sync_parent_dir(backups)
-    };
-    attempt().map_err(|e| StoreError::from_io("create", &partial, &e))?;
+    recreate_dir(&partial)
+        .and_then(|()| sync_parent_dir(backups))
+        .map_err(StoreError::at("create", &partial))?;
     disk.copy_to(&partial.join("journal"))?;
     Ok(partial)
 }
 
+/// Replaces whatever directory is at `path` with an empty, private one.
+pub(super) fn recreate_dir(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => DirBuilder::new().mode(0o700).create(path),
+    }
+}
+
 /// Creates the backup directory if it is missing. Fails if the path is a symbolic link.
 pub(super) fn ensure_backup_dir(backups: &Path) -> Result<(), StoreError> {
-    let attempt = || -> io::Result<()> {
-        match fs::symlink_metadata(backups) {
-            Ok(found) if found.is_dir() => Ok(()),
-            Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a directory")),
-            Err(_) => {
-                DirBuilder::new().recursive(true).mode(0o700).create(backups)?;
-                sync_parent_dir(backups)
-            }
+    let result = match fs::symlink_metadata(backups) {
+        Ok(found) if found.is_dir() => Ok(()),
+        Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a directory")),
+        Err(_) => {
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(backups);
+            created.and_then(|()| sync_parent_dir(backups))
         }
     };
-    attempt().map_err(|e| StoreError::from_io("use", backups, &e))
+    result.map_err(StoreError::at("use", backups))
 }
 
 /// Renames the finished copy to its final name, which makes it a backup.
 fn publish_backup(partial: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
     let backup = unused_backup_path(backups, name);
-    rename_durably(partial, &backup).map_err(|e| StoreError::from_io("create", &backup, &e))?;
+    rename_durably(partial, &backup).map_err(StoreError::at("create", &backup))?;
     Ok(backup)
 }
 
@@ -86,23 +86,27 @@ pub(super) fn move_to_backup(
     let backups = folder.join(BACKUPS);
     ensure_backup_dir(&backups)?;
     let backup = unused_backup_path(&backups, name);
-    let attempt = || -> io::Result<()> {
-        DirBuilder::new().mode(0o700).create(&backup)?;
-        sync_parent_dir(&backup)?;
-        for file in files {
-            match fs::rename(folder.join(file), backup.join(file)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-        }
-        sync_parent_dir(&backup.join(PARTIAL))?;
-        sync_parent_dir(&backups)
-    };
-    attempt().map_err(|e| StoreError::from_io("move into", &backup, &e))?;
+    move_files(files, folder, &backup)
+        .and_then(|()| sync_parent_dir(&backups))
+        .map_err(StoreError::at("move into", &backup))?;
     if let Err(error) = prune_old_backups(&backups, &backup) {
         tracing::warn!(%error, "an old backup could not be removed");
     }
     Ok(backup)
+}
+
+/// Moves those of `files` that exist into the new directory `to`, and syncs it.
+fn move_files(files: &[&str], from: &Path, to: &Path) -> io::Result<()> {
+    // The directory must be durable first, or a crash could lose the files with it.
+    DirBuilder::new().mode(0o700).create(to)?;
+    sync_parent_dir(to)?;
+    for file in files {
+        match fs::rename(from.join(file), to.join(file)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    sync_parent_dir(&to.join(PARTIAL))
 }
 
 /// Moves a directory that contains a journal into the backups.
@@ -142,13 +146,10 @@ pub(super) fn load_backups(backups: &Path) -> impl Iterator<Item = RecoveredStat
 /// Removes all but the newest [`BACKUPS_MAX`] backups. `new` counts as the newest, whatever the
 /// clock says.
 fn prune_old_backups(backups: &Path, new: &Path) -> Result<(), StoreError> {
-    let attempt = || -> io::Result<()> {
-        let mut paths = backup_paths_by_age(backups)?;
-        paths.sort_by_key(|path| path == new);
-        let surplus = paths.len().saturating_sub(BACKUPS_MAX);
-        paths.drain(..surplus).try_for_each(fs::remove_dir_all)
-    };
-    attempt().map_err(|e| StoreError::from_io("tidy", backups, &e))
+    let mut paths = backup_paths_by_age(backups).map_err(StoreError::at("tidy", backups))?;
+    paths.sort_by_key(|path| path == new);
+    let surplus = paths.len().saturating_sub(BACKUPS_MAX);
+    paths.drain(..surplus).try_for_each(fs::remove_dir_all).map_err(StoreError::at("tidy", backups))
 }
 
 /// Returns the backup paths, oldest first.
@@ -182,8 +183,7 @@ mod tests {
         for steps in 0..=3 {
             let dir = tempfile::tempdir().unwrap();
             let backups = dir.path().join("backup");
-            let open = || open_or_create_journal(dir.path());
-            let mut disk = open();
+            let mut disk = open_or_create_journal(dir.path());
             disk.commit(&[put_change_op(1, 1), Write::Meta { name: "boot", value: vec![7] }])
                 .unwrap();
             let before = disk.load().unwrap();
@@ -197,7 +197,7 @@ mod tests {
                 }
             }
             drop(disk);
-            let mut disk = open();
+            let mut disk = open_or_create_journal(dir.path());
             let after = disk.load().unwrap();
             assert_eq!(after.changes.len(), usize::from(steps < 3), "after {steps} steps");
             assert_eq!(after.meta, before.meta);

@@ -5,9 +5,9 @@
 //! header, every record and its closing marker are present, with no trailing bytes.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Cursor, Read, Seek as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use peerage_types::id::NodeId;
@@ -135,8 +135,8 @@ impl Backup {
         let mut begin = [0; HEADER_LEN];
         let has_header = metadata.is_file() && file.read_exact_at(&mut begin, 0).is_ok();
         let may_be_format_0 = metadata.is_file() && Header::parse(&begin) == Header::Damaged;
+        let bytes = metadata.len();
         if may_be_format_0 && (legacy_node.is_some() || format_0::is_journal(&file)) {
-            let bytes = metadata.len();
             let node = legacy_node;
             let key = None;
             let made = None;
@@ -155,10 +155,10 @@ impl Backup {
         if let Header::Format(found) = header {
             return Err(BackupReadError::Format { path: path.to_owned(), found });
         }
-        let bytes = metadata.len();
+
         let replay = scan_journal(&file, bytes, |value, _| value.into()).map_err(failed)?.replay;
         let is_closed = replay.contents.has_marker && replay.end == bytes;
-        let owner = replay.contents.owner;
+        let node = replay.contents.owner;
         let commit = replay.commit;
         let mut image = journal::into_recovered_state(replay.contents);
         image.damage.header = header == Header::Damaged;
@@ -168,10 +168,8 @@ impl Backup {
             (false, _) => Some(image.damage.to_string()),
         };
         let key = image.meta.remove(IDENTITY).and_then(|text| key::parse_key(&text));
-        let created_at =
+        let made =
             image.meta.remove(CREATED_AT).and_then(|created_at| String::from_utf8(created_at).ok());
-        let node = owner;
-        let made = created_at;
         Ok(Self { image, node, key, made, damage, bytes, file, format: FORMAT, commit })
     }
 
@@ -220,12 +218,11 @@ impl Backup {
         let key = self.key.as_ref().expect("the caller has looked for the key");
         let journal = create_temp_dir(&folder.join(BACKUPS), RESTORING)?;
         let staged = StagedRestore { folder, journal };
-        let keep_meta = |name: &str| ![IDENTITY, CREATED_AT].contains(&name);
         copy_journal_filtered(
             &self.file,
             &staged.journal,
             Some(key.node_id()),
-            keep_meta,
+            |name| ![IDENTITY, CREATED_AT].contains(&name),
             extra_meta,
         )?;
         key::write_pending_key(staged.journal.parent().expect("it lies in a folder"), key)?;
@@ -298,13 +295,13 @@ pub(super) fn transform_backup(
     let mut options = OpenOptions::new();
     let created = options.read(true).write(true).create_new(true).mode(0o600).open(&path);
     remove_temp_dir(&path);
-    let attempt = || -> io::Result<File> {
-        let mut output = created?;
+
+    let output = created.and_then(|mut output| {
         transform(Backup::read_file(file, &path).map_err(io::Error::other)?, &output)?;
         output.rewind()?;
         Ok(output)
-    };
-    attempt().map_err(|e| StoreError::from_io("write", &path, &e))
+    });
+    output.map_err(StoreError::at("write", &path))
 }
 
 /// Appends a part to the backup upload at offset `at`; 0 starts a new upload. Returns the current
@@ -319,21 +316,23 @@ pub fn receive(folder: &Path, at: u64, part: &[u8]) -> Result<u64, StoreError> {
         0 => create_temp_dir(&backups, RECEIVED)?,
         _ => backup_upload_dir(folder).join(journal::NAME),
     };
-    let attempt = || -> io::Result<u64> {
-        let mut options = OpenOptions::new();
-        options.append(true).create(at == 0).mode(0o600);
-        let mut file = match files::open_regular_file(&journal_path, &mut options) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-            file => file?,
-        };
-        let current_len = file.metadata()?.len();
-        if current_len != at || at + part.len() as u64 > RECEIVED_BYTES_MAX {
-            return Ok(current_len);
-        }
-        file.write_all(part)?;
-        Ok(at + part.len() as u64)
+    append_part(&journal_path, at, part).map_err(StoreError::at("write", &journal_path))
+}
+
+fn append_part(path: &Path, at: u64, part: &[u8]) -> io::Result<u64> {
+    let mut options = OpenOptions::new();
+    options.append(true).create(at == 0).mode(0o600);
+    let mut file = match files::open_regular_file(path, &mut options) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        file => file?,
     };
-    attempt().map_err(|e| StoreError::from_io("write", &journal_path, &e))
+
+    let current_len = file.metadata()?.len();
+    if current_len != at || at + part.len() as u64 > RECEIVED_BYTES_MAX {
+        return Ok(current_len);
+    }
+    file.write_all(part)?;
+    Ok(at + part.len() as u64)
 }
 
 /// An upload that is kept in memory, because it can hold decrypted secrets and private keys.
@@ -347,8 +346,7 @@ impl Upload {
     /// [`StoreError`].
     pub fn new() -> Result<Self, StoreError> {
         let file = memfd_create("backup", MemfdFlags::CLOEXEC).map_err(io::Error::from);
-        file.map(|bytes| Self(bytes.into()))
-            .map_err(|e| StoreError::from_io("create", Path::new(UPLOAD), &e))
+        file.map(|bytes| Self(bytes.into())).map_err(StoreError::at("create", Path::new(UPLOAD)))
     }
 
     /// Appends a part at offset `at`, and returns the size of the upload. The part is not written if
@@ -357,15 +355,14 @@ impl Upload {
     /// # Errors
     /// [`StoreError`].
     pub fn append(&self, at: u64, part: &[u8]) -> Result<u64, StoreError> {
-        let attempt = || -> io::Result<u64> {
-            let size = self.0.metadata()?.len();
-            let end = at.saturating_add(part.len() as u64);
-            if size != at || end > RECEIVED_BYTES_MAX {
-                return Ok(size);
-            }
-            self.0.write_all_at(part, at).map(|()| end)
-        };
-        attempt().map_err(|e| StoreError::from_io("write", Path::new(UPLOAD), &e))
+        let path = Path::new(UPLOAD);
+        let size = self.0.metadata().map_err(StoreError::at("write", path))?.len();
+        let end = at.saturating_add(part.len() as u64);
+        if size != at || end > RECEIVED_BYTES_MAX {
+            return Ok(size);
+        }
+        self.0.write_all_at(part, at).map_err(StoreError::at("write", path))?;
+        Ok(end)
     }
 
     /// Reads the backup.
@@ -396,14 +393,14 @@ impl Upload {
                 &BTreeMap::new(),
             );
         }
-        let mut copy = || -> io::Result<()> {
-            let mut file =
-                OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-            self.0.rewind()?;
-            io::copy(&mut self.0, &mut file)?;
-            file.sync_all()
-        };
-        copy().map_err(|e| StoreError::from_io("write", &path, &e))
+        self.copy_to(&path).map_err(StoreError::at("write", &path))
+    }
+
+    fn copy_to(&mut self, path: &Path) -> io::Result<()> {
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+        self.0.rewind()?;
+        io::copy(&mut self.0, &mut file)?;
+        file.sync_all()
     }
 }
 
@@ -437,19 +434,13 @@ pub(super) fn remove_temp_dirs(folder: &Path) {
 fn create_temp_dir(backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
     archive::ensure_backup_dir(backups)?;
     let folder = backups.join(name);
-    let attempt = || -> io::Result<()> {
-        match fs::remove_dir_all(&folder) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => DirBuilder::new().mode(0o700).create(&folder),
-        }
-    };
-    attempt().map_err(|e| StoreError::from_io("create", &folder, &e))?;
+    archive::recreate_dir(&folder).map_err(StoreError::at("create", &folder))?;
     Ok(folder.join(journal::NAME))
 }
 
 fn open_for_reading(journal_path: &Path) -> Result<File, StoreError> {
     let file = files::open_regular_file(journal_path, OpenOptions::new().read(true));
-    file.map_err(|e| StoreError::from_io("open", journal_path, &e))
+    file.map_err(StoreError::at("open", journal_path))
 }
 
 /// Removes a directory created by [`create_temp_dir`], if it exists. If that fails, the next use of the name
@@ -482,7 +473,7 @@ fn copy_journal_filtered(
     let scanned = from.metadata().and_then(|found| {
         scan_journal(from, found.len(), |_, located| BackupValueSource::InFile(located))
     });
-    let replay = scanned.map_err(|e| StoreError::from_io("copy into", to, &e))?.replay;
+    let replay = scanned.map_err(StoreError::at("copy into", to))?.replay;
     let mut contents = replay.contents;
     let node = node.or(contents.owner).unwrap_or(NodeId([0; 32]));
     contents.meta.retain(|name, _| keep_meta(name));

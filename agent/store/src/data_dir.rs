@@ -171,7 +171,7 @@ impl DataDir {
                     .or_else(|_| fs::copy(&key_path, backup.join(key::NAME)).map(drop)),
                 false => Ok(()),
             });
-            copied.map_err(|e| StoreError::from_io("copy", &key_path, &e))?;
+            copied.map_err(StoreError::at("copy", &key_path))?;
         }
         Ok(ArchivedNodeData { was, backup, key: key::archive_current_key(path)?, image })
     }
@@ -222,17 +222,16 @@ fn load_journal_owner_key(
     image: &RecoveredState,
     about: &NodeInfoState,
 ) -> Result<Keypair, StoreError> {
-    let whose = |owner| owner::describe_owner(Some(image), owner, about);
     let file = path.join(key::NAME);
     let Some(owner) = journal.owner() else {
         let what =
             "the node ID in it is unreadable, and no other file in the data directory has that ID";
-        return Err(journal.damaged_error(what).with_owner(whose(node_id_of_key_file(&key_file))));
+        let whose = owner::describe_owner(Some(image), node_id_of_key_file(&key_file), about);
+        return Err(journal.damaged_error(what).with_owner(whose));
     };
     let pending_path = path.join(key::PENDING_NAME);
     if let Some(key) = key_file.key_for_node(&owner) {
-        files::remove_if_exists(&pending_path)
-            .map_err(|e| StoreError::from_io("remove", &pending_path, &e))?;
+        files::remove_if_exists(&pending_path).map_err(StoreError::at("remove", &pending_path))?;
         return Ok(key.clone());
     }
     if let Some(key) = KeyFile::read(&pending_path)?.key_for_node(&owner) {
@@ -269,7 +268,7 @@ fn load_journal_owner_key(
         _ => format!("{} is damaged: its checksum does not match", file.display()),
     };
     Err(StoreError::inconsistent_data_dir(path, what, RESTORE_KEY_HINT)
-        .with_owner(whose(Some(owner))))
+        .with_owner(owner::describe_owner(Some(image), Some(owner), about)))
 }
 
 fn missing_journal_error(path: &Path, key: &KeyFile, about: &NodeInfoState) -> StoreError {
@@ -316,7 +315,7 @@ fn node_id_of_key_file(key: &KeyFile) -> Option<NodeId> {
 }
 
 fn path_exists(path: &Path) -> Result<bool, StoreError> {
-    files::exists(path).map_err(|e| StoreError::from_io("look at", path, &e))
+    files::exists(path).map_err(StoreError::at("look at", path))
 }
 
 /// Warns about an incomplete commit at the end of the journal, unless the journal is known to have

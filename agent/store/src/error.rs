@@ -212,6 +212,11 @@ impl StoreError {
         }
     }
 
+    /// Returns [`from_io`](Self::from_io) as an argument for `map_err`.
+    pub(crate) fn at(attempt: &'static str, path: &Path) -> impl Fn(io::Error) -> Self {
+        move |error| Self::from_io(attempt, path, &error)
+    }
+
     /// Wraps an I/O error, with its chain of causes.
     pub fn from_io(attempt: &'static str, path: &Path, error: &io::Error) -> Self {
         let failure = match error.kind() {
@@ -240,17 +245,17 @@ impl StoreError {
 fn migration_hint(folder: &Path) -> String {
     let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
     let folder = folder.components().as_path().display().to_string();
-    let quote = |text: String| match text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c))
-    {
-        true => text,
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    };
-    let moved = quote(format!("{folder}.format0"));
-    let folder = quote(folder);
+    let moved = shell_quote(format!("{folder}.format0"));
+    let folder = shell_quote(folder);
     format!(
         "To keep its settings, run as root on every host `mv -T {folder} {moved}`, `install -d -o \
          peerage -g peerage -m 700 {folder}` and `systemctl restart peerage`. Then run `peerage restore {moved}` on one host, and join the others to it"
     )
+}
+
+fn shell_quote(text: String) -> String {
+    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Returns instructions for resetting the host to a new node, whatever its data directory contains.

@@ -2,7 +2,7 @@
 //! use it at a time.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -36,13 +36,13 @@ impl Folder {
             .recursive(true)
             .mode(0o700)
             .create(path)
-            .map_err(|e| StoreError::from_io("create", path, &e))?;
+            .map_err(StoreError::at("create", path))?;
         enforce_private_permissions(path, 0)?;
         let lock_path = path.join("lock");
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let mut lock = files::open_regular_file(&lock_path, &mut options)
-            .map_err(|e| StoreError::from_io("open", &lock_path, &e))?;
+            .map_err(StoreError::at("open", &lock_path))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -55,7 +55,7 @@ impl Folder {
         }
         lock.set_len(0)
             .and_then(|()| writeln!(lock, "{}", std::process::id()))
-            .map_err(|e| StoreError::from_io("write", &lock_path, &e))?;
+            .map_err(StoreError::at("write", &lock_path))?;
         Ok(Self { path: path.to_owned(), lock })
     }
 
@@ -78,12 +78,11 @@ impl Drop for Folder {
 /// Recursively removes group and other permissions, and fails if a file belongs to another user.
 /// Skips symbolic links, since the agent creates none.
 fn enforce_private_permissions(path: &Path, depth: usize) -> Result<(), StoreError> {
-    let fail = |attempt, error: io::Error| StoreError::from_io(attempt, path, &error);
-    let metadata = fs::symlink_metadata(path).map_err(|e| fail("look at", e))?;
+    let metadata = fs::symlink_metadata(path).map_err(StoreError::at("look at", path))?;
     if metadata.is_symlink() && depth > 0 {
         return Ok(());
     }
-    let metadata = fs::metadata(path).map_err(|e| fail("look at", e))?;
+    let metadata = fs::metadata(path).map_err(StoreError::at("look at", path))?;
     let us = rustix::process::geteuid().as_raw();
     if metadata.uid() != us {
         return Err(StoreError::WrongOwner { path: path.to_owned(), owner: metadata.uid(), us });
@@ -91,11 +90,12 @@ fn enforce_private_permissions(path: &Path, depth: usize) -> Result<(), StoreErr
     if metadata.mode() & 0o077 != 0 {
         tracing::warn!(path = %path.display(), "was open to other users; closed it to them");
         let mode = if metadata.is_dir() { 0o700 } else { 0o600 };
-        fs::set_permissions(path, Permissions::from_mode(mode)).map_err(|e| fail("chmod", e))?;
+        fs::set_permissions(path, Permissions::from_mode(mode))
+            .map_err(StoreError::at("chmod", path))?;
     }
     if metadata.is_dir() && depth < DEPTH_MAX {
-        for entry in fs::read_dir(path).map_err(|e| fail("read", e))? {
-            let entry = entry.map_err(|e| fail("read", e))?;
+        for entry in fs::read_dir(path).map_err(StoreError::at("read", path))? {
+            let entry = entry.map_err(StoreError::at("read", path))?;
             if depth > 0 || entry.file_name() != LOST_AND_FOUND {
                 enforce_private_permissions(&entry.path(), depth + 1)?;
             }

@@ -85,8 +85,7 @@ impl Journal {
     pub(super) fn create(folder: &Folder, owner: &NodeId) -> Result<(), StoreError> {
         let path = folder.path().join(NAME);
         let temp_path = folder.path().join(TEMP_NAME);
-        files::remove_if_exists(&temp_path)
-            .map_err(|e| StoreError::from_io("remove", &temp_path, &e))?;
+        files::remove_if_exists(&temp_path).map_err(StoreError::at("remove", &temp_path))?;
         write_journal_file(&temp_path, owner, 0, &JournalContents::default(), |value: &Value| {
             Ok(value.clone())
         })?;
@@ -100,11 +99,10 @@ impl Journal {
     /// [`StoreError`] for an unsupported format, a file that is not a journal, or an I/O error.
     pub fn open(folder: Arc<Folder>) -> Result<(Self, RecoveredState), StoreError> {
         let path = folder.path().join(NAME);
-        let fail = |error: io::Error| StoreError::from_io("open", &path, &error);
         let file = files::open_regular_file(&path, OpenOptions::new().read(true).write(true))
-            .map_err(fail)?;
+            .map_err(StoreError::at("open", &path))?;
         let mut header = [0; HEADER_LEN];
-        let read = read_file_start(&file, &mut header).map_err(fail)?;
+        let read = read_file_start(&file, &mut header).map_err(StoreError::at("open", &path))?;
         let mut journal = Self {
             folder,
             path: path.clone(),
@@ -193,19 +191,7 @@ impl Journal {
             return Ok(());
         }
         let saved_path = self.folder.path().join(TORN);
-        let keep = || -> io::Result<()> {
-            files::remove_if_exists(&saved_path)?;
-            let mut options = OpenOptions::new();
-            let mut to = files::open_regular_file(
-                &saved_path,
-                options.write(true).create_new(true).mode(0o600),
-            )?;
-            let mut from = files::open_regular_file(&self.path, OpenOptions::new().read(true))?;
-            from.seek(SeekFrom::Start(self.end))?;
-            io::copy(&mut from, &mut to)?;
-            to.sync_all()
-        };
-        if let Err(error) = keep() {
+        if let Err(error) = self.save_torn_tail(&saved_path) {
             // The torn tail is not needed, so failing to save it on a full disk must not block the
             // commit.
             tracing::warn!(%error, path = %saved_path.display(), "the torn end could not be kept");
@@ -214,6 +200,17 @@ impl Journal {
         self.file.sync_all().map_err(|e| self.io_error("write", &e))?;
         self.torn_tail_bytes = 0;
         Ok(())
+    }
+
+    fn save_torn_tail(&self, path: &Path) -> io::Result<()> {
+        files::remove_if_exists(path)?;
+        let mut options = OpenOptions::new();
+        let mut to =
+            files::open_regular_file(path, options.write(true).create_new(true).mode(0o600))?;
+        let mut from = files::open_regular_file(&self.path, OpenOptions::new().read(true))?;
+        from.seek(SeekFrom::Start(self.end))?;
+        io::copy(&mut from, &mut to)?;
+        to.sync_all()
     }
 
     /// Returns the node that owns the journal, if known.
@@ -247,16 +244,14 @@ impl Journal {
     fn rewrite_live_records(&mut self) -> Result<(), StoreError> {
         self.truncate_torn_tail()?;
         let temp_path = self.folder.path().join(TEMP_NAME);
-        files::remove_if_exists(&temp_path)
-            .map_err(|e| StoreError::from_io("remove", &temp_path, &e))?;
+        files::remove_if_exists(&temp_path).map_err(StoreError::at("remove", &temp_path))?;
         let lost = self.copy_to(&temp_path).inspect_err(|_| {
             // The partial copy would waste space on a disk that may be full.
             let _ = files::remove_if_exists(&temp_path);
         })?;
         if self.damaged {
             let copy_path = self.folder.path().join(DAMAGED);
-            self.copy_damaged_journal(&copy_path)
-                .map_err(|e| StoreError::from_io("write", &copy_path, &e))?;
+            self.copy_damaged_journal(&copy_path).map_err(StoreError::at("write", &copy_path))?;
         }
         // After the rename the old file has no name. If the new file cannot be opened, the journal
         // must take no more commits.
@@ -450,7 +445,7 @@ impl Disk for Journal {
         self.label = None;
         let about = self.folder.path().join(node_info::NAME);
         rebound.and_then(|()| {
-            files::remove_if_exists(&about).map_err(|e| StoreError::from_io("remove", &about, &e))
+            files::remove_if_exists(&about).map_err(StoreError::at("remove", &about))
         })
     }
 
@@ -486,50 +481,57 @@ pub(super) fn write_journal_file<V>(
     owner: &NodeId,
     last_commit: u64,
     contents: &JournalContents<V>,
-    mut fetch: impl FnMut(&V) -> io::Result<Value>,
+    fetch: impl FnMut(&V) -> io::Result<Value>,
 ) -> Result<(), StoreError> {
-    let mut attempt = || -> io::Result<()> {
-        let mut options = OpenOptions::new();
-        let file =
-            files::open_regular_file(path, options.write(true).create_new(true).mode(0o600))?;
-        let mut out = BufWriter::new(&file);
-        out.write_all(&Header::encode(owner))?;
-        let mut at = HEADER_LEN as u64;
-        let mut commit = last_commit;
-        let mut put = |subject: RecordSubject, value: &[u8]| {
-            let mut bytes = Vec::new();
-            commit += 1;
-            let position = RecordPosition { commit, index: 0, last: true };
-            record::append_record(&mut bytes, at, position, &subject, value);
-            at += bytes.len() as u64;
-            out.write_all(&bytes)
-        };
-        put(RecordSubject::Owner(*owner), &[])?;
-        for (name, value) in &contents.meta {
-            put(RecordSubject::Meta(name.clone()), &fetch(value)?)?;
-        }
-        for (dot, value) in &contents.changes {
-            put(RecordSubject::Put(*dot), &fetch(value)?)?;
-        }
-        let floor = contents.watermark(&mut fetch)?;
-        for (writer, seq) in contents.version_vector(&floor) {
-            put(RecordSubject::Seen(writer, seq), &[])?;
-        }
-        for (writer, tally) in contents.signed_heads(&floor) {
-            put(RecordSubject::Tally(*writer), &fetch(tally)?)?;
-        }
-        if floor != GcWatermark::default() {
-            put(RecordSubject::Floor, &floor.encode())?;
-        }
-        for damage_record in contents.damage_records() {
-            put(damage_record, &[])?;
-        }
-        put(RecordSubject::Mark, &[])?;
-        out.flush()?;
-        file.sync_all()?;
-        atomic_file::sync_parent_dir(path)
+    write_records(path, owner, last_commit, contents, fetch).map_err(StoreError::at("create", path))
+}
+
+fn write_records<V>(
+    path: &Path,
+    owner: &NodeId,
+    mut commit: u64,
+    contents: &JournalContents<V>,
+    mut fetch: impl FnMut(&V) -> io::Result<Value>,
+) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    let file = files::open_regular_file(path, options.write(true).create_new(true).mode(0o600))?;
+    let mut out = BufWriter::new(&file);
+    out.write_all(&Header::encode(owner))?;
+
+    let mut at = HEADER_LEN as u64;
+    let mut put = |subject: RecordSubject, value: &[u8]| {
+        let mut bytes = Vec::new();
+        commit += 1;
+        let position = RecordPosition { commit, index: 0, last: true };
+        record::append_record(&mut bytes, at, position, &subject, value);
+        at += bytes.len() as u64;
+        out.write_all(&bytes)
     };
-    attempt().map_err(|e| StoreError::from_io("create", path, &e))
+    put(RecordSubject::Owner(*owner), &[])?;
+    for (name, value) in &contents.meta {
+        put(RecordSubject::Meta(name.clone()), &fetch(value)?)?;
+    }
+    for (dot, value) in &contents.changes {
+        put(RecordSubject::Put(*dot), &fetch(value)?)?;
+    }
+    let floor = contents.watermark(&mut fetch)?;
+    for (writer, seq) in contents.version_vector(&floor) {
+        put(RecordSubject::Seen(writer, seq), &[])?;
+    }
+    for (writer, tally) in contents.signed_heads(&floor) {
+        put(RecordSubject::Tally(*writer), &fetch(tally)?)?;
+    }
+    if floor != GcWatermark::default() {
+        put(RecordSubject::Floor, &floor.encode())?;
+    }
+    for damage_record in contents.damage_records() {
+        put(damage_record, &[])?;
+    }
+    put(RecordSubject::Mark, &[])?;
+
+    out.flush()?;
+    file.sync_all()?;
+    atomic_file::sync_parent_dir(path)
 }
 
 /// Converts replayed contents into the recovered state.
@@ -547,7 +549,7 @@ pub(super) fn into_recovered_state(contents: JournalContents<Value>) -> Recovere
 
 /// Renames a file and syncs its directory.
 pub(super) fn rename_durably(from: &Path, to: &Path) -> Result<(), StoreError> {
-    atomic_file::rename_durably(from, to).map_err(|e| StoreError::from_io("create", to, &e))
+    atomic_file::rename_durably(from, to).map_err(StoreError::at("create", to))
 }
 
 /// Reads from the start of a file until `bytes` is full or the file ends.

@@ -48,8 +48,7 @@ pub(super) enum KeyFile {
 impl KeyFile {
     /// Reads and classifies the key file at `path`.
     pub(super) fn read(path: &Path) -> Result<Self, StoreError> {
-        let bytes =
-            files::read_small_file(path).map_err(|e| StoreError::from_io("read", path, &e))?;
+        let bytes = files::read_small_file(path).map_err(StoreError::at("read", path))?;
         Ok(match bytes {
             None => Self::Missing,
             Some(bytes) => match parse_key(&bytes) {
@@ -117,7 +116,7 @@ pub(super) fn write_pending_key(folder: &Path, key: &Keypair) -> Result<(), Stor
     Replacement::new(&path)
         .temp_path(folder.join(PARTIAL))
         .write(serialize_key(key).as_bytes())
-        .map_err(|e| StoreError::from_io("create", &path, &e))
+        .map_err(StoreError::at("create", &path))
 }
 
 /// Renames the new key to its final name. The previous key is kept permanently under another name.
@@ -125,22 +124,21 @@ pub(super) fn activate_pending_key(folder: &Path) -> Result<Option<PathBuf>, Sto
     let path = folder.join(NAME);
     let pending_path = folder.join(PENDING_NAME);
     let old_key_path = archive_current_key(folder)?;
-    rename_durably(&pending_path, &path).map_err(|e| StoreError::from_io("create", &path, &e))?;
+    rename_durably(&pending_path, &path).map_err(StoreError::at("create", &path))?;
     Ok(old_key_path)
 }
 
 /// Moves the key file, whatever its contents, to the first unused name for a replaced key.
 pub(super) fn archive_current_key(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
     let path = folder.join(NAME);
-    let fail = |e: io::Error| StoreError::from_io("keep", &path, &e);
-    if !files::exists(&path).map_err(fail)? {
+    if !files::exists(&path).map_err(StoreError::at("keep", &path))? {
         return Ok(None);
     }
     for number in 1..=OLD_KEYS_MAX {
         let suffix = if number == 1 { String::new() } else { format!("-{number}") };
         let old_key_path = folder.join(format!("{OLD_NAME}{suffix}"));
-        if !files::exists(&old_key_path).map_err(fail)? {
-            rename_durably(&path, &old_key_path).map_err(fail)?;
+        if !files::exists(&old_key_path).map_err(StoreError::at("keep", &path))? {
+            rename_durably(&path, &old_key_path).map_err(StoreError::at("keep", &path))?;
             return Ok(Some(old_key_path));
         }
     }

@@ -10,6 +10,10 @@ use super::Write;
 use super::record::HEAD_AND_KEY_MAX;
 use super::replay::JournalContents;
 
+fn record_size(value_len: usize) -> u64 {
+    (HEAD_AND_KEY_MAX + value_len) as u64
+}
+
 /// The sizes of the live records. Invariant: `bytes` is their sum.
 #[derive(Debug, Default)]
 pub(super) struct LiveBytes {
@@ -47,33 +51,36 @@ impl LiveBytes {
         contents: &JournalContents<V>,
         len: impl Fn(&V) -> usize,
     ) -> Self {
-        let size = |value: &V| (HEAD_AND_KEY_MAX + len(value)) as u64;
         let mut changes = ChangeSizes::default();
         for (dot, value) in &contents.changes {
-            changes.insert(*dot, size(value));
+            changes.insert(*dot, record_size(len(value)));
         }
-        let meta: HashMap<_, _> =
-            contents.meta.iter().map(|(name, value)| (name.clone(), size(value))).collect();
-        let floor = contents.watermark_record().map_or(0, size);
+        let meta: HashMap<_, _> = contents
+            .meta
+            .iter()
+            .map(|(name, value)| (name.clone(), record_size(len(value))))
+            .collect();
+        let floor = contents.watermark_record().map_or(0, |value| record_size(len(value)));
         let bytes = changes.total_bytes() + meta.values().sum::<u64>() + floor;
         Self { changes, meta, watermark_bytes: floor, bytes }
     }
 
     /// Accounts for a committed write.
     pub(super) fn record_write(&mut self, write: &Write) {
-        let size = |len: usize| (HEAD_AND_KEY_MAX + len) as u64;
-        let mut put = |dot: Dot, len: usize| (size(len), self.changes.insert(dot, size(len)));
         let (added, removed) = match write {
-            Write::Replica(StoreOp::Put(change)) => put(change.dot, change.size_bytes()),
+            Write::Replica(StoreOp::Put(change)) => {
+                let size = record_size(change.size_bytes());
+                (size, self.changes.insert(change.dot, size))
+            }
             Write::Replica(StoreOp::Forget(dot)) => (0, self.changes.remove(dot)),
             Write::Replica(StoreOp::Seen(..) | StoreOp::Tally(_) | StoreOp::Cut(_))
             | Write::Mended => (0, None),
             Write::Replica(StoreOp::Floor(floor)) => {
-                let size = size(floor.encode().len());
+                let size = record_size(floor.encode().len());
                 (size, Some(std::mem::replace(&mut self.watermark_bytes, size)))
             }
             Write::Meta { name, value } => {
-                let size = size(value.len());
+                let size = record_size(value.len());
                 (size, self.meta.insert((*name).to_owned(), size))
             }
             Write::MetaDelete { name } => (0, self.meta.remove(*name)),

@@ -52,8 +52,7 @@ impl NodeInfoFile {
     /// Reads the file from the data directory. A missing or damaged file is not an error.
     pub(super) fn read(folder: &Path) -> Result<NodeInfoState, StoreError> {
         let path = folder.join(NAME);
-        let bytes =
-            files::read_small_file(&path).map_err(|e| StoreError::from_io("read", &path, &e))?;
+        let bytes = files::read_small_file(&path).map_err(StoreError::at("read", &path))?;
         Ok(match bytes {
             None => NodeInfoState::Missing,
             Some(bytes) => {
@@ -68,7 +67,7 @@ impl NodeInfoFile {
         Replacement::new(&path)
             .temp_path(folder.join(TEMP_NAME))
             .write(self.to_text().as_bytes())
-            .map_err(|e| StoreError::from_io("write", &path, &e))
+            .map_err(StoreError::at("write", &path))
     }
 
     fn to_text(&self) -> String {

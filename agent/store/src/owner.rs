@@ -30,15 +30,17 @@ impl RecoveredCluster {
         for change in changes {
             by_datacenter.entry(change.datacenter).or_default().push(change);
         }
-        let trace = |(datacenter, changes)| {
+
+        let mut traces = Vec::new();
+        for (datacenter, changes) in by_datacenter {
             let seen = VersionVector::from(image.seen.clone());
             let key = key.clone();
             let limits = Limits::default();
             let replica =
                 Replica::load(datacenter, key, limits, changes, seen, image.floor.clone(), now);
-            Self { roster: Roster::of(&replica), replica }
-        };
-        by_datacenter.into_iter().map(trace).collect()
+            traces.push(Self { roster: Roster::of(&replica), replica });
+        }
+        traces
     }
 }
 

@@ -247,15 +247,15 @@ pub(super) fn subject_and_value(
         Write::ClearReplica => (RecordSubject::ClearReplica, nothing.into()),
         Write::Mended => (RecordSubject::Repaired, nothing.into()),
     };
-    let bounded = |what, found, bound| match found > bound {
-        true => Err(StoreError::TooLarge { what, found, bound }),
-        false => Ok(()),
-    };
-    bounded("a value", value.len(), VALUE_BYTES_MAX)?;
+    check_size("a value", value.len(), VALUE_BYTES_MAX)?;
     if let RecordSubject::Meta(name) | RecordSubject::MetaDelete(name) = &subject {
-        bounded("a name", name.len(), META_NAME_BYTES_MAX)?;
+        check_size("a name", name.len(), META_NAME_BYTES_MAX)?;
     }
     Ok((subject, value))
+}
+
+fn check_size(what: &'static str, found: usize, bound: usize) -> Result<(), StoreError> {
+    if found > bound { Err(StoreError::TooLarge { what, found, bound }) } else { Ok(()) }
 }
 
 /// Maximum number of bytes that a batch signature adds to an encoded change.

@@ -79,10 +79,9 @@ fn gc_watermark_survives_a_crash() {
     run_on_each_backend(|reopen| {
         let mut disk = reopen();
         disk.commit(&[put_change_op(9, 4), set_version_op(9, 2), set_version_op(1, 1)]).unwrap();
-        let agreed = |after| Write::Replica(StoreOp::Cut(Arc::new(sample_gc_round(after))));
-        disk.commit(&[agreed(0)]).unwrap();
+        disk.commit(&[Write::Replica(StoreOp::Cut(Arc::new(sample_gc_round(0))))]).unwrap();
         disk.compact().unwrap();
-        disk.commit(&[agreed(1)]).unwrap();
+        disk.commit(&[Write::Replica(StoreOp::Cut(Arc::new(sample_gc_round(1))))]).unwrap();
         drop(disk);
         let image = reopen().load().unwrap();
         assert_eq!(
@@ -279,11 +278,6 @@ fn unsupported_format_error_gives_version_and_remedy() {
     let path = dir.path().join("journal");
     drop(open_or_create_journal(dir.path()));
     let ours = fs::read(&path).unwrap();
-    let refused = |format| {
-        fs::write(&path, Header::with_format(format, &ours)).unwrap();
-        let folder = Arc::new(Folder::open(dir.path()).unwrap());
-        Journal::open(folder).unwrap_err().to_string()
-    };
     for (format, parts) in [
         (0, ["journal has format 0", "older version", "reset --identity --data-dir"]),
         (
@@ -295,8 +289,10 @@ fn unsupported_format_error_gives_version_and_remedy() {
             ],
         ),
     ] {
-        let message = refused(format);
-        parts.iter().for_each(|part| assert!(message.contains(part), "{message}"));
+        fs::write(&path, Header::with_format(format, &ours)).unwrap();
+        let folder = Arc::new(Folder::open(dir.path()).unwrap());
+        let message = Journal::open(folder).unwrap_err().to_string();
+        assert!(parts.iter().all(|part| message.contains(part)), "{message}");
     }
 }
 

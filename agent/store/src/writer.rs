@@ -81,7 +81,7 @@ impl Store {
         thread::Builder::new()
             .name("store".into())
             .spawn(move || owner.run_blocking())
-            .map_err(|e| StoreError::from_io("start a thread for", &path, &e))?;
+            .map_err(StoreError::at("start a thread for", &path))?;
         Ok(store)
     }
 
@@ -150,10 +150,10 @@ impl Store {
     /// # Errors
     /// [`StoreError`] if commits of that size would currently fail.
     pub async fn probe_write(&self, bytes: usize) -> Result<(), StoreError> {
-        let trial = |bytes| Write::Meta { name: PROBE_NAME, value: vec![0; bytes] };
-        let over = || Write::MetaDelete { name: PROBE_NAME };
+        let delete = Write::MetaDelete { name: PROBE_NAME };
         if bytes <= VALUE_BYTES_MAX {
-            return self.commit(vec![trial(bytes), over()]).await;
+            let probe = Write::Meta { name: PROBE_NAME, value: vec![0; bytes] };
+            return self.commit(vec![probe, delete]).await;
         }
         // The probe exceeds the size limit of one value, so it is written in parts. Each part grows
         // the journal, and the compaction at the end frees the space again.
@@ -161,10 +161,11 @@ impl Store {
         let mut write_result = Ok(());
         while left > 0 && write_result.is_ok() {
             let part = left.min(VALUE_BYTES_MAX);
-            write_result = self.commit(vec![trial(part)]).await;
+            let probe = Write::Meta { name: PROBE_NAME, value: vec![0; part] };
+            write_result = self.commit(vec![probe]).await;
             left -= part;
         }
-        let cleared = self.commit(vec![over()]).await;
+        let cleared = self.commit(vec![delete]).await;
         let rewritten = self.compact().await;
         write_result.and(cleared).and(rewritten)
     }
@@ -351,10 +352,12 @@ impl<D: Disk> DiskOwner<D> {
                     tracing::warn!(%error, "the journal was closed without a mark");
                 }
                 drop(self);
-                let reply = move || {
-                    let _ = reply_sender.send(());
-                };
-                return (None, Box::new(reply));
+                return (
+                    None,
+                    Box::new(move || {
+                        let _ = reply_sender.send(());
+                    }),
+                );
             }
         };
         self.size_bytes.store(self.disk.size_bytes(), Ordering::Relaxed);
