@@ -63,8 +63,10 @@ impl Change {
             contents.push((copy_path(ORIGINAL_DIR, &file.path), file.before.clone()));
             contents.push((copy_path(WRITTEN_DIR, &file.path), file.after.clone()));
         }
-        let plan = |(path, text)| FileChange::new(path, text, PRIVATE).map(FileChange::into_state);
-        contents.into_iter().map(plan).collect()
+        contents
+            .into_iter()
+            .map(|(path, text)| Ok(FileChange::new(path, text, PRIVATE)?.into_state()))
+            .collect()
     }
 }
 

@@ -90,17 +90,17 @@ impl Step {
         let words = Vec::from_iter(self.words.iter().map(String::as_str));
         eprintln!("+ {}", words.join(" "));
 
+        let runner = Runner::new(build(&words), STEP_TIMEOUT).own_process_group();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| failure(&words, error))?;
+
         let (sender, lines) = mpsc::channel();
-        let on_line = move |line: &[u8]| {
+        let status = runtime.block_on(runner.stream_lines(LINE_BYTES_MAX, move |line: &[u8]| {
             let line = String::from_utf8_lossy(line).trim().to_owned();
             eprintln!("{line}");
             // Nobody reads the lines of a background process.
             let _ = sender.send(line);
-        };
-        let runner = Runner::new(build(&words), STEP_TIMEOUT).own_process_group();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| failure(&words, error))?;
-        let status = runtime.block_on(runner.stream_lines(LINE_BYTES_MAX, on_line));
+        }));
         let status = status.map_err(|error| failure(&words, error))?;
         if status.success() {
             return Ok(());

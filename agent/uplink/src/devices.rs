@@ -146,8 +146,8 @@ impl Network {
 
     /// Returns the default routes of the main table, best first, with IPv4 before IPv6.
     pub(crate) fn default_routes(&self) -> Vec<&KernelRoute> {
-        let is_default = |route: &&KernelRoute| route.dst == "default" && route.table.is_none();
-        let mut routes = Vec::from_iter(self.routes.iter().filter(is_default));
+        let mut routes = Vec::from_iter(&self.routes);
+        routes.retain(|route| route.dst == "default" && route.table.is_none());
         routes.sort_by_key(|route| (route.is_ipv6, route.metric));
         routes
     }

@@ -287,10 +287,11 @@ impl Check<'_> {
 /// Returns the path of this program, which must need no quoting in a unit.
 pub(crate) fn own_program() -> Result<String, UplinkError> {
     let path = env::current_exe().map_err(UplinkError::at("/proc/self/exe"))?;
-    let is_plain = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c));
-    match path.to_str().filter(is_plain) {
-        Some(text) => Ok(text.to_owned()),
-        None => Err(UplinkError::at(&path)(std::io::Error::other(
+    match path.to_str() {
+        Some(text) if text.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c)) => {
+            Ok(text.to_owned())
+        }
+        _ => Err(UplinkError::at(&path)(std::io::Error::other(
             "a systemd unit cannot name this program: run the one in /usr/bin",
         ))),
     }

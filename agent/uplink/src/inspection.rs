@@ -213,23 +213,24 @@ fn find_bridge<'n>(
     uplink: Option<&Device>,
     recorded: Option<&str>,
 ) -> Option<&'n Device> {
-    let has_external_port = |bridge: &Device| {
-        // The bridge of a vnet has a VLAN as its port, too.
-        let is_managed = bridge.alias.starts_with("peerage:");
-        let mut ports = network.ports(&bridge.name).filter(|port| port.operstate != "DOWN");
-        ports.any(|port| match port.kind() {
-            None | Some("bond" | "team") => true,
-            Some("vlan") => !is_managed,
-            Some(_) => false,
-        })
-    };
     let bridges = network.devices.iter().filter(|device| device.is_bridge());
     let usable = bridges.filter(|bridge| {
         recorded == Some(bridge.name.as_str())
             || carries_uplink(bridge, uplink)
-            || has_external_port(bridge)
+            || has_external_port(network, bridge)
     });
     usable.min_by_key(|bridge| (!carries_uplink(bridge, uplink), bridge.name != DEFAULT_BRIDGE))
+}
+
+fn has_external_port(network: &Network, bridge: &Device) -> bool {
+    // The bridge of a vnet has a VLAN as its port, too.
+    let is_managed = bridge.alias.starts_with("peerage:");
+    let mut ports = network.ports(&bridge.name).filter(|port| port.operstate != "DOWN");
+    ports.any(|port| match port.kind() {
+        None | Some("bond" | "team") => true,
+        Some("vlan") => !is_managed,
+        Some(_) => false,
+    })
 }
 
 #[cfg(test)]
@@ -240,7 +241,7 @@ mod tests {
 
     /// Each device is `NAME KIND MASTER`, with `-` for none.
     fn chosen_bridge(devices: &[&str], uplink: &str) -> Option<String> {
-        let parse = |line: &&str| {
+        let devices = devices.iter().map(|line| {
             let words = Vec::from_iter(line.split(' ').map(|word| (word != "-").then_some(word)));
             let name = words[0].unwrap().to_owned();
             Device {
@@ -251,8 +252,8 @@ mod tests {
                 master: words[2].map(str::to_owned),
                 ..Device::default()
             }
-        };
-        let network = Network { devices: devices.iter().map(parse).collect(), routes: vec![] };
+        });
+        let network = Network { devices: devices.collect(), routes: vec![] };
         find_bridge(&network, network.device(uplink), None).map(|bridge| bridge.name.clone())
     }
 

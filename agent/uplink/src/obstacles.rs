@@ -67,12 +67,11 @@ pub(crate) fn check_device(network: &Network, card: &Device) -> Result<(), Obsta
     }
 
     // A VLAN keeps working on a bridge port, unless its parent is recreated.
-    let survives = |device: &&Device| match device.kind() {
-        Some("vlan") => true,
-        Some("veth") => device.is_stacked_on(&name) && card.is_stacked_on(&device.name),
-        _ => false,
-    };
-    let stacked = network.stacked_on(&name).find(|device| !survives(device));
+    let stacked = network.stacked_on(&name).find(|device| match device.kind() {
+        Some("vlan") => false,
+        Some("veth") => !(device.is_stacked_on(&name) && card.is_stacked_on(&device.name)),
+        _ => true,
+    });
     match card.master.as_ref().or(stacked.map(|device| &device.name)) {
         Some(user) => Err(Obstacle::InUse { card: card.name.clone(), user: user.clone() }),
         None => Ok(()),
@@ -88,8 +87,10 @@ pub(crate) fn check_hosting(network: &Network, card: &Device) -> Result<(), Obst
 }
 
 fn cloud_evidence() -> Option<String> {
-    let read = |field| fs::read_to_string(format!("/sys/class/dmi/id/{field}")).unwrap_or_default();
-    let dmi = ["sys_vendor", "product_name", "chassis_asset_tag"].map(read).concat();
+    let mut dmi = String::new();
+    for field in ["sys_vendor", "product_name", "chassis_asset_tag"] {
+        dmi += &fs::read_to_string(format!("/sys/class/dmi/id/{field}")).unwrap_or_default();
+    }
     if let Some(vendor) = CLOUD_VENDORS.iter().find(|vendor| dmi.contains(**vendor)) {
         return Some(format!("its firmware says {vendor}"));
     }

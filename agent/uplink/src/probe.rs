@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
+use rustix::net::{AddressFamily, Protocol, SocketFlags, SocketType, ipproto, socket_with};
 use serde::Deserialize;
 use socket2::SockRef;
 
@@ -62,18 +62,19 @@ pub(crate) fn find_peers(
     Ok(answering)
 }
 
+fn open_socket(interface: &Device, family: AddressFamily, protocol: Protocol) -> Option<UdpSocket> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = socket_with(family, SocketType::RAW, flags, Some(protocol)).ok()?;
+    // An answer through a second card says nothing about this interface.
+    SockRef::from(&socket).bind_device(Some(interface.name.as_bytes())).ok()?;
+    // `UdpSocket` only supplies `send_to` and `recv_from`.
+    Some(UdpSocket::from(socket))
+}
+
 /// Sends one request to each target through the interface, and returns those that answer in time.
 pub(crate) fn probe(interface: &Device, targets: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
-    let open = |family, protocol| {
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let socket = socket_with(family, SocketType::RAW, flags, Some(protocol)).ok()?;
-        // An answer through a second card says nothing about this interface.
-        SockRef::from(&socket).bind_device(Some(interface.name.as_bytes())).ok()?;
-        // `UdpSocket` only supplies `send_to` and `recv_from`.
-        Some(UdpSocket::from(socket))
-    };
-    let ipv4 = open(AddressFamily::INET, ipproto::ICMP);
-    let ipv6 = open(AddressFamily::INET6, ipproto::ICMPV6);
+    let ipv4 = open_socket(interface, AddressFamily::INET, ipproto::ICMP);
+    let ipv6 = open_socket(interface, AddressFamily::INET6, ipproto::ICMPV6);
 
     for target in targets {
         let (socket, request, address) = match *target {

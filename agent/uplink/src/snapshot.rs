@@ -61,10 +61,9 @@ impl Address {
     }
 
     fn is_in(&self, snapshot: &Snapshot) -> bool {
-        let is_same = |other: &Self| {
+        snapshot.addresses.iter().any(|other| {
             other.vlan == self.vlan && other.ip == self.ip && other.prefix == self.prefix
-        };
-        snapshot.addresses.iter().any(is_same)
+        })
     }
 }
 

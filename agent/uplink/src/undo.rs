@@ -34,10 +34,10 @@ impl UndoPlan {
 /// [`UplinkError::Edited`] if that would overwrite a later change to a file.
 pub fn plan_undo(request: &Request) -> Result<Option<UndoPlan>, UplinkError> {
     check_idle()?;
-    let is_selected = |bridge: &String| request.bridge.as_ref().is_none_or(|name| name == bridge);
     let record = files::read_json::<Change>(RECORD)?;
-    let record = record.filter(|record| is_selected(&record.new.interface));
-    let forwarded = Vec::from_iter(forwarding::bridges().into_iter().filter(is_selected));
+    let record = record.filter(|record| request.selects(&record.new.interface));
+    let forwarded =
+        Vec::from_iter(forwarding::bridges().into_iter().filter(|bridge| request.selects(bridge)));
 
     let mut lines = Vec::new();
     if let Some(record) = &record {
@@ -48,6 +48,12 @@ pub fn plan_undo(request: &Request) -> Result<Option<UndoPlan>, UplinkError> {
     }
     let members = request.members.clone();
     Ok((!lines.is_empty()).then_some(UndoPlan { record, forwarded, lines, members }))
+}
+
+impl Request {
+    fn selects(&self, bridge: &str) -> bool {
+        self.bridge.as_ref().is_none_or(|name| name == bridge)
+    }
 }
 
 /// Restores the host's network configuration, under the guard.

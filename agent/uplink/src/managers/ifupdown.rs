@@ -98,17 +98,15 @@ fn side(uplink: &Uplink<'_>, interface: &str) -> Side {
     let card = &uplink.card.name;
     let vlans = uplink.network.stacked_on(card).map(|vlan| vlan.name.as_str());
     let vlans = Vec::from_iter(vlans.filter(|vlan| manages(vlan)));
-    let down = |name: &str| Step::optional(&format!("ifdown --force --ignore-errors {name}"));
-    // The scope lets a DHCP client outlive the guard.
-    let up = |name: &str| Step::required(&format!("systemd-run --quiet --scope ifup {name}"));
 
     let mut stop = uplink.disconnect(interface);
     if is_installed("dhcpcd") {
         // ifdown makes dhcpcd release its leases, which never finishes without a link.
-        let exit = |family| Step::optional(&format!("dhcpcd --exit {family} {interface}"));
-        stop.extend(["", "-4", "-6"].map(exit));
+        for family in ["", "-4", "-6"] {
+            stop.push(Step::optional(&format!("dhcpcd --exit {family} {interface}")));
+        }
     }
-    stop.extend(vlans.iter().copied().map(down));
+    stop.extend(vlans.iter().copied().map(ifdown));
     let mut start = Vec::new();
     if interface == card {
         // bridge-utils leaves its port without a link-local address.
@@ -117,14 +115,23 @@ fn side(uplink: &Uplink<'_>, interface: &str) -> Side {
         if fs::read_to_string(format!("/proc/sys/{setting}")).is_ok_and(|value| value == "0\n") {
             start.push(Step::optional(&format!("sysctl --write {setting}=0")));
         }
-        start.push(up(card));
+        start.push(ifup(card));
     } else {
-        stop.extend([down(interface), uplink.delete_bridge()]);
-        start.extend([up(card), up(interface)]);
+        stop.extend([ifdown(interface), uplink.delete_bridge()]);
+        start.extend([ifup(card), ifup(interface)]);
     }
-    stop.push(down(card));
-    start.extend(vlans.iter().copied().map(up));
+    stop.push(ifdown(card));
+    start.extend(vlans.iter().copied().map(ifup));
     Side { interface: interface.to_owned(), start, stop }
+}
+
+fn ifdown(name: &str) -> Step {
+    Step::optional(&format!("ifdown --force --ignore-errors {name}"))
+}
+
+fn ifup(name: &str) -> Step {
+    // The scope lets a DHCP client outlive the guard.
+    Step::required(&format!("systemd-run --quiet --scope ifup {name}"))
 }
 
 /// Appends the lines of a file, and of those that it sources, in the order in which ifup reads them.
@@ -184,9 +191,10 @@ fn sourced_files(line: &Line) -> Result<Vec<PathBuf>, Obstacle> {
         }));
     }
     if is_dir {
-        let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
         paths = paths.iter().flat_map(files::list).collect();
-        paths.retain(|path| files::file_name(path).chars().all(is_valid));
+        paths.retain(|path| {
+            files::file_name(path).chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+        });
     }
     paths.retain(|path| path.is_file());
     Ok(paths)
@@ -248,9 +256,6 @@ pub(super) fn rewrite(
     let bridge = uplink.bridge;
     // A label such as eth0:1 becomes one more stanza of the bridge.
     let is_card = |name: &str| name.split(':').next() == Some(card);
-    let is_started = |name: &str| {
-        lines.iter().any(|line| line.is_auto_list() && line.words.iter().any(|word| word == name))
-    };
 
     let mut texts = Vec::from_iter(lines.iter().map(|line| line.text.clone()));
     let mut first_stanza = None;
@@ -282,7 +287,7 @@ pub(super) fn rewrite(
             if !is_known || line.words.len() > 4 {
                 return Err(line.refuse("this kind of stanza is not supported"));
             }
-            if !is_started(line.word(1)) {
+            if !is_started(lines, line.word(1)) {
                 return Err(line.refuse(format!("no `auto` line starts {}", line.word(1))));
             }
             texts[index] = rename(&line.text, is_card, bridge);
@@ -335,4 +340,9 @@ pub(super) fn rewrite(
         }
     }
     Ok(changed)
+}
+
+/// Returns whether an `auto` or `allow-hotplug` line names the interface.
+fn is_started(lines: &[Line], name: &str) -> bool {
+    lines.iter().any(|line| line.is_auto_list() && line.words.iter().any(|word| word == name))
 }

@@ -132,11 +132,11 @@ pub(crate) fn convert(uplink: &Uplink<'_>) -> Result<Conversion, UplinkError> {
 
 /// Keeps cloud-init from writing its version of a changed file again.
 fn disable_cloud_init(conversion: &mut Conversion) -> Result<(), UplinkError> {
-    let is_generated = |file: &FileChange| {
+    let has_generated_file = conversion.change.files.iter().any(|file| {
         files::file_name(&file.path).contains("cloud-init")
             || file.before.as_ref().is_some_and(|text| text.contains("cloud-init"))
-    };
-    if Path::new(CLOUD_INIT_DIR).is_dir() && conversion.change.files.iter().any(is_generated) {
+    });
+    if has_generated_file && Path::new(CLOUD_INIT_DIR).is_dir() {
         let path = Path::new(CLOUD_INIT_DIR).join("99-peerage-network.cfg");
         conversion.write(path, format!("{HEADER}network: {{config: disabled}}\n"), PUBLIC)?;
         conversion
@@ -144,4 +144,9 @@ fn disable_cloud_init(conversion: &mut Conversion) -> Result<(), UplinkError> {
             .push("stop cloud-init from rewriting the network configuration".to_owned());
     }
     Ok(())
+}
+
+/// Returns whether a list of words, separated by spaces, contains `word`.
+fn is_in(list: &str, word: &str) -> bool {
+    list.split(' ').any(|listed| listed == word)
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::network_manager::{self, BRIDGE_KEYS, Pin, Profile};
 use super::networkd::{self, CONFIG_DIR, Link};
-use super::{Conversion, Uplink};
+use super::{Conversion, Uplink, is_in};
 use crate::command::Step;
 use crate::files::{self, HEADER, PRIVATE, PUBLIC};
 use crate::ini::Ini;
@@ -183,7 +183,6 @@ pub(super) fn rewrite(
 
 /// Divides a definition of the card into that of the bridge and that of its port.
 fn split(path: &Path, definition: Map, renderer: &str) -> Result<(Map, Map), Obstacle> {
-    let is_in = |list: &str, key: &str| list.split(' ').any(|listed| listed == key);
     let mut bridge = Map::default();
     let mut port = Map::default();
     bridge.set(&["renderer"], Node::plain(renderer));
@@ -207,14 +206,18 @@ fn split(path: &Path, definition: Map, renderer: &str) -> Result<(Map, Map), Obs
     }
 
     if let Some(Map(settings)) = passthrough {
-        let is_moved = |entry: &Entry| match entry.key.split_once('.') {
-            Some(("connection", key)) => BRIDGE_KEYS.contains(&key),
-            Some((section, _)) => matches!(section, "ipv4" | "ipv6" | "proxy" | "hostname"),
-            None => false,
-        };
-        let (moved, kept) = settings.into_iter().partition(is_moved);
+        let (moved, kept) = settings.into_iter().partition(is_bridge_setting);
         bridge.set(&PASSTHROUGH, Node::Map(Map(moved)));
         port.set(&PASSTHROUGH, Node::Map(Map(kept)));
     }
     Ok((bridge, port))
+}
+
+/// Returns whether a setting that is passed through to NetworkManager moves to the bridge.
+fn is_bridge_setting(entry: &Entry) -> bool {
+    match entry.key.split_once('.') {
+        Some(("connection", key)) => BRIDGE_KEYS.contains(&key),
+        Some((section, _)) => matches!(section, "ipv4" | "ipv6" | "proxy" | "hostname"),
+        None => false,
+    }
 }

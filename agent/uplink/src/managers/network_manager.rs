@@ -108,12 +108,11 @@ impl Profile {
             IpAddr::V4(_) => None,
         }));
         slaac.sort_by_key(Ipv6Addr::is_unique_local);
-        let token_of = |ip: &Ipv6Addr| Ipv6Addr::from_bits(ip.to_bits() & u128::from(u64::MAX));
-        if let Some(token) = slaac.first().map(token_of) {
+        if let Some(token) = slaac.first().map(interface_id) {
             pin("ipv6", "addr-gen-mode", "eui64".to_owned());
             pin("ipv6", "token", token.to_string());
             conversion.change.is_slaac_by_name = true;
-            let replaced = slaac.into_iter().filter(|ip| token_of(ip) != token);
+            let replaced = slaac.into_iter().filter(|ip| interface_id(ip) != token);
             conversion.replaced = replaced.map(IpAddr::from).collect();
         }
         if !conversion.replaced.is_empty() {
@@ -156,13 +155,12 @@ pub(super) fn new_conversion(
 ) -> Result<Conversion, UplinkError> {
     let card = &uplink.card.name;
     let reload = Step::required("nmcli connection reload");
-    // The guard waits for the result itself.
-    let up = |profile: &str| Step::required(&format!("nmcli --wait 0 connection up {profile}"));
     // Restarting a bond takes its ports down.
     let mut bond_ports = Vec::new();
     for device in uplink.network.ports(card) {
-        bond_ports
-            .extend(Profile::find(&device.name)?.map(|port| up(&format!("uuid {}", port.uuid))));
+        bond_ports.extend(
+            Profile::find(&device.name)?.map(|port| activate(&format!("uuid {}", port.uuid))),
+        );
     }
 
     let mut old = Side {
@@ -170,18 +168,32 @@ pub(super) fn new_conversion(
         start: vec![
             reload.clone(),
             uplink.delete_bridge(),
-            up(&format!("uuid {} ifname {card}", profile.uuid)),
+            activate(&format!("uuid {} ifname {card}", profile.uuid)),
         ],
         stop: Vec::new(),
     };
     let mut new = Side {
         interface: uplink.bridge.to_owned(),
-        start: vec![reload, up(bridge), up(&format!("{port} ifname {card}"))],
+        start: vec![reload, activate(bridge), activate(&format!("{port} ifname {card}"))],
         stop: vec![Step::optional(&format!("nmcli connection down {bridge}"))],
     };
     old.start.extend(bond_ports.clone());
     new.start.extend(bond_ports);
     Ok(Conversion::new(manager, old, new))
+}
+
+fn activate(profile: &str) -> Step {
+    // The guard waits for the result itself.
+    Step::required(&format!("nmcli --wait 0 connection up {profile}"))
+}
+
+/// Returns the lower 64 bits of an address.
+fn interface_id(ip: &Ipv6Addr) -> Ipv6Addr {
+    Ipv6Addr::from_bits(ip.to_bits() & u128::from(u64::MAX))
+}
+
+fn profile_path(name: &str) -> PathBuf {
+    Path::new(PROFILE_DIR).join(format!("peerage-{name}.nmconnection"))
 }
 
 pub(super) fn convert(uplink: &Uplink<'_>, profile: &Profile) -> Result<Conversion, UplinkError> {
@@ -215,8 +227,7 @@ pub(super) fn convert(uplink: &Uplink<'_>, profile: &Profile) -> Result<Conversi
     for Pin { section, key, value } in profile.pins(uplink, &mut conversion) {
         master.set(section, key, value);
     }
-    let path = |name: &str| Path::new(PROFILE_DIR).join(format!("peerage-{name}.nmconnection"));
-    conversion.write(path(bridge), format!("{HEADER}{master}"), PRIVATE)?;
+    conversion.write(profile_path(bridge), format!("{HEADER}{master}"), PRIVATE)?;
     if is_edited {
         conversion.write(&profile.file, port.to_string().trim_start().to_owned(), PRIVATE)?;
         return Ok(conversion);
@@ -228,7 +239,7 @@ pub(super) fn convert(uplink: &Uplink<'_>, profile: &Profile) -> Result<Conversi
     port.set("connection", "interface-name", card);
     port.set("connection", "autoconnect-priority", 999);
     port.remove("connection", "multi-connect");
-    conversion.write(path(&name), format!("{HEADER}{port}"), PRIVATE)?;
+    conversion.write(profile_path(&name), format!("{HEADER}{port}"), PRIVATE)?;
     if is_for_card && profile.file.starts_with("/run") {
         // NetworkManager drops its automatic profile once the card has another. A rollback needs it.
         conversion.change.files.push(FileChange::new(&profile.file, None, PRIVATE)?.into_state());

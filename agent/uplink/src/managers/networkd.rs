@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::{Conversion, Uplink};
+use super::{Conversion, Uplink, is_in};
 use crate::change::Side;
 use crate::command::{Step, is_active};
 use crate::devices::{Device, mentions};
@@ -44,9 +44,11 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn find(card: &Device) -> Result<Option<Self>, UplinkError> {
-        let read = |dir| files::read_optional(format!("/run/systemd/netif/{dir}/{}", card.index));
-        let state = read("links")?.unwrap_or_default();
-        let lease = read("leases")?.unwrap_or_default();
+        let index = card.index;
+        let state =
+            files::read_optional(format!("/run/systemd/netif/links/{index}"))?.unwrap_or_default();
+        let lease =
+            files::read_optional(format!("/run/systemd/netif/leases/{index}"))?.unwrap_or_default();
         Ok(Self::parse(&state, &lease).filter(|_| is_active("systemd-networkd.service")))
     }
 
@@ -54,14 +56,13 @@ impl Link {
         fn value<'t>(text: &'t str, key: &str) -> Option<&'t str> {
             text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
         }
-        let parse_hex = |digits: &str| u32::from_str_radix(digits, 16).ok();
         // A client ID of type 255 consists of the IAID and the DUID (RFC 4361).
         let iaid_v4 = value(lease, "CLIENTID").and_then(|id| id.strip_prefix("ff")?.get(..8));
         let iaid_v6 = value(state, "DHCP6_CLIENT_IAID").and_then(|iaid| iaid.strip_prefix("0x"));
         Some(Self {
             file: value(state, "NETWORK_FILE")?.into(),
-            iaid_v4: iaid_v4.and_then(parse_hex),
-            iaid_v6: iaid_v6.and_then(parse_hex),
+            iaid_v4: iaid_v4.and_then(|digits| u32::from_str_radix(digits, 16).ok()),
+            iaid_v6: iaid_v6.and_then(|digits| u32::from_str_radix(digits, 16).ok()),
         })
     }
 
@@ -117,27 +118,27 @@ pub(super) fn convert(uplink: &Uplink<'_>, link: &Link) -> Result<Conversion, Up
 }
 
 pub(super) fn new_conversion(manager: &str, uplink: &Uplink<'_>) -> Conversion {
+    Conversion::new(manager, side(uplink, &uplink.card.name), side(uplink, uplink.bridge))
+}
+
+fn side(uplink: &Uplink<'_>, interface: &str) -> Side {
     let card = &uplink.card.name;
-    let side = |interface: &str| {
-        let mut stop = uplink.disconnect(interface);
-        if interface != card {
-            stop.push(uplink.delete_bridge());
-            stop.extend(uplink.disconnect(card));
-        }
-        let start = vec![
-            Step::required("networkctl reload"),
-            Step::required(&format!("networkctl reconfigure {card}")),
-            Step::optional(&format!("ip link set dev {card} up")),
-        ];
-        Side { interface: interface.to_owned(), start, stop }
-    };
-    Conversion::new(manager, side(card), side(uplink.bridge))
+    let mut stop = uplink.disconnect(interface);
+    if interface != card {
+        stop.push(uplink.delete_bridge());
+        stop.extend(uplink.disconnect(card));
+    }
+    let start = vec![
+        Step::required("networkctl reload"),
+        Step::required(&format!("networkctl reconfigure {card}")),
+        Step::optional(&format!("ip link set dev {card} up")),
+    ];
+    Side { interface: interface.to_owned(), start, stop }
 }
 
 /// Divides the card's configuration into that of the bridge and that of its port.
 pub(super) fn split(uplink: &Uplink<'_>, original: Ini) -> Result<(Ini, Ini), Obstacle> {
     let card = &uplink.card.name;
-    let is_in = |list: &str, name: &str| list.split(' ').any(|listed| listed == name);
     let mut network = Ini::default();
     let mut port = Ini::default();
     network.set("Match", "Name", uplink.bridge);
