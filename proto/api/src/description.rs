@@ -127,15 +127,16 @@ impl Description {
 
 pub(crate) fn possible_errors(method: Method, fields: &[Field]) -> Vec<ErrorCode> {
     let is_conditional = fields.iter().any(|field| field.name == IF_MATCH);
-    let is_possible = |code: &ErrorCode| match code {
+    let mut codes = ErrorCode::OF_AGENTS.to_vec();
+    codes.retain(|code| match code {
         ErrorCode::Changed => is_conditional,
         ErrorCode::TooLarge => method.has_body(),
         ErrorCode::Full | ErrorCode::NeedsForce | ErrorCode::NotReached => !method.is_read_only(),
         // Only returned for requests with a method other than this operation's.
         ErrorCode::MethodNotAllowed => false,
         _ => true,
-    };
-    ErrorCode::OF_AGENTS.into_iter().filter(is_possible).collect()
+    });
+    codes
 }
 
 /// Returns the schema of an operation's request, with all subschemas inlined.

@@ -237,13 +237,18 @@ fn response_content_object(description: &Description) -> Value {
 fn error_responses(schemas: &Map<String, Value>) -> Map<String, Value> {
     let mut responses = Map::new();
     for code in ErrorCode::OF_AGENTS {
-        let same = |other: &ErrorCode| other.http_status() == code.http_status();
-        let codes = ErrorCode::OF_AGENTS.into_iter().filter(same).map(code_name);
-        let texts = codes.map(|name_of_code| {
-            format!("`{name_of_code}`: {}", code_description(&name_of_code, schemas))
-        });
+        let mut texts = Vec::new();
+        for other in ErrorCode::OF_AGENTS {
+            if other.http_status() == code.http_status() {
+                let name_of_code = code_name(other);
+                texts.push(format!(
+                    "`{name_of_code}`: {}",
+                    code_description(&name_of_code, schemas)
+                ));
+            }
+        }
         let response = json!({
-            "description": texts.collect::<Vec<_>>().join("\n\n"),
+            "description": texts.join("\n\n"),
             "content": {"application/json": {"schema": {"$ref": "#/components/schemas/ApiError"}}},
         });
         responses.insert(response_name(code), response);

@@ -58,37 +58,43 @@ impl FromStr for Span {
     type Err = SpanError;
 
     fn from_str(text: &str) -> Result<Self, SpanError> {
-        // The input is untrusted, so error messages quote at most 40 characters of it.
-        let quoted = || text.chars().take(40).collect::<String>();
-        let malformed = || SpanError::Malformed(quoted());
         let mut total_ms: u64 = 0;
         let mut rest = text.trim();
         if rest.is_empty() {
-            return Err(malformed());
+            return Err(SpanError::Malformed(excerpt(text)));
         }
         while !rest.is_empty() {
             let (number, after) = split_at_first(rest, |c| !c.is_ascii_digit());
             let (unit, after) = split_at_first(after.trim_start(), |c| !c.is_ascii_alphabetic());
-            let number: u64 = number.parse().map_err(|_| malformed())?;
+            let number: u64 = number.parse().map_err(|_| SpanError::Malformed(excerpt(text)))?;
             let unit_ms = match unit_length_ms(unit) {
                 Some(ms) => ms,
                 None if unit.is_empty() && after.is_empty() && total_ms == 0 => 1000,
-                None => return Err(malformed()),
+                None => return Err(SpanError::Malformed(excerpt(text))),
             };
             total_ms = total_ms.saturating_add(number.saturating_mul(unit_ms));
             rest = after.trim_start();
         }
         match Duration::from_millis(total_ms) {
             span if span <= SPAN_MAX => Ok(Self(span)),
-            _ => Err(SpanError::TooLong(quoted())),
+            _ => Err(SpanError::TooLong(excerpt(text))),
         }
     }
 }
 
+/// Returns the part of untrusted input that an error message may quote.
+fn excerpt(text: &str) -> String {
+    text.chars().take(40).collect()
+}
+
 fn unit_length_ms(unit: &str) -> Option<u64> {
-    let is_named = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(unit));
-    let short = UNITS.into_iter().find(|(name, _)| *name == unit).map(|(_, ms)| ms);
-    short.or_else(|| UNIT_NAMES.into_iter().find(|(names, _)| is_named(names)).map(|(_, ms)| ms))
+    if let Some((_, ms)) = UNITS.into_iter().find(|(name, _)| *name == unit) {
+        return Some(ms);
+    }
+    let (_, ms) = UNIT_NAMES
+        .into_iter()
+        .find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(unit)))?;
+    Some(ms)
 }
 
 fn split_at_first(text: &str, stop: impl Fn(char) -> bool) -> (&str, &str) {

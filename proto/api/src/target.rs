@@ -146,14 +146,9 @@ impl Target {
     }
 
     pub(crate) fn matches_with(&self, subject: &impl Subject, reading: PoolReading) -> bool {
-        self.0.iter().all(|term| {
-            let predicate = |text: &str| term.matches(text);
-            match term.key {
-                Some(Key::Pool) => {
-                    subject.pool_labels(reading).iter().any(|label| predicate(label))
-                }
-                key => subject.has(key, &predicate),
-            }
+        self.0.iter().all(|term| match term.key {
+            Some(Key::Pool) => subject.pool_labels(reading).iter().any(|label| term.matches(label)),
+            key => subject.has(key, &|text| term.matches(text)),
         })
     }
 
@@ -201,16 +196,12 @@ impl Target {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("a filter can be at most {TEXT_BYTES_MAX} bytes long"));
         }
-        let term = |word: &str| {
-            // A colon does not always end a key, since MAC and IPv6 addresses contain colons too. A
-            // prefix of only hex digits is therefore not a key.
-            let is_key = |(key, _): &(&str, &str)| {
-                key.bytes().all(|b| b.is_ascii_alphabetic() || b == b'-')
-                    && !key.bytes().all(|b| b.is_ascii_hexdigit())
-            };
-            let Some((name, values)) = word.split_once(':').filter(is_key) else {
-                let values = vec![WildMatch::new(&format!("*{word}*"))];
-                return Ok(Term { key: None, values });
+
+        let mut terms = Vec::new();
+        for word in text.to_lowercase().split_whitespace() {
+            let Some((name, values)) = word.split_once(':').filter(|(name, _)| is_key(name)) else {
+                terms.push(Term { key: None, values: vec![WildMatch::new(&format!("*{word}*"))] });
+                continue;
             };
             let Some(&(_, key)) = keys.iter().find(|(known, _)| *known == name) else {
                 let choices: Vec<&str> = keys.iter().map(|(known, _)| *known).collect();
@@ -219,28 +210,33 @@ impl Target {
                     choices.join(", ")
                 ));
             };
-            let value = |value: &str| match value {
-                "" => Err(format!("\"{word}\" needs a value")),
-                _ => validate_value(key, value).map(|value| WildMatch::new(&value)),
-            };
-            Ok(Term {
-                key: Some(key),
-                values: values.split(',').map(value).collect::<Result<_, _>>()?,
-            })
-        };
-        text.to_lowercase().split_whitespace().map(term).collect::<Result<_, _>>().map(Self)
+
+            let mut patterns = Vec::new();
+            for value in values.split(',') {
+                if value.is_empty() {
+                    return Err(format!("\"{word}\" needs a value"));
+                }
+                patterns.push(WildMatch::new(&validate_value(key, value)?));
+            }
+            terms.push(Term { key: Some(key), values: patterns });
+        }
+        Ok(Self(terms))
     }
 }
 
 impl Term {
     fn matches(&self, text: &str) -> bool {
-        let predicate = |text: &str| self.values.iter().any(|value| value.matches(text));
-        if text.chars().any(char::is_uppercase) {
-            predicate(&text.to_lowercase())
-        } else {
-            predicate(text)
-        }
+        let lowercase = text.chars().any(char::is_uppercase).then(|| text.to_lowercase());
+        let text = lowercase.as_deref().unwrap_or(text);
+        self.values.iter().any(|value| value.matches(text))
     }
+}
+
+/// Returns whether the text before a colon is meant as a key. MAC and IPv6 addresses contain colons
+/// too, so a prefix of only hex digits is not.
+fn is_key(prefix: &str) -> bool {
+    prefix.bytes().all(|b| b.is_ascii_alphabetic() || b == b'-')
+        && !prefix.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 fn require_one_of(key: &str, value: &str, choices: &[&str]) -> Result<String, String> {
@@ -271,7 +267,6 @@ mod tests {
 
     #[test]
     fn all_terms_and_any_value_must_match() {
-        let picks = |text: &str| Target::of_guests(text).unwrap().matches(&Web);
         for text in [
             "",
             "eb",
@@ -281,10 +276,10 @@ mod tests {
             "fd00::7",
             "engine:lxd",
         ] {
-            assert!(picks(text), "{text}");
+            assert!(Target::of_guests(text).unwrap().matches(&Web), "{text}");
         }
         for text in ["db", "name:web", "tag:pro", "tag:prod state:stopped", "image:*"] {
-            assert!(!picks(text), "{text}");
+            assert!(!Target::of_guests(text).unwrap().matches(&Web), "{text}");
         }
     }
 
@@ -301,7 +296,8 @@ mod tests {
 
     #[test]
     fn substring_term_is_not_explicit() {
-        let is = |text: &str| Target::of_guests(text).unwrap().is_explicit();
-        assert!(is("tag:prod") && !is("tag:prod web") && !is(" "));
+        for (text, is_explicit) in [("tag:prod", true), ("tag:prod web", false), (" ", false)] {
+            assert_eq!(Target::of_guests(text).unwrap().is_explicit(), is_explicit, "{text}");
+        }
     }
 }

@@ -136,8 +136,7 @@ mod tests {
 
     #[test]
     fn a_majority_is_more_than_half() {
-        let needed = |of| Wait::Majority.needed(of);
-        assert_eq!([1, 2, 3, 4, 5].map(needed), [1, 2, 2, 3, 3]);
+        assert_eq!([1, 2, 3, 4, 5].map(|total| Wait::Majority.needed(total)), [1, 2, 2, 3, 3]);
     }
 
     #[test]

@@ -39,18 +39,20 @@ impl Cert {
                     .or(Some("none of the certificate's nodes is a member of the cluster".into())),
             ),
         };
-        let deployments = || instances.iter().flat_map(|instance| &instance.deployments);
-        let leaves = || instances.iter().filter_map(|instance| instance.leaf.as_ref());
+
+        let deployments =
+            Vec::from_iter(instances.iter().flat_map(|instance| &instance.deployments));
+        let leaves = Vec::from_iter(instances.iter().filter_map(|instance| instance.leaf.as_ref()));
         Self {
             name: name.to_owned(),
             fields,
             state,
             why,
-            until_ms: leaves().map(|leaf| leaf.until_ms).min(),
+            until_ms: leaves.iter().map(|leaf| leaf.until_ms).min(),
             ends_soon: state != CertState::Disabled
-                && leaves().any(|leaf| leaf.at_ms(EXPIRES_SOON_PERMILLE) <= fleet.now_ms),
-            nodes: deployments().count(),
-            deployed: deployments().filter(|deployment| deployment.done).count(),
+                && leaves.iter().any(|leaf| leaf.at_ms(EXPIRES_SOON_PERMILLE) <= fleet.now_ms),
+            nodes: deployments.len(),
+            deployed: deployments.iter().filter(|deployment| deployment.done).count(),
             instances,
         }
     }

@@ -184,14 +184,12 @@ impl Member {
 
     /// Returns whether it is offline in maintenance, and should have been back by `now_ms`.
     pub fn is_overdue(&self, now_ms: u64) -> bool {
-        let is_overdue = |maintenance: &Maintenance| {
-            let unheard_ms = self.seen_s.map_or(u64::MAX, |seconds| (seconds * 1000.0) as u64);
-            if is_in_future(maintenance.since_ms, now_ms) {
-                return maintenance.is_overdue(unheard_ms);
-            }
-            maintenance.is_overdue(unheard_ms.min(now_ms.saturating_sub(maintenance.since_ms)))
-        };
-        self.state != MemberState::Alive && self.maintenance.as_ref().is_some_and(is_overdue)
+        let Some(maintenance) = &self.maintenance else { return false };
+        let mut unheard_ms = self.seen_s.map_or(u64::MAX, |seconds| (seconds * 1000.0) as u64);
+        if !is_in_future(maintenance.since_ms, now_ms) {
+            unheard_ms = unheard_ms.min(now_ms.saturating_sub(maintenance.since_ms));
+        }
+        self.state != MemberState::Alive && maintenance.is_overdue(unheard_ms)
     }
 }
 

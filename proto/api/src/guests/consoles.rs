@@ -90,25 +90,32 @@ impl Operation for OpenNodeShell {
 /// Converts the error of a console.
 pub fn console_error(error: impl Into<GuestError>) -> ApiError {
     let error = error.into();
-    let with_code = |code| ApiError::new(code, error.to_string());
-    match &error {
+    let (code, hint) = match &error {
         GuestError::NotAllowed(remedy) => {
-            ApiError::new(ErrorCode::Refused, "the host does not allow this console").hint(remedy)
+            let message = "the host does not allow this console";
+            return ApiError::new(ErrorCode::Refused, message).hint(remedy);
         }
-        GuestError::HostAccess(_) => with_code(ErrorCode::Forbidden).hint(
-            "you need the privilege node.shell on its node, and root must have run `peerage \
-             helper allow shell` there",
-        ),
-        GuestError::InUse => with_code(ErrorCode::NeedsForce)
-            .hint("close the other session, or take the console over with `--force`"),
-        GuestError::TooManyConsoles(_) => with_code(ErrorCode::Busy)
-            .hint("close one; `peerage task list --status running` lists them"),
         GuestError::TimedOut => {
-            ApiError::new(ErrorCode::Failed, "the guest's engine does not answer")
-                .hint("`peerage guest list` reports engines that do not respond")
+            return ApiError::new(ErrorCode::Failed, "the guest's engine does not answer")
+                .hint("`peerage guest list` reports engines that do not respond");
         }
-        GuestError::Unsupported(_) | GuestError::HelperOutdated => with_code(ErrorCode::Refused),
-        GuestError::InvalidName(_) => with_code(ErrorCode::BadRequest),
-        _ => with_code(ErrorCode::Failed),
-    }
+        GuestError::HostAccess(_) => (
+            ErrorCode::Forbidden,
+            Some(
+                "you need the privilege node.shell on its node, and root must have run `peerage \
+                 helper allow shell` there",
+            ),
+        ),
+        GuestError::InUse => (
+            ErrorCode::NeedsForce,
+            Some("close the other session, or take the console over with `--force`"),
+        ),
+        GuestError::TooManyConsoles(_) => {
+            (ErrorCode::Busy, Some("close one; `peerage task list --status running` lists them"))
+        }
+        GuestError::Unsupported(_) | GuestError::HelperOutdated => (ErrorCode::Refused, None),
+        GuestError::InvalidName(_) => (ErrorCode::BadRequest, None),
+        _ => (ErrorCode::Failed, None),
+    };
+    ApiError { hint: hint.map(str::to_owned), ..ApiError::new(code, error.to_string()) }
 }

@@ -64,12 +64,10 @@ impl NodeVms {
         let lasting = &self.vms & &before.vms;
         let jobs: BTreeSet<&String> = self.jobs.keys().chain(before.jobs.keys()).collect();
         for job in jobs {
-            let selected = |node: &Self| match node.jobs.get(job) {
+            let [old, new] = [before, self].map(|node| match node.jobs.get(job) {
                 Some(selection) => &selection.vms & &lasting,
                 None => BTreeSet::new(),
-            };
-            let old = selected(before);
-            let new = selected(self);
+            });
             if let Some(vms) = join_names(&(&old - &new)) {
                 warnings.push(format!("the backup job {job} no longer selects these VMs: {vms}"));
             }

@@ -129,7 +129,6 @@ impl Restricted for Guest {
 
 impl Subject for Guest {
     fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool {
-        let any = |texts: &[String]| texts.iter().any(|text| predicate(text));
         match key {
             Some(Key::Name) => predicate(&self.name),
             Some(Key::Id) => predicate(&self.id),
@@ -137,9 +136,11 @@ impl Subject for Guest {
             Some(Key::Engine) => predicate(self.engine.as_str()),
             Some(Key::State) => predicate(self.state.as_str()),
             Some(Key::Kind) => predicate(self.kind.as_str()),
-            Some(Key::Tag) => any(&self.tags),
-            Some(Key::NodeTag) => any(&self.node_tags),
-            Some(Key::Address) => any(&self.addresses) || any(&self.macs),
+            Some(Key::Tag) => self.tags.iter().any(|tag| predicate(tag)),
+            Some(Key::NodeTag) => self.node_tags.iter().any(|tag| predicate(tag)),
+            Some(Key::Address) => {
+                self.addresses.iter().chain(&self.macs).any(|address| predicate(address))
+            }
             Some(Key::Image) => self.image.as_deref().is_some_and(predicate),
             Some(Key::Manager) => {
                 self.managed_by.as_ref().is_some_and(|manager| predicate(&manager.name))
@@ -436,7 +437,9 @@ pub struct Holder {
 
 impl Restricted for Holder {
     fn requirement(&self) -> Option<Requirement<'_>> {
-        let of_node = || Some(Privilege::MemberAudit.on(Resource::Node(&self.node_id)));
-        self.guest.as_ref().map_or_else(of_node, Restricted::requirement)
+        match &self.guest {
+            Some(guest) => guest.requirement(),
+            None => Some(Privilege::MemberAudit.on(Resource::Node(&self.node_id))),
+        }
     }
 }

@@ -82,13 +82,8 @@ pub enum SshRoute {
 impl VmSsh {
     /// Returns the command line that signs in at `address`.
     pub fn command(&self, address: IpAddr, route: SshRoute) -> String {
-        // Users paste the line into a shell, so a name must not be able to mean anything there.
-        let is_plain = |name: &&str| {
-            !name.starts_with('-')
-                && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
-        };
-        let user = self.user.as_deref().filter(is_plain).unwrap_or(UNKNOWN_USER);
-        let node = Some(self.jump_host.as_str()).filter(is_plain).unwrap_or("NODE");
+        let user = self.user.as_deref().filter(|user| is_shell_safe(user)).unwrap_or(UNKNOWN_USER);
+        let node = if is_shell_safe(&self.jump_host) { &self.jump_host } else { "NODE" };
         match route {
             SshRoute::Direct => format!("ssh {user}@{address}"),
             SshRoute::ThroughNode if node.contains(':') => {
@@ -97,6 +92,11 @@ impl VmSsh {
             SshRoute::ThroughNode => format!("ssh -J {node} {user}@{address}"),
         }
     }
+}
+
+/// Users paste the command into a shell, so a name must not be able to mean anything there.
+fn is_shell_safe(name: &str) -> bool {
+    !name.starts_with('-') && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
 }
 
 #[cfg(test)]

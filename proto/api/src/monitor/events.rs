@@ -147,9 +147,9 @@ impl Restricted for Event {
     /// An event about users, a document, a certificate or a guest requires the privilege to view
     /// that resource.
     fn requirement(&self) -> Option<Requirement<'_>> {
-        let document = self.data.get("path").and_then(Value::as_str);
-        let text = |name: &str| self.data.get(name).and_then(Value::as_str);
-        if let (Some(node), Some(engine), Some(key)) = (text("id"), text("engine"), text("key")) {
+        let [document, id, engine, key, name] = ["path", "id", "engine", "key", "name"]
+            .map(|field| self.data.get(field).and_then(Value::as_str));
+        if let (Some(node), Some(engine), Some(key)) = (id, engine, key) {
             return Some(Privilege::GuestAudit.on(Resource::Guest { node, engine, key }));
         }
         Some(match (&*self.kind, document) {
@@ -159,12 +159,9 @@ impl Restricted for Event {
             ("settings" | "secrets", Some(path)) => {
                 Privilege::SettingsAudit.on(Resource::Setting(path))
             }
-            ("certificate", _) => {
-                Privilege::CertAudit.on(Resource::Cert(text("name").unwrap_or_default()))
-            }
+            ("certificate", _) => Privilege::CertAudit.on(Resource::Cert(name.unwrap_or_default())),
             _ => {
                 // Prefer the id: the node may have been renamed since the event.
-                let id = self.data.get("id").and_then(Value::as_str);
                 let node = id.or(self.node.as_deref());
                 Privilege::EventsAudit.on(node.map_or(Resource::Root, Resource::Node))
             }

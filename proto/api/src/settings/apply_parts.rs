@@ -100,10 +100,10 @@ mod tests {
             document("z", json!({"a": 1})),
             document("network/main", json!({"type": "simple"})),
         ];
-        let paths = |part: &Vec<&Document>| {
-            Vec::from_iter(part.iter().map(|document| document.path.clone()))
-        };
-        let parts = Vec::from_iter(split(&documents).iter().map(paths));
+        let parts = split(&documents).into_iter();
+        let parts = Vec::from_iter(
+            parts.map(|part| Vec::from_iter(part.into_iter().map(|document| &document.path))),
+        );
         assert_eq!(parts, [vec!["z"], vec!["network/main", "network/lan"]]);
     }
 }

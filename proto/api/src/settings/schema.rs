@@ -137,20 +137,20 @@ impl FieldInfo {
 
 /// Returns CLI help text that lists the sections with their types or fields.
 pub fn sections_help() -> String {
-    let format_section = |section: &peerage_settings::Section| {
+    let mut sections = String::new();
+    for section in peerage_settings::SECTIONS.iter() {
         let (what, names) = match section.types {
             [] => ("fields", Vec::from_iter(section.fields.iter().map(|rule| rule.name))),
             types => ("types", Vec::from_iter(types.iter().map(|doc_type| doc_type.name))),
         };
         let id = if section.id.is_some() { "/ID" } else { "" };
-        format!(
+        sections += &format!(
             "\n  {}{id}: {}\n          {what}: {}",
             section.name,
             section.help.english,
             names.join(", ")
-        )
-    };
-    let sections: String = peerage_settings::SECTIONS.iter().map(format_section).collect();
+        );
+    }
     format!("Sections (`peerage settings schema SECTION` explains their fields):{sections}")
 }
 

@@ -53,25 +53,21 @@ impl DocumentFileFormat {
     pub fn read(self, text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
         // JSON strings cannot span lines, so string content is never mistaken for a comment line.
         let content = text::without_comments(text);
-        // Empty input is rejected because it may be the output of a failed command, and `--prune`
-        // would then remove every document.
-        let empty_error = || {
-            parse_error(name, &"the file is empty")
-                .hint("use [] to state that there are no documents")
-        };
-        if content.trim().is_empty() {
-            return Err(empty_error());
-        }
         let roots = match self {
+            _ if content.trim().is_empty() => Vec::new(),
             Self::Json => values::parse_json_strict(&content)
                 .map(|value| vec![Node::Value(value)])
                 .map_err(|error| json_error(error, name))?,
             Self::Toml => vec![toml_format::read(text).map_err(|e| parse_error(name, &e))?],
             Self::Yaml => yaml_reader::read(text).map_err(|e| parse_error(name, &e))?,
         };
+        // Empty input is rejected because it may be the output of a failed command, and `--prune`
+        // would then remove every document.
         if roots.is_empty() {
-            return Err(empty_error());
+            return Err(parse_error(name, &"the file is empty")
+                .hint("use [] to state that there are no documents"));
         }
+
         let mut documents = Vec::new();
         for root in roots {
             documents.extend(to_documents(root).map_err(|error| {
@@ -135,7 +131,7 @@ pub fn parse_detecting_format(text: &str, name: &str) -> Result<Vec<Document>, A
 /// Converts a map from paths to fields, or a list of documents as `export` prints it.
 fn to_documents(root: Node) -> Result<Vec<Document>, String> {
     let entries = match root.unpacked() {
-        Node::Map(map) => map.into_iter().collect(),
+        Node::Map(map) => map.into_iter().collect::<Vec<_>>(),
         Node::List(list) => {
             list.into_iter().map(split_list_entry).collect::<Result<Vec<_>, _>>()?
         }
@@ -146,10 +142,12 @@ fn to_documents(root: Node) -> Result<Vec<Document>, String> {
             ));
         }
     };
-    let to_document = |(path, fields): (String, Node)| {
-        Ok(Document { fields: to_fields(&path, fields)?, path, ..Document::default() })
-    };
-    entries.into_iter().map(to_document).collect()
+
+    let mut documents = Vec::new();
+    for (path, fields) in entries {
+        documents.push(Document { fields: to_fields(&path, fields)?, path, ..Document::default() });
+    }
+    Ok(documents)
 }
 
 /// Returns the path and the fields of one document in a list.
@@ -187,7 +185,8 @@ fn to_fields(path: &str, node: Node) -> Result<Fields, String> {
         return Err(format!("{path} is too large for one document: split it"));
     }
     let section = peerage_settings::Section::of(path);
-    let convert = |(field, node): (String, Node)| {
+    let mut values = Fields::new();
+    for (field, node) in fields {
         // The field's own type reads the literal, so `mode = 0o640` does not become "416".
         let has_type = section.is_some_and(|section| section.rule(&field).is_some());
         if !has_type && let Some(lossy) = node.find_lossy_literal() {
@@ -195,9 +194,9 @@ fn to_fields(path: &str, node: Node) -> Result<Fields, String> {
                 "{path}: {field}: the number {lossy:.60} would be altered: write it in quotes"
             ));
         }
-        Ok((field, node.into_value(has_type)))
-    };
-    fields.into_iter().map(convert).collect()
+        values.insert(field, node.into_value(has_type));
+    }
+    Ok(values)
 }
 
 fn parse_error(name: &str, error: &dyn Display) -> ApiError {

@@ -194,13 +194,12 @@ fn resolve_plain(text: &str) -> Node {
 
 /// Resolves a scalar with an explicit tag, or returns `None` if it is not of that type.
 fn resolve_tagged(text: &str, tag: &str) -> Option<Node> {
-    let number = || crate::values::parse_json_strict::<serde_json::Number>(text).ok();
-    let plain = || resolve_plain(text).into_value(false);
+    let number = crate::values::parse_json_strict::<serde_json::Number>(text).ok();
     let value = match tag {
-        "int" => number().filter(|number| !number.is_f64()).map(Value::Number),
-        "float" => number().map(Value::Number),
-        "bool" => Some(plain()).filter(Value::is_boolean),
-        "null" => Some(plain()).filter(Value::is_null),
+        "int" => number.filter(|number| !number.is_f64()).map(Value::Number),
+        "float" => number.map(Value::Number),
+        "bool" => Some(resolve_plain(text).into_value(false)).filter(Value::is_boolean),
+        "null" => Some(resolve_plain(text).into_value(false)).filter(Value::is_null),
         _ => None,
     };
     value.map(Node::Value)

@@ -44,14 +44,12 @@ impl Analysis {
     /// Begins the analysis of a request, given the `current` storages and networks.
     pub fn new(current: &DocumentStates, request: ListImpact) -> Self {
         let is_audit = request == ListImpact::default();
-        let overlay = |changes: DocumentStates| {
+        let [before, after] = [request.before, request.after].map(|changes| {
             let mut state = current.clone();
             state.extend(changes);
             state.retain(|_, fields| !fields.is_empty());
             state
-        };
-        let before = overlay(request.before);
-        let after = overlay(request.after);
+        });
         let mut planned = BTreeSet::from_iter(after.keys().cloned());
         planned.retain(|path| after.get(path) != current.get(path));
         Self { before, after, planned, is_audit, found: BTreeMap::new() }
@@ -239,23 +237,22 @@ impl Analysis {
         old_bridges: &Bridges,
         new_bridges: &Bridges,
     ) -> Vec<(String, Effect)> {
-        let path_of = |id: &str| format!("{NETWORKS}{id}");
         let Some(old) = old_bridges.get(&bridge.name) else {
             if self.is_audit && bridge.is_missing {
-                return vec![(path_of(&bridge.name), Effect::NetworkUnavailable)];
+                return vec![(format!("{NETWORKS}{}", bridge.name), Effect::NetworkUnavailable)];
             }
             return Vec::new();
         };
         let Some(new) = new_bridges.get(&bridge.name) else {
-            return vec![(path_of(&old.id), Effect::NetworkUnavailable)];
+            return vec![(format!("{NETWORKS}{}", old.id), Effect::NetworkUnavailable)];
         };
         if bridge.is_tagged && old.is_vlan_aware && !new.is_vlan_aware {
-            return vec![(path_of(&new.id), Effect::VlansUnavailable)];
+            return vec![(format!("{NETWORKS}{}", new.id), Effect::VlansUnavailable)];
         }
 
         let mut effects = Vec::new();
         for id in &old.dependencies {
-            let path = path_of(id);
+            let path = format!("{NETWORKS}{id}");
             // These two fields only decide whether the node has the document.
             let is_changed =
                 self.changed_fields(&path).iter().any(|name| !["nodes", "disable"].contains(name));
