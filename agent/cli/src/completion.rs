@@ -143,23 +143,31 @@ pub(super) fn disk_image_completer() -> ArgValueCompleter {
     complete_images(|name| !name.is_iso(), true)
 }
 
-fn complete_images(is_wanted: fn(&ImageName) -> bool, offers_catalog: bool) -> ArgValueCompleter {
-    let list = move |typed: &str| -> Option<Vec<String>> {
-        let Some((storage, _)) = typed.split_once('/') else {
-            let storages = query_agent(&ListImageStorages {})?;
-            let mut names: Vec<String> =
-                storages.iter().map(|storage| format!("{}/", storage.id)).collect();
-            if offers_catalog {
-                names.extend(CATALOG.iter().map(|entry| entry.name.to_owned()));
-            }
-            return Some(names);
-        };
-        let list = query_agent(&ListImages { node: None, storage: storage.to_owned() })?;
-        let names = list.all().map(|image| &image.name).filter(|name| is_wanted(name));
-        Some(names.map(|name| format!("{storage}/{name}")).collect())
+/// Lists the storages, or their images once `typed` names a storage.
+fn image_names(
+    typed: &str,
+    is_wanted: fn(&ImageName) -> bool,
+    offers_catalog: bool,
+) -> Option<Vec<String>> {
+    let Some((storage, _)) = typed.split_once('/') else {
+        let storages = query_agent(&ListImageStorages {})?;
+        let mut names: Vec<String> =
+            storages.iter().map(|storage| format!("{}/", storage.id)).collect();
+        if offers_catalog {
+            names.extend(CATALOG.iter().map(|entry| entry.name.to_owned()));
+        }
+        return Some(names);
     };
+    let list = query_agent(&ListImages { node: None, storage: storage.to_owned() })?;
+    let names = list.all().map(|image| &image.name).filter(|name| is_wanted(name));
+    Some(names.map(|name| format!("{storage}/{name}")).collect())
+}
+
+fn complete_images(is_wanted: fn(&ImageName) -> bool, offers_catalog: bool) -> ArgValueCompleter {
     ArgValueCompleter::new(move |current: &OsStr| {
-        let names = list(&current.to_string_lossy()).into_iter().flatten();
+        let names = image_names(&current.to_string_lossy(), is_wanted, offers_catalog)
+            .into_iter()
+            .flatten();
         matching_candidates(names.map(|name| (name, String::new())), current)
     })
 }
@@ -318,15 +326,15 @@ fn matching_candidates(
     current: &OsStr,
 ) -> Vec<CompletionCandidate> {
     let current = current.to_string_lossy();
-    // Other nodes choose some of the names, and the shell inserts a candidate as it is.
-    let is_plain = |c: char| c.is_alphanumeric() || "-_.,:/@+=~".contains(c);
-    let fitting =
-        all.filter(|(value, _)| value.starts_with(&*current) && value.chars().all(is_plain));
-    let candidate = |(value, about): (String, String)| {
-        let about = (!about.is_empty()).then(|| about.into());
-        CompletionCandidate::new(value).help(about)
-    };
-    fitting.map(candidate).collect()
+    let mut candidates = Vec::new();
+    for (value, about) in all.filter(|(value, _)| value.starts_with(&*current)) {
+        // Other nodes choose some of the names, and the shell inserts a candidate as it is.
+        if value.chars().all(|c| c.is_alphanumeric() || "-_.,:/@+=~".contains(c)) {
+            let about = (!about.is_empty()).then(|| about.into());
+            candidates.push(CompletionCandidate::new(value).help(about));
+        }
+    }
+    candidates
 }
 
 /// Calls the agent. Returns `None` on an error or timeout.

@@ -87,8 +87,19 @@ pub(super) async fn follow_stream<T: Restricted, O: Operation<Answer = Streamed<
             Ok(()) | Err(CliError::Failed(_)) => {}
         }
         position = items.last_event_id().map(str::to_owned).or(position);
-        let resumed = async || client.follow(&request_from_position(position.clone())).await;
-        items = retry_while_unavailable(resumed, console).await?;
+        let request = request_from_position(position.clone());
+        items = retry_while_unavailable(async || client.follow(&request).await, console).await?;
+    }
+}
+
+/// Sends a request, and repeats it while the agent is unavailable.
+pub(super) async fn send_or_retry<T>(
+    send_request: impl AsyncFn() -> Result<T, ApiError>,
+    console: &mut Console,
+) -> Result<T, ApiError> {
+    match send_request().await {
+        Err(error) if is_transient(&error) => retry_while_unavailable(send_request, console).await,
+        answer => answer,
     }
 }
 

@@ -1,12 +1,11 @@
 //! The `peerage storage` commands.
 
-use peerage_api::ByteSize;
 use peerage_api::storage::ListStorage;
 
 use super::settings::objects::{ObjectCommand, STORAGE, run_object_command};
 use super::{CliResult, Client, Console};
 use crate::output::table::Table;
-use crate::output::text::or_unknown;
+use crate::output::text::{format_size, or_unknown};
 
 pub(super) async fn run_storage_command(
     command: ObjectCommand,
@@ -27,9 +26,7 @@ pub(super) async fn run_storage_command(
         ));
         return Ok(());
     }
-    let size = |bytes: Option<u64>| {
-        bytes.map(|bytes| ByteSize(bytes).to_binary_units().replace('\u{a0}', " "))
-    };
+
     let mut table = Table::new(&["ID", "TYPE", "NODE", "STATE", "TOTAL", "USED", "REASON"]);
     for storage in &storages {
         for on in &storage.nodes {
@@ -38,8 +35,8 @@ pub(super) async fn run_storage_command(
                 &storage.type_name,
                 &on.node,
                 on.state.as_str(),
-                or_unknown(size(on.total).as_deref()),
-                or_unknown(size(on.used).as_deref()),
+                or_unknown(on.total.map(format_size).as_deref()),
+                or_unknown(on.used.map(format_size).as_deref()),
                 on.reason.as_deref().unwrap_or_default(),
             ]);
         }

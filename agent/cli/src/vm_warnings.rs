@@ -60,8 +60,8 @@ pub(super) fn print_vm_warnings(warnings: &[String], console: &mut Console) {
 
 /// Names the VMs and jobs of this node that need what root has `denied` to the helper.
 pub(super) async fn warn_of_denial(denied: &[String], client: &Client, console: &mut Console) {
-    let is_denied = |name: &str| denied.iter().any(|denied| denied == name);
-    let effects = Vec::from_iter(DENIAL_EFFECTS.into_iter().filter(|(name, _)| is_denied(name)));
+    let mut effects = DENIAL_EFFECTS.to_vec();
+    effects.retain(|(name, _)| denied.iter().any(|denied| denied == name));
     if effects.is_empty() {
         return;
     }

@@ -385,11 +385,11 @@ fn user_state_label(UserDetails { user, realm }: &UserDetails) -> String {
 async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliResult {
     let name = name.trim();
     let users = client.call(&ListUsers {}).await?;
-    let is_it = |details: &&UserDetails| details.user.id.starts_with(name) && name.len() >= 8;
     let by_name =
         users.iter().find(|details| details.user.name.to_lowercase() == name.to_lowercase());
-    let Some(details @ UserDetails { user, realm }) = by_name.or_else(|| users.iter().find(is_it))
-    else {
+    let Some(details @ UserDetails { user, realm }) = by_name.or_else(|| {
+        users.iter().find(|details| name.len() >= 8 && details.user.id.starts_with(name))
+    }) else {
         let error = ApiError::new(ErrorCode::NotFound, format!("there is no user {name:?}"));
         return Err(error.hint("`peerage user list` shows them").into());
     };
@@ -399,7 +399,9 @@ async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliRes
     let mut table = Table::default();
     table.add_row(["Name", &format!("{} ({})", user.name, abbreviate_id(&user.id))]);
     table.add_row(["State", &user_state_label(details)]);
-    realm.iter().for_each(|realm| table.add_row(["Subject", &realm.subject]));
+    if let Some(realm) = realm {
+        table.add_row(["Subject", &realm.subject]);
+    }
     if let Some(left) = user.codes {
         table.add_row(["TOTP", &format!("required; {left} recovery codes left")]);
     }

@@ -143,19 +143,15 @@ impl DiscoveredCert {
             ("acme.sh", domain, "fullchain.cer", domain_key.as_str()),
             ("Proxmox VE", proxy.as_str(), "pveproxy-ssl.pem", "pveproxy-ssl.key"),
         ];
-        // Check only that the file exists. If it is unreadable, the later read fails with an error
-        // that names the file.
-        let file = |name: &str| {
-            let path = folder.join(name);
-            path.symlink_metadata().ok().and(path.to_str()).map(str::to_owned)
-        };
+
         layouts.into_iter().find_map(|(program, name, chain, key)| {
-            Some(Self {
-                name: cert_name_from_directory(name),
-                program,
-                chain: file(chain)?,
-                key: file(key)?,
-            })
+            // Check only that the files exist. If one is unreadable, the later read fails with an
+            // error that names the file.
+            let [chain, key] = [chain, key].map(|file| {
+                let path = folder.join(file);
+                path.symlink_metadata().ok().and(path.to_str()).map(str::to_owned)
+            });
+            Some(Self { name: cert_name_from_directory(name), program, chain: chain?, key: key? })
         })
     }
 
@@ -198,8 +194,9 @@ fn find_certs(folder: &Path) -> io::Result<Vec<DiscoveredCert>> {
 
 /// Converts a directory name into a valid certificate name.
 fn cert_name_from_directory(folder: &str) -> String {
-    let is_unfit = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
-    let mut name = folder.replace('*', "wildcard").replace(is_unfit, "-");
+    let mut name = folder
+        .replace('*', "wildcard")
+        .replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "-");
     if !name.starts_with(|c: char| c.is_ascii_alphabetic()) {
         name.insert_str(0, "cert-");
     }

@@ -129,15 +129,13 @@ async fn complete_credentials(
     console: &mut Console,
 ) -> CliResult {
     if !fields.keys().any(|field| field == "data" || is_provider_variable(field)) {
-        let api = |plugin: &AcmePlugin| DnsProvider::from_name(plugin.fields.get("api")?.as_str()?);
-        if client
-            .call(&ListPlugins {})
-            .await?
-            .iter()
-            .any(|plugin| plugin.name == name && api(plugin) == Some(provider))
-        {
-            return Ok(());
+        for plugin in client.call(&ListPlugins {}).await? {
+            let api = plugin.fields.get("api").and_then(Value::as_str);
+            if plugin.name == name && api.and_then(DnsProvider::from_name) == Some(provider) {
+                return Ok(());
+            }
         }
+
         // The first variable is the usual credential, even where there is an alternative to it.
         let variables = provider.variables().iter().enumerate();
         for (_, variable) in variables.filter(|(at, variable)| *at == 0 || variable.is_required) {

@@ -140,8 +140,8 @@ impl Client {
 
     /// Returns the backup reader, or an error if none was set.
     pub(super) fn backups(&self) -> Result<Backups, ApiError> {
-        let none = || ApiError::new(ErrorCode::Internal, "this program cannot read backups");
-        self.backups.ok_or_else(none)
+        self.backups
+            .ok_or_else(|| ApiError::new(ErrorCode::Internal, "this program cannot read backups"))
     }
 
     /// Enables editing the helper's allowlist.
@@ -153,8 +153,9 @@ impl Client {
     /// Returns the function that opens the allowlist, or an error if none was set.
     pub(super) fn allowlist_opener(&self) -> Result<OpenAllowlist, ApiError> {
         self.require_local("this command")?;
-        let none = || ApiError::new(ErrorCode::Internal, "this program cannot edit the allowlist");
-        self.open_allowlist.ok_or_else(none)
+        self.open_allowlist.ok_or_else(|| {
+            ApiError::new(ErrorCode::Internal, "this program cannot edit the allowlist")
+        })
     }
 
     /// Enables installing packages.
@@ -166,8 +167,9 @@ impl Client {
     /// Returns the installer, or an error if none was set.
     pub(super) fn installer(&self) -> Result<Installer, ApiError> {
         self.require_local("this command")?;
-        let none = || ApiError::new(ErrorCode::Internal, "this program cannot install packages");
-        self.installer.ok_or_else(none)
+        self.installer.ok_or_else(|| {
+            ApiError::new(ErrorCode::Internal, "this program cannot install packages")
+        })
     }
 
     /// Makes the agent forward requests to `node`.
@@ -365,10 +367,9 @@ where
 {
     let frame =
         timeout(IDLE_TIMEOUT, body.frame()).await.map_err(|_| agent.timeout_error(IDLE_TIMEOUT))?;
-    let truncated_error = |error: B::Error| {
+    let frame = frame.transpose().map_err(|error| {
         ApiError::new(ErrorCode::Unreachable, format!("the agent's response was cut off: {error}"))
-    };
-    let frame = frame.transpose().map_err(truncated_error)?;
+    })?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 

@@ -31,6 +31,17 @@ fn read_error(path: &Path, why: &dyn Display) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, format!("cannot read {}: {why}", input_name(path)))
 }
 
+fn shared_stdin_error() -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, "stdin cannot carry both the backup and its passphrase")
+        .hint("give the backup as a file or a named pipe, such as <(COMMAND)")
+}
+
+fn decrypt_to_memory(path: &Path, passphrase: &str) -> Result<(File, PathBuf), age::DecryptError> {
+    let (file, copy_path) = memory_file()?;
+    age::decrypt(passphrase, File::open(path)?, &file)?;
+    Ok((file, copy_path))
+}
+
 /// Copies an input to `to`. Returns false, without reading all of it, if it exceeds `bytes_max`.
 fn copy_input(
     path: &Path,
@@ -112,9 +123,10 @@ impl BackupInput {
         if !is_standard_stream(path) && !kind.is_ok_and(|kind| kind.is_fifo()) {
             return Ok(Self { path: path.to_owned(), copy: None });
         }
-        let failed = |error| read_error(path, &error as &io::Error);
-        let (mut file, copy_path) = memory_file().map_err(failed)?;
-        if !copy_input(path, PIPED_BACKUP_BYTES_MAX, &mut file, console).map_err(failed)? {
+
+        let (mut file, copy_path) = memory_file().map_err(|error| read_error(path, &error))?;
+        let fits = copy_input(path, PIPED_BACKUP_BYTES_MAX, &mut file, console);
+        if !fits.map_err(|error| read_error(path, &error))? {
             return Err(
                 read_error(path, &"it is too large for a pipe").hint("save it to a file first")
             );
@@ -129,13 +141,8 @@ impl BackupInput {
         passphrase_stdin: bool,
         console: &mut Console,
     ) -> Result<Self, CliError> {
-        let stdin_error = || {
-            let message = "stdin cannot carry both the backup and its passphrase";
-            ApiError::new(ErrorCode::BadRequest, message)
-                .hint("give the backup as a file or a named pipe, such as <(COMMAND)")
-        };
         if passphrase_stdin && is_standard_stream(path) {
-            return Err(stdin_error().into());
+            return Err(shared_stdin_error().into());
         }
         let input = Self::open(path, console)?;
         let name = input_name(path);
@@ -154,7 +161,7 @@ impl BackupInput {
             return Ok(input);
         }
         if is_standard_stream(path) {
-            return Err(stdin_error().into());
+            return Err(shared_stdin_error().into());
         }
         let passphrase = passphrase::read(&name, passphrase_stdin, console)?;
         Ok(Self::decrypt(&input.path, name, &passphrase)?)
@@ -162,12 +169,8 @@ impl BackupInput {
 
     /// Decrypts the backup at `path` into memory. `name` is used in errors.
     pub(crate) fn decrypt(path: &Path, name: String, passphrase: &str) -> Result<Self, ApiError> {
-        let decrypt = || {
-            let (file, copy_path) = memory_file()?;
-            age::decrypt(passphrase, File::open(path)?, &file)?;
-            Ok((file, copy_path))
-        };
-        let (file, path) = decrypt().map_err(|error| passphrase::decrypt_error(&name, &error))?;
+        let (file, path) = decrypt_to_memory(path, passphrase)
+            .map_err(|error| passphrase::decrypt_error(&name, &error))?;
         Ok(Self { path, copy: Some((file, name)) })
     }
 

@@ -94,15 +94,14 @@ impl SseParser {
             );
             let line = line.trim_end_matches('\r');
             let ends = line.is_empty();
-            let value = |rest: &str| rest.strip_prefix(' ').unwrap_or(rest).to_owned();
             // Only `data:` and `id:` lines matter. SSE comments and event names are ignored.
             if let Some(data) = line.strip_prefix("data:") {
                 if !self.data.is_empty() {
                     self.data.push('\n');
                 }
-                self.data.push_str(&value(data));
+                self.data.push_str(data.strip_prefix(' ').unwrap_or(data));
             } else if let Some(id) = line.strip_prefix("id:") {
-                self.next_id = Some(value(id));
+                self.next_id = Some(id.strip_prefix(' ').unwrap_or(id).to_owned());
             }
             self.consumed_bytes += length + 1;
             self.search_offset = self.consumed_bytes;

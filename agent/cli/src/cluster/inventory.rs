@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use peerage_api::cluster::members::{ListMembers, Member, MemberState};
+use peerage_api::cluster::members::{ListMembers, Member};
 use serde_json::{Value, json};
 
 use super::members;
@@ -29,21 +29,22 @@ pub(crate) async fn print_inventory(
 ) -> CliResult {
     let target = members::parse_member_filter(&args.target)?;
     let members = console.with_progress("querying the agent", client.call(&ListMembers {})).await?;
-    let belongs =
-        |member: &&Member| !matches!(member.state, MemberState::Left | MemberState::Removed);
-    let members: Vec<&Member> =
-        members.iter().filter(belongs).filter(|member| target.matches(*member)).collect();
+    let members: Vec<&Member> = members
+        .iter()
+        .filter(|member| !member.state.is_gone() && target.matches(*member))
+        .collect();
     if args.ansible {
         return console.print_json(&ansible_inventory(&members));
     }
-    let row = |member: &&Member| (member.name.clone(), json!(host_address(member)));
     if console.wants_json() {
-        return console.print_json(&members.iter().map(row).collect::<BTreeMap<_, _>>());
+        let rows = members.iter().map(|member| (&member.name, host_address(member)));
+        return console.print_json(&BTreeMap::from_iter(rows));
     }
+
     let mut table = Table::new(&["NAME", "ADDRESS"]);
-    members
-        .iter()
-        .for_each(|member| table.add_row([&*member.name, or_unknown(host_address(member))]));
+    for member in members {
+        table.add_row([&*member.name, or_unknown(host_address(member))]);
+    }
     console.print_table(&table)
 }
 

@@ -148,19 +148,15 @@ fn print_node_links(links: &PeerLinks, console: &mut Console) -> CliResult {
 
 fn node_links_table(links: &PeerLinks) -> Table {
     let mut table = Table::new(&["LINK", "RANK", "USE"]);
-    let in_use = |address: &String| links.address.as_ref() == Some(address);
-    for (index, address) in links.addresses.iter().enumerate() {
-        let word = if in_use(address) { format_rtt(links) } else { UNKNOWN.to_owned() };
-        table.add_row([address.as_str(), &(index + 1).to_string(), &word]);
-    }
-    for (index, address) in links.seen_at.iter().enumerate() {
-        let rank = (links.addresses.len() + index + 1).to_string();
-        let word = if in_use(address) {
+    for (index, address) in links.addresses.iter().chain(&links.seen_at).enumerate() {
+        let usage = if links.address.as_ref() == Some(address) {
             format_rtt(links)
+        } else if index < links.addresses.len() {
+            UNKNOWN.to_owned()
         } else {
             "its source address when it joined".to_owned()
         };
-        table.add_row([address.as_str(), &rank, &word]);
+        table.add_row([address.as_str(), &(index + 1).to_string(), &usage]);
     }
     table
 }

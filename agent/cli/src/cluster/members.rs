@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::client::sse::Subscription;
 use crate::completion::node_completer;
-use crate::follow::{is_transient, retry_while_unavailable};
+use crate::follow::send_or_retry;
 use crate::output::confirm::Confirmation;
 use crate::output::details::{find_named, print_details};
 use crate::output::table::Table;
@@ -91,10 +91,11 @@ pub(crate) async fn decide_on_member(
 pub(crate) async fn show_member(node: &str, client: &Client, console: &mut Console) -> CliResult {
     let mut members = client.call(&ListMembers {}).await?;
     // A reinstalled host has the name of the member that it has replaced.
-    let is_current = |member: &Member| !member.state.is_gone();
-    let is_named = |member: &Member| member.name.eq_ignore_ascii_case(node.trim());
-    if members.iter().any(|member| is_current(member) && is_named(member)) {
-        members.retain(is_current);
+    if members
+        .iter()
+        .any(|member| !member.state.is_gone() && member.name.eq_ignore_ascii_case(node.trim()))
+    {
+        members.retain(|member| !member.state.is_gone());
     }
     let member = find_named("node", node, members, |member| (&member.name, &member.id))?;
     let uptime = member.uptime_s.map(|s| HumanDuration(Duration::from_secs(s)).to_string());
@@ -215,7 +216,7 @@ async fn watch_members(
     let refresh = if redraws_periodically { REFRESH_TERMINAL } else { REFRESH_PIPED };
     let mut trigger = RefreshTrigger::default();
     loop {
-        let fresh = watched_fields(&members);
+        let fresh = Vec::from_iter(members.iter().map(watched_fields));
         if redraws_periodically || last_printed.as_ref() != Some(&fresh) {
             if console.wants_json() {
                 console.print_json_line(&members)?;
@@ -227,13 +228,7 @@ async fn watch_members(
         }
         // Whether an event arrived or the timeout expired, fetch the list again.
         let _ = timeout(refresh, trigger.wait_for_events(client)).await;
-        let fetch_members = async || client.call(&ListMembers {}).await;
-        members = match fetch_members().await {
-            Err(error) if is_transient(&error) => {
-                retry_while_unavailable(fetch_members, console).await?
-            }
-            answer => answer?,
-        };
+        members = send_or_retry(async || client.call(&ListMembers {}).await, console).await?;
         members.retain(|member| target.matches(member));
     }
 }
@@ -303,13 +298,10 @@ impl RefreshTrigger {
 }
 
 /// Returns the member fields that `--follow` compares to decide whether to print the list again.
-fn watched_fields(members: &[Member]) -> Vec<[String; 8]> {
-    let row = |member: &Member| {
-        let Member { id, name, state, path, link, version, tags, .. } = member.clone();
-        let [link, version] = [link, version].map(Option::unwrap_or_default);
-        [id, name, state.to_string(), path, link, version, status_message(member), tags.join(",")]
-    };
-    members.iter().map(row).collect()
+fn watched_fields(member: &Member) -> [String; 8] {
+    let Member { id, name, state, path, link, version, tags, .. } = member.clone();
+    let [link, version] = [link, version].map(Option::unwrap_or_default);
+    [id, name, state.to_string(), path, link, version, status_message(member), tags.join(",")]
 }
 
 /// Rename a member or the cluster.
@@ -414,12 +406,13 @@ async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> 
     let members = client.call(&ListMembers {}).await?;
     // Match case-insensitively, as the agent does.
     let start = node.to_ascii_lowercase();
-    let is_meant = |m: &&Member| {
-        m.name.eq_ignore_ascii_case(node) || (node.len() >= ID_MIN && m.id.starts_with(&start))
-    };
+    let found = members.iter().find(|member| {
+        let has_id = node.len() >= ID_MIN && member.id.starts_with(&start);
+        member.state != MemberState::Removed && (has_id || member.name.eq_ignore_ascii_case(node))
+    });
     // The agent rejects an unknown name with a full explanation.
-    let is_current = |m: &&Member| m.state != MemberState::Removed;
-    let Some(member) = members.iter().filter(is_meant).find(is_current) else { return Ok(()) };
+    let Some(member) = found else { return Ok(()) };
+
     let mut about = Table::default();
     about.add_row(["Node", &format!("{} ({})", member.name, abbreviate_id(&member.id))]);
     about.add_row(["State", member.state.as_str()]);

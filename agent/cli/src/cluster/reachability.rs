@@ -39,20 +39,15 @@ pub(crate) async fn print_reachability(
 
 /// Renders the matrix: each cell shows how the row's node reaches the column's node.
 fn reachability_table(rows: &[Reach]) -> Table {
-    let mut columns: Vec<(&str, &str)> = Vec::new();
-    for row in rows {
-        columns.push((&row.id, &row.name));
-    }
-    let headings: Vec<&str> =
-        ["FROM"].into_iter().chain(columns.iter().map(|(_, name)| *name)).collect();
+    let mut headings = vec!["FROM"];
+    headings.extend(rows.iter().map(|row| row.name.as_str()));
     let mut table = Table::new(&headings);
     for row in rows {
-        let cell = |id: &str| match row.to.iter().find(|to| to.id == id) {
-            _ if row.id == id => "self".to_owned(),
+        let cells = rows.iter().map(|column| match row.to.iter().find(|to| to.id == column.id) {
+            _ if row.id == column.id => "self".to_owned(),
             Some(to) => format_cell(to),
             None => UNKNOWN.to_owned(),
-        };
-        let cells = columns.iter().map(|(id, _)| cell(id));
+        });
         table.add_row([row.name.clone()].into_iter().chain(cells));
     }
     table

@@ -73,13 +73,9 @@ pub fn reset_stopped(
     act: impl FnOnce(&Path) -> Result<IdentityReset, ApiError>,
     console: &mut Console,
 ) -> Exit {
-    let mut outcome = || {
-        let mut about = Table::default();
-        about.add_row(["Data directory", &folder.display().to_string()]);
-        confirm_reset(args, &about, console)?;
-        Ok(())
-    };
-    let outcome = outcome().and_then(|()| Ok(act(folder)?));
+    let mut about = Table::default();
+    about.add_row(["Data directory", &folder.display().to_string()]);
+    let outcome = confirm_reset(args, &about, console).and_then(|()| Ok(act(folder)?));
     let outcome = outcome.and_then(|reset| print_reset_result(&reset, console));
     console.report_outcome(outcome)
 }

@@ -62,10 +62,9 @@ impl BackupRequest {
     }
 
     async fn save(&self, client: &Client, to: &mut impl std::io::Write) -> Result<(), ApiError> {
-        let write = |piece: &[u8]| to.write_all(piece);
         match self {
-            Self::Plain(request) => client.save(request, write).await,
-            Self::Encrypted(request) => client.save(request, write).await,
+            Self::Plain(request) => client.save(request, |piece| to.write_all(piece)).await,
+            Self::Encrypted(request) => client.save(request, |piece| to.write_all(piece)).await,
         }
     }
 
@@ -76,13 +75,9 @@ impl BackupRequest {
         client: &Client,
         console: &mut Console,
     ) -> Result<BackupContents, CliError> {
-        let failed = |error: ApiError| ApiError {
-            message: format!("the backup from the agent failed verification: {}", error.message),
-            ..error
-        };
         let look = client.backups()?.look;
         let Self::Encrypted(request) = self else {
-            let contents = look(backup).map_err(failed)?;
+            let contents = look(backup).map_err(verification_error)?;
             // The node's own keys decrypt the secrets.
             if !contents.identity && warn_of_missing_secrets(backup, client, console)? {
                 console.warn("to include the secrets, give a passphrase with --passphrase-stdin");
@@ -90,8 +85,8 @@ impl BackupRequest {
             return Ok(contents);
         };
         let plain = BackupInput::decrypt(backup, "it".to_owned(), &request.passphrase);
-        let plain = plain.map_err(failed)?;
-        let contents = look(plain.path()).map_err(failed)?;
+        let plain = plain.map_err(verification_error)?;
+        let contents = look(plain.path()).map_err(verification_error)?;
         warn_of_missing_secrets(plain.path(), client, console)?;
         Ok(BackupContents { bytes: fs::metadata(backup)?.len(), ..contents })
     }
@@ -131,17 +126,14 @@ pub(super) async fn run_backup(
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    let write_error = |error: &dyn std::fmt::Display| {
-        ApiError::new(ErrorCode::Failed, format!("cannot write {}: {error}", file.display()))
-    };
+
     // Catch signals, so that the temporary file is removed on exit.
-    let caught = |kind| signal(kind).map_err(|error| write_error(&error));
-    let mut interrupt = caught(SignalKind::interrupt())?;
-    let mut terminate = caught(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(write_error(&file))?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(write_error(&file))?;
     // The temporary file is created with owner-only permissions, so other users cannot read the
     // backup.
     let partial = NamedTempFile::with_prefix_in(".peerage-", folder);
-    let mut partial = partial.map_err(|error| write_error(&error))?;
+    let mut partial = partial.map_err(write_error(&file))?;
     let mut to = BufWriter::new(partial.as_file_mut());
     let saving = request.save(client, &mut to);
     let saved = tokio::select! {
@@ -150,13 +142,15 @@ pub(super) async fn run_backup(
         _ = terminate.recv() => Err(interrupted_error()),
     };
     saved?;
-    to.flush().map_err(|error| write_error(&error))?;
+    to.flush().map_err(write_error(&file))?;
     drop(to);
-    partial.as_file().sync_all().map_err(|error| write_error(&error))?;
+    partial.as_file().sync_all().map_err(write_error(&file))?;
+
     let contents = request.verify(partial.path(), client, console)?;
     let replacement = Replacement::new(&file).temp_path(partial.path()).overwrite(force);
     partial.disable_cleanup(true);
-    replacement.durability(Durability::BestEffort).commit().map_err(|error| write_error(&error))?;
+    replacement.durability(Durability::BestEffort).commit().map_err(write_error(&file))?;
+
     if console.wants_json() {
         return console.print_json(&contents);
     }
@@ -170,6 +164,17 @@ pub(super) async fn run_backup(
         console.print_info("it is encrypted and contains the secrets: do not lose the passphrase");
     }
     Ok(())
+}
+
+fn write_error<E: std::fmt::Display>(file: &Path) -> impl Fn(E) -> ApiError {
+    move |error| {
+        ApiError::new(ErrorCode::Failed, format!("cannot write {}: {error}", file.display()))
+    }
+}
+
+fn verification_error(error: ApiError) -> ApiError {
+    let message = format!("the backup from the agent failed verification: {}", error.message);
+    ApiError { message, ..error }
 }
 
 /// Writes a backup to a named pipe, or else to stdout. Nothing is written until it is verified.
@@ -238,17 +243,12 @@ fn check_destination(file: &Path, force: bool) -> Result<(), ApiError> {
 
 /// Renders the contents of a backup as a table.
 pub(super) fn contents_table(contents: &BackupContents) -> Table {
-    let names = |names: &[String]| match names {
-        [] => "none".to_owned(),
-        names => format!("{}: {}", names.len(), names.join(", ")),
-    };
     let mut table = Table::default();
-    let id = |name: &str, id: &str| format!("{name} ({})", abbreviate_id(id));
-    table.add_row(["Cluster", &id(&contents.datacenter, &contents.datacenter_id)]);
+    table.add_row(["Cluster", &format_name_and_id(&contents.datacenter, &contents.datacenter_id)]);
     let made = contents.made.as_ref().map(|made| format!(", at {made}")).unwrap_or_default();
-    table.add_row(["Created by", &(id(&contents.node, &contents.node_id) + &made)]);
-    table.add_row(["Members", &names(&contents.members)]);
-    table.add_row(["Users", &names(&contents.users)]);
+    table.add_row(["Created by", &(format_name_and_id(&contents.node, &contents.node_id) + &made)]);
+    table.add_row(["Members", &format_names(&contents.members)]);
+    table.add_row(["Users", &format_names(&contents.users)]);
     let documents = format_count(contents.documents, "document");
     let changes = format_count(contents.changes, "change");
     table.add_row(["Settings", &format!("{documents}, {changes}, {}", ByteSize(contents.bytes))]);
@@ -257,4 +257,15 @@ pub(super) fn contents_table(contents: &BackupContents) -> Table {
         table.add_row(["Damaged", damage]);
     }
     table
+}
+
+fn format_names(names: &[String]) -> String {
+    match names {
+        [] => "none".to_owned(),
+        names => format!("{}: {}", names.len(), names.join(", ")),
+    }
+}
+
+fn format_name_and_id(name: &str, id: &str) -> String {
+    format!("{name} ({})", abbreviate_id(id))
 }

@@ -105,16 +105,12 @@ async fn upload_and_restore(
         ApiError::new(ErrorCode::Failed, format!("cannot read {}: {error}", file.display()))
     };
     let journal_path = if file.is_dir() { file.join("journal") } else { file.to_owned() };
-    let mut from = File::open(journal_path).map_err(read_error)?;
-    let mut next = || -> std::io::Result<Vec<u8>> {
-        let mut part = Vec::new();
-        from.by_ref().take(PART_BYTES_MAX as u64).read_to_end(&mut part)?;
-        Ok(part)
-    };
+    let from = File::open(journal_path).map_err(read_error)?;
+
     let mut at = 0;
-    let mut part = next().map_err(read_error)?;
+    let mut part = read_part(&from).map_err(read_error)?;
     loop {
-        let after = next().map_err(read_error)?;
+        let after = read_part(&from).map_err(read_error)?;
         let text = BASE64.encode(&part);
         if after.is_empty() {
             return client.call(&Restore { part: text, at, name }).await;
@@ -122,6 +118,12 @@ async fn upload_and_restore(
         at = client.call(&SendBackup { at, part: text }).await?.bytes;
         part = after;
     }
+}
+
+fn read_part(from: &File) -> std::io::Result<Vec<u8>> {
+    let mut part = Vec::new();
+    from.take(PART_BYTES_MAX as u64).read_to_end(&mut part)?;
+    Ok(part)
 }
 
 /// Prints what a restore would do.
@@ -161,12 +163,11 @@ fn print_dry_run(
 }
 
 fn describe_backup_contents(contents: &BackupContents) -> String {
-    let long = |names: &[String]| names.len() as u64;
     [
         format_count(contents.documents, "document"),
-        format_count(long(&contents.users), "user"),
-        format_count(long(&contents.groups), "group"),
-        format_count(long(&contents.roles), "role"),
+        format_count(contents.users.len() as u64, "user"),
+        format_count(contents.groups.len() as u64, "group"),
+        format_count(contents.roles.len() as u64, "role"),
         format_count(contents.grants, "grant"),
     ]
     .join(", ")

@@ -152,20 +152,21 @@ fn print_status(status: &FailoverStatus, console: &mut Console) -> CliResult {
 }
 
 fn print_vms(status: &FailoverStatus, console: &mut Console) -> CliResult {
-    let list = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(",") };
     let mut table =
         Table::new(&["VM", "STORAGE", "WANTED", "LEASE", "READY", "CAN MOVE TO", "PREFERS"]);
     let mut remarks = Vec::new();
     for vm in &status.vms {
         let name = format!("{}/{}", vm.node, vm.name);
+        let [candidates, preferred] = [&vm.candidates, &vm.preferred_nodes]
+            .map(|nodes| if nodes.is_empty() { "-".to_owned() } else { nodes.join(",") });
         table.add_row([
             name.as_str(),
             &vm.storage,
             vm.wanted.as_str(),
             vm.lease.as_str(),
             if vm.is_ready { "yes" } else { "no" },
-            &list(&vm.candidates),
-            &list(&vm.preferred_nodes),
+            &candidates,
+            &preferred,
         ]);
         let is_expected = status.disarmed.is_some() && vm.lease == LeaseState::Disarmed;
         if let Some(why) = vm.obstacle().filter(|_| !is_expected || vm.problem.is_some()) {

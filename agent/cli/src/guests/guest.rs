@@ -303,18 +303,11 @@ async fn run_power_action(
     {
         return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
     }
-    let send_request = async |guest: &Guest| {
-        let node = guest.node_id.clone();
-        let engine = guest.engine;
-        let key = guest.key.clone();
-        let timeout = args.timeout;
-        let operation = args.operation.clone();
-        let request = PowerGuest { node, engine, key, action, timeout, operation };
-        run_power_task(guest, request, args.detach, client).await
-    };
+
     let doing = format!("waiting for the {action} (Ctrl-C does not cancel it)");
     if let ([guest], false) = (&guests[..], is_target) {
-        let powered = console.with_progress(&doing, send_request(guest)).await?;
+        let powered =
+            console.with_progress(&doing, send_power_request(guest, action, &args, client)).await?;
         powered.print(console)?;
         let wait = wait_until_ready(guest, ready, Instant::now(), client, console).await?;
         let report = SingleReport { powered, wait };
@@ -323,9 +316,10 @@ async fn run_power_action(
         }
         return report.wait.into_result();
     }
+
     let concurrency = fetch_concurrency(client).await;
     let mut outcomes = stream::iter(&guests)
-        .map(async |guest| (guest, send_request(guest).await))
+        .map(async |guest| (guest, send_power_request(guest, action, &args, client).await))
         .buffer_unordered(concurrency);
     let mut results = Vec::new();
     let mut succeeded = Vec::new();
@@ -349,6 +343,7 @@ async fn run_power_action(
             }
         }
     }
+
     let started = Instant::now();
     for (position, guest) in succeeded {
         let wait = wait_until_ready(guest, ready, started, client, console).await?;
@@ -361,6 +356,7 @@ async fn run_power_action(
             failed += 1;
         }
     }
+
     if console.wants_json() {
         console.print_json(&results)?;
     } else if guests.is_empty() {
@@ -374,6 +370,23 @@ async fn run_power_action(
         )
         .into()),
     }
+}
+
+async fn send_power_request(
+    guest: &Guest,
+    action: Action,
+    args: &PowerArgs,
+    client: &Client,
+) -> Result<PowerReport, ApiError> {
+    let request = PowerGuest {
+        node: guest.node_id.clone(),
+        engine: guest.engine,
+        key: guest.key.clone(),
+        action,
+        timeout: args.timeout,
+        operation: args.operation.clone(),
+    };
+    run_power_task(guest, request, args.detach, client).await
 }
 
 /// The output of `--json` for a single guest.

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::pool_names::PoolNames;
 use super::rows::{guests_table, print_inventory_problems};
 use crate::completion::{node_completer, pool_completer};
-use crate::follow::{is_transient, retry_while_unavailable};
+use crate::follow::{retry_while_unavailable, send_or_retry};
 use crate::output::table::Table;
 use crate::output::text::or_unknown;
 use crate::{CliResult, Client, Console};
@@ -73,11 +73,11 @@ pub(crate) async fn list_guests(
     loop {
         let guests: Vec<Guest> =
             tree.iter_mut().flat_map(|branch| std::mem::take(&mut branch.guests)).collect();
-        let is_same = |last_printed: &Vec<Guest>| {
-            last_printed.len() == guests.len()
-                && guests.iter().zip(last_printed).all(|(a, b)| a.is_unchanged_from(b))
-        };
-        if redraws_periodically || !last_printed.as_ref().is_some_and(is_same) {
+        let is_unchanged = last_printed.as_ref().is_some_and(|printed| {
+            printed.len() == guests.len()
+                && guests.iter().zip(printed).all(|(new, old)| new.is_unchanged_from(old))
+        });
+        if redraws_periodically || !is_unchanged {
             match (console.wants_json(), args.watch) {
                 (true, true) => console.print_json_line(&pools.attach(&guests))?,
                 (true, false) => console.print_json(&pools.attach(&guests))?,
@@ -108,12 +108,7 @@ pub(crate) async fn list_guests(
             }
             Err(_) => {}
         }
-        (tree, pools) = match fetch().await {
-            Err(error) if is_transient(&error) => {
-                retry_while_unavailable(async || fetch().await, console).await?
-            }
-            answer => answer?,
-        };
+        (tree, pools) = send_or_retry(&fetch, console).await?;
     }
 }
 

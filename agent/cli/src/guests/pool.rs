@@ -231,20 +231,16 @@ async fn select_members<'p>(
     client: &Client,
     console: &mut Console,
 ) -> Result<Vec<&'p PoolGuest>, ApiError> {
-    let is_filter = |word: &String| {
-        let has_node = word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
-        !has_node && !is_bare_name(word)
-    };
-    if selectors.iter().any(is_filter) {
+    if selectors.iter().any(|word| is_filter(word)) {
         let terms = [selectors, &[format!("pool:{}", pool.id)]].concat();
         let selected = select_guests(&terms, Risk::Destructive, client, console).await?.guests;
-        let is_selected = |member: &&PoolGuest| {
+        let members = pool.guests.iter().filter(|member| {
             selected.iter().any(|guest| {
                 (&guest.node_id, guest.engine, &guest.key)
                     == (&member.node_id, member.engine, &member.key)
             })
-        };
-        return Ok(pool.guests.iter().filter(is_selected).collect());
+        });
+        return Ok(members.collect());
     }
 
     let mut members = Vec::new();
@@ -257,20 +253,25 @@ async fn select_members<'p>(
     Ok(members)
 }
 
+fn is_filter(word: &str) -> bool {
+    let has_node = word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
+    !has_node && !is_bare_name(word)
+}
+
 fn find_member<'p>(pool: &'p Pool, text: &str) -> Result<&'p PoolGuest, ApiError> {
     let has_node = !is_bare_name(text);
     let full_name = if has_node { text.to_owned() } else { format!("*/{text}") };
     let wanted: GuestName = full_name.parse().map_err(usage_error)?;
-    let is_wanted = |guest: &&PoolGuest| {
+    let matches = pool.guests.iter().filter(|guest| {
         let is_on_node =
             guest.node.eq_ignore_ascii_case(&wanted.node) || guest.node_id == wanted.node;
         (is_on_node || !has_node)
             && wanted.engine.is_none_or(|engine| engine == guest.engine)
             && (guest.label() == wanted.name || guest.key == wanted.name)
-    };
+    });
 
     let name = &pool.name;
-    match Vec::from_iter(pool.guests.iter().filter(is_wanted))[..] {
+    match Vec::from_iter(matches)[..] {
         [guest] => Ok(guest),
         [] => {
             let message = format!("the guest {text} is not in the pool {name}");
@@ -278,9 +279,10 @@ fn find_member<'p>(pool: &'p Pool, text: &str) -> Result<&'p PoolGuest, ApiError
                 .hint(format!("`peerage pool show {name}` lists its guests")))
         }
         ref several => {
-            let full =
-                |guest: &&PoolGuest| format!("{}/{}:{}", guest.node, guest.engine, guest.key);
-            let all = several.iter().map(full).collect::<Vec<_>>().join(" or ");
+            let names = several
+                .iter()
+                .map(|guest| format!("{}/{}:{}", guest.node, guest.engine, guest.key));
+            let all = Vec::from_iter(names).join(" or ");
             Err(usage_error(format!("{text} matches {} guests: use {all}", several.len())))
         }
     }

@@ -91,8 +91,10 @@ fn only_match(text: &str, name: &GuestName, matches: &[&Guest]) -> Result<Guest,
             name.node
         ))),
         ref several => {
-            let full = |guest: &&Guest| format!("{}/{}:{}", guest.node, guest.engine, guest.key);
-            let all = several.iter().map(full).collect::<Vec<_>>().join(" or ");
+            let names = several
+                .iter()
+                .map(|guest| format!("{}/{}:{}", guest.node, guest.engine, guest.key));
+            let all = Vec::from_iter(names).join(" or ");
             Err(usage_error(format!("{text} matches {} guests: use {all}", several.len())))
         }
     }

@@ -41,14 +41,12 @@ pub(crate) async fn print_tree(
         format_count(branches.len() as u64, "node"),
         format_count(guests, "guest")
     ))?;
-    let is_inside = |branch: &Branch| {
-        branches
-            .iter()
-            .flat_map(|branch| &branch.guests)
-            .any(|guest| guest.member.as_ref() == Some(&branch.name))
-    };
-    let top: Vec<&Branch> =
-        branches.iter().filter(|branch| branch.host.is_none() || !is_inside(branch)).collect();
+
+    let mut top = Vec::from_iter(&branches);
+    top.retain(|branch| {
+        let mut guests = branches.iter().flat_map(|other| &other.guests);
+        branch.host.is_none() || !guests.any(|guest| guest.member.as_ref() == Some(&branch.name))
+    });
     let mut drawing = TreePrinter { branches: &branches, table: Table::new(&[]) };
     for (at, branch) in top.iter().enumerate() {
         drawing.add_node(branch, "", at + 1 == top.len());

@@ -63,13 +63,24 @@ pub(super) async fn find_unique(
 
     // In a large cluster, a node needs several seconds to fetch the lists of all others.
     let deadline = Instant::now() + FETCH_TIMEOUT;
-    let is_awaited = |branch: &Branch| branch.state == MemberState::Alive && !is_current(branch);
     let mut tree = client.call(&request).await?;
     while tree.iter().any(is_awaited) && Instant::now() < deadline {
         sleep(FETCH_INTERVAL).await;
         tree = client.call(&request).await?;
     }
     choose(text, &name, preferred, risk, &tree)
+}
+
+/// Returns whether the node is online, but its list of guests has not arrived yet.
+fn is_awaited(branch: &Branch) -> bool {
+    branch.state == MemberState::Alive && !is_current(branch)
+}
+
+/// Returns whether `old` is from the last known list of a node, and has moved to another since.
+fn has_moved(old: &Guest, guests: &[Guest]) -> bool {
+    old.is_manageable()
+        && old.age_s.is_some()
+        && guests.iter().any(|guest| guest.id == old.id && guest.age_s.is_none())
 }
 
 fn choose(
@@ -84,12 +95,7 @@ fn choose(
     if preferred == Preference::Manageable && matches.iter().any(|guest| guest.is_manageable()) {
         matches.retain(|guest| guest.is_manageable());
     }
-    // The last known list of a node can have a VM that has moved since.
-    let has_moved = |old: &Guest| {
-        let is_newer = |guest: &Guest| guest.id == old.id && guest.age_s.is_none();
-        old.is_manageable() && old.age_s.is_some() && guests.iter().any(is_newer)
-    };
-    matches.retain(|guest| !has_moved(guest));
+    matches.retain(|guest| !has_moved(guest, &guests));
 
     let mut silent_nodes = Vec::new();
     for branch in tree {

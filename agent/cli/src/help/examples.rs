@@ -17,10 +17,10 @@ pub(super) fn with_examples(command: Command, path: &str) -> Command {
 fn add_examples(command: Command, path: &str, examples: &[&str]) -> Command {
     command.mut_subcommands(|command| {
         let path = format!("{path} {}", command.get_name());
-        let is_example = |line: &&str| {
+        let mut lines = examples.to_vec();
+        lines.retain(|line| {
             line.strip_prefix(&path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
-        };
-        let lines: Vec<_> = examples.iter().copied().filter(is_example).collect();
+        });
         if lines.is_empty() {
             return command;
         }

@@ -292,15 +292,15 @@ impl<'a> DocumentWriter<'a> {
             Err(error) if error.code == ErrorCode::BadRequest => {}
             other => return other.map(drop),
         }
-        let is_essential = |(name, value): &(String, Value)| {
-            ESSENTIAL_FIELDS.contains(&name.as_str())
-                || (name == "disable" && value.is_boolean())
-                || schema.iter().any(|field| field.required && field.name == *name)
-        };
-        let optional: Fields;
-        (draft.fields, optional) =
-            std::mem::take(&mut draft.fields).into_iter().partition(is_essential);
+        let (essential, optional): (Fields, Fields) =
+            std::mem::take(&mut draft.fields).into_iter().partition(|(name, value)| {
+                ESSENTIAL_FIELDS.contains(&name.as_str())
+                    || (name == "disable" && value.is_boolean())
+                    || schema.iter().any(|field| field.required && field.name == *name)
+            });
+        draft.fields = essential;
         self.apply(&draft.path, &draft.fields, true).await?;
+
         let mut is_incomplete = false;
         for (field, value) in optional {
             draft.set(&field, value);
@@ -356,31 +356,19 @@ impl<'a> DocumentWriter<'a> {
     /// Removes the nodes that are not members and the documents that were not imported. Returns
     /// false if a field has none left: without `nodes`, a document would apply to all of them.
     fn retain_resolvable(&self, draft: &mut Draft, report: &mut Report) -> bool {
-        let section = draft.path.split('/').next().unwrap_or_default().to_owned();
-        let references = if section == "storage" { &[][..] } else { &REFERENCE_FIELDS[..] };
+        let is_storage = draft.path.split('/').next() == Some("storage");
+        let references = if is_storage { &[][..] } else { &REFERENCE_FIELDS[..] };
         for field in references.iter().chain(&["nodes"]) {
             let item = draft.item(field);
-            let mut resolves = |name: &Value| {
-                let name = name.as_str().unwrap_or_default();
-                let path = format!("{section}/{name}");
-                let problem = if *field == "nodes" {
-                    (!self.members.contains(name)).then(|| format!("{name} is not a member"))
-                } else {
-                    // A comparison writes nothing, so it may refer to an edited document.
-                    let is_compared =
-                        [&draft.path, &path].iter().all(|path| self.existing.contains_key(*path));
-                    (!is_compared && !self.is_imported(&path))
-                        .then(|| format!("{path} was not imported"))
-                };
-                problem.inspect(|problem| report.skip(&item, problem)).is_none()
-            };
             let is_left = match draft.fields.get_mut(*field) {
                 None => true,
                 Some(Value::Array(names)) => {
-                    names.retain(&mut resolves);
+                    names.retain(|name| {
+                        self.check_reference(&draft.path, field, name, &item, report)
+                    });
                     !names.is_empty()
                 }
-                Some(name) => resolves(name),
+                Some(name) => self.check_reference(&draft.path, field, name, &item, report),
             };
             if !is_left {
                 report.skip(
@@ -393,11 +381,35 @@ impl<'a> DocumentWriter<'a> {
         true
     }
 
+    /// Returns whether `name`, a value of `field` in the document at `from`, refers to something
+    /// that exists. If not, reports `item` as skipped.
+    fn check_reference(
+        &self,
+        from: &str,
+        field: &str,
+        name: &Value,
+        item: &str,
+        report: &mut Report,
+    ) -> bool {
+        let name = name.as_str().unwrap_or_default();
+        let section = from.split('/').next().unwrap_or_default();
+        let path = format!("{section}/{name}");
+        let problem = if field == "nodes" {
+            (!self.members.contains(name)).then(|| format!("{name} is not a member"))
+        } else {
+            // A comparison writes nothing, so it may refer to an edited document.
+            let is_compared = self.existing.contains_key(from) && self.existing.contains_key(&path);
+            (!is_compared && !self.is_imported(&path)).then(|| format!("{path} was not imported"))
+        };
+        problem.inspect(|problem| report.skip(item, problem)).is_none()
+    }
+
     async fn apply(&self, path: &str, fields: &Fields, dry_run: bool) -> Result<Applied, ApiError> {
         let section = path.split('/').next().unwrap_or_default();
         let has_references = REFERENCE_FIELDS.iter().any(|field| fields.contains_key(*field));
-        let is_needed = |other: &&Document| has_references && other.path.starts_with(section);
-        let mut documents = Vec::from_iter(self.unwritten.iter().filter(is_needed).cloned());
+        let needed =
+            self.unwritten.iter().filter(|other| has_references && other.path.starts_with(section));
+        let mut documents = Vec::from_iter(needed.cloned());
         let document =
             Document { path: path.to_owned(), fields: fields.clone(), ..Document::default() };
         documents.push(document);

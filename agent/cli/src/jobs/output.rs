@@ -31,11 +31,11 @@ impl OutputCursor {
 
     /// Returns how many of the first lines were the last ones of the previous output.
     fn overlap(&self, lines: &[&str]) -> usize {
-        let is_repeated = |count: &usize| {
+        let count = (1..=lines.len()).rev().find(|count| {
             // An ellipsis marks where the log has cut the first line.
             self.previous.ends_with(lines[..*count].join("\n").trim_start_matches('…'))
-        };
-        (1..=lines.len()).rev().find(is_repeated).unwrap_or(0)
+        });
+        count.unwrap_or(0)
     }
 }
 

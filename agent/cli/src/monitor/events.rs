@@ -22,17 +22,27 @@ pub(crate) async fn print_events(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let print = |event: &Event, console: &mut Console| match console.wants_json() {
-        true => console.print_json_line(event),
-        false => console.print_line(&format_event(event)),
-    };
     if !args.follow {
         let mut items =
             client.follow(&FollowEvents { follow: false, ..FollowEvents::default() }).await?;
-        return print_stream_items(&mut items, &print, &args.gaps, console).await;
+        return print_stream_items(&mut items, &print_event, &args.gaps, console).await;
     }
-    let from = |last_event_id| FollowEvents { last_event_id, ..FollowEvents::default() };
-    follow_stream(from, print, &args.gaps, client, console).await
+    follow_stream(
+        |last_event_id| FollowEvents { last_event_id, ..FollowEvents::default() },
+        print_event,
+        &args.gaps,
+        client,
+        console,
+    )
+    .await
+}
+
+fn print_event(event: &Event, console: &mut Console) -> CliResult {
+    if console.wants_json() {
+        console.print_json_line(event)
+    } else {
+        console.print_line(&format_event(event))
+    }
 }
 
 fn format_event(event: &Event) -> String {

@@ -10,7 +10,7 @@ use peerage_api::{ApiError, HumanDuration, Since};
 use serde_json::{Value, json};
 
 use crate::completion::{node_completer, user_completer};
-use crate::follow::{is_transient, retry_while_unavailable};
+use crate::follow::send_or_retry;
 use crate::jobs::{cancel_task, follow_task};
 use crate::output::local_time::TimeArg;
 use crate::output::table::Table;
@@ -153,10 +153,9 @@ async fn follow_tasks(
     let mut printed = BTreeMap::<String, (u64, TaskStatus)>::new();
     let mut warned = BTreeSet::new();
     loop {
-        page.missing
-            .iter()
-            .filter(|missing| !warned.contains(&missing.node))
-            .for_each(|missing| console.warn(&missing.message));
+        for missing in page.missing.iter().filter(|missing| !warned.contains(&missing.node)) {
+            console.warn(&missing.message);
+        }
         warned = page.missing.into_iter().map(|missing| missing.node).collect();
         for task in page.tasks.iter().rev().filter(|task| task.record.id >= oldest) {
             let state = (task.record.time_ms(), task.record.status);
@@ -167,6 +166,7 @@ async fn follow_tasks(
                 _ => console.print_line(&to_single_line(&cells(task).join("  ")))?,
             }
         }
+
         let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let running = page
             .tasks
@@ -179,11 +179,8 @@ async fn follow_tasks(
         printed.retain(|_, (time_ms, _)| *time_ms >= since_ms);
         request.since = Some(Since::At(since_ms));
         tokio::time::sleep(POLL_INTERVAL).await;
-        let poll = async || fetch(client, request.clone(), FOLLOWED_MAX).await;
-        page = match poll().await {
-            Err(error) if is_transient(&error) => retry_while_unavailable(poll, console).await?,
-            page => page?,
-        };
+        page = send_or_retry(async || fetch(client, request.clone(), FOLLOWED_MAX).await, console)
+            .await?;
     }
 }
 

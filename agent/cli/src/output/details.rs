@@ -18,13 +18,13 @@ pub(crate) fn find_named<T>(
     name_and_id: impl Fn(&T) -> (&str, &str),
 ) -> Result<T, ApiError> {
     let text = wanted.trim().to_lowercase();
-    let (named, others): (Vec<_>, Vec<_>) =
+    let (mut found, mut others): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|item| name_and_id(item).0.to_lowercase() == text);
-    let has_id = |item: &T| text.len() >= ID_PREFIX_MIN && name_and_id(item).1.starts_with(&text);
-    let mut found = match named.is_empty() {
-        true => others.into_iter().filter(has_id).collect(),
-        false => named,
-    };
+    if found.is_empty() && text.len() >= ID_PREFIX_MIN {
+        others.retain(|item| name_and_id(item).1.starts_with(&text));
+        found = others;
+    }
+
     let error = match found.len() {
         1 => return Ok(found.remove(0)),
         0 => ApiError::new(ErrorCode::NotFound, format!("there is no {noun} {wanted:?}")),

@@ -49,9 +49,10 @@ impl TerminalQr {
     /// Returns whether the QR module (pixel) at these coordinates is dark. The coordinates include
     /// the margin.
     fn is_dark(&self, x: usize, y: usize) -> bool {
-        let inside = |at: usize| at.checked_sub(MARGIN).filter(|at| *at < self.code.width());
-        let dark = |(x, y)| self.code[(x, y)] == Color::Dark;
-        inside(x).zip(inside(y)).is_some_and(dark)
+        let inside = MARGIN..MARGIN + self.code.width();
+        inside.contains(&x)
+            && inside.contains(&y)
+            && self.code[(x - MARGIN, y - MARGIN)] == Color::Dark
     }
 }
 

@@ -1,8 +1,8 @@
 //! Formats ids and field values for display.
 
-use peerage_api::is_sealed;
 use peerage_api::settings::Fields;
 use peerage_api::values;
+use peerage_api::{ByteSize, is_sealed};
 use serde_json::Value;
 
 /// The placeholder for an unknown value.
@@ -66,6 +66,11 @@ pub(crate) fn or_unknown(text: Option<&str>) -> &str {
 /// Formats a count with its noun: `1 node`, `2 nodes`.
 pub(crate) fn format_count(n: u64, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
+}
+
+/// Formats a size in binary units, with an ordinary space.
+pub(crate) fn format_size(bytes: u64) -> String {
+    ByteSize(bytes).to_binary_units().replace('\u{a0}', " ")
 }
 
 /// Formats a value so that `settings set` would parse it back unchanged. A string is quoted only if

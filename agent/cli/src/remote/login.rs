@@ -175,22 +175,18 @@ async fn choose_trust(
     saved: Option<&Login>,
     console: &mut Console,
 ) -> Result<Trust, CliError> {
-    let attempt = async |trust: &Trust, console: &mut Console| {
-        let server = Server::new(url.clone(), trust, Origin::SavedLogin)?;
-        match console.with_progress("connecting", server.try_connect()).await {
-            Ok(_) => Ok(None),
-            Err(ConnectError::Untrusted(error)) => {
-                Ok(Some((server.untrusted_error(&error), error)))
-            }
-            Err(ConnectError::Other(error)) => Err(error),
-        }
-    };
     // A pin must not give way to the trust store, in which any authority can vouch for the name.
     let trust = saved.map_or(Trust::System, |saved| saved.trust.clone());
-    let Some((refusal, untrusted)) = attempt(&trust, console).await? else { return Ok(trust) };
+    let server = Server::new(url.clone(), &trust, Origin::SavedLogin)?;
+    let untrusted = match console.with_progress("connecting", server.try_connect()).await {
+        Ok(_) => return Ok(trust),
+        Err(ConnectError::Untrusted(error)) => error,
+        Err(ConnectError::Other(error)) => return Err(error.into()),
+    };
     if !console.can_prompt() || console.wants_json() {
-        return Err(refusal.into());
+        return Err(server.untrusted_error(&untrusted).into());
     }
+
     if saved.is_some() {
         console.warn(format_args!(
             "the certificate of {url} has CHANGED since your login: either it was renewed, or \

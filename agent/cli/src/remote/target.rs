@@ -29,8 +29,8 @@ impl ClientEnvironment {
     /// while its agent is stopped.
     pub fn new(variables: BTreeMap<String, String>, socket: PathBuf, data_dir: &Path) -> Self {
         // A path that this user may not inspect can exist.
-        let may_exist = |path: &Path| path.try_exists().unwrap_or(true);
-        let has_agent = may_exist(&socket) || may_exist(data_dir);
+        let has_agent =
+            socket.try_exists().unwrap_or(true) || data_dir.try_exists().unwrap_or(true);
         let is_root = rustix::process::geteuid().is_root();
         Self { variables, socket, has_socket_flag: false, has_agent, is_root }
     }
@@ -161,8 +161,9 @@ impl ClientEnvironment {
 
     /// Returns the file with the saved logins, as the XDG Base Directory Specification places it.
     pub(super) fn logins_path(&self) -> Result<PathBuf, ApiError> {
-        let absolute = |name| self.variable(name).map(Path::new).filter(|path| path.is_absolute());
-        let directory = match (absolute("XDG_CONFIG_HOME"), absolute("HOME")) {
+        let [config, home] = ["XDG_CONFIG_HOME", "HOME"]
+            .map(|name| self.variable(name).map(Path::new).filter(|path| path.is_absolute()));
+        let directory = match (config, home) {
             (Some(config), _) => config.to_owned(),
             (None, Some(home)) => home.join(".config"),
             (None, None) => {

@@ -13,7 +13,7 @@ use peerage_api::text::list_names;
 use peerage_api::{ApiError, ErrorCode};
 
 use super::completion::node_completer;
-use super::follow::{is_transient, retry_while_unavailable};
+use super::follow::send_or_retry;
 use super::{CliResult, Client, Console};
 use crate::output::table::Table;
 use crate::output::text::{format_count, to_single_line};
@@ -283,13 +283,9 @@ async fn follow(mut status: RolloutStatus, client: &Client, console: &mut Consol
             "the rollout goes on if this command ends; `peerage rollout pause` pauses it",
         );
     }
-    let fetch = async || client.call(&GetRollout {}).await;
     while status.state == RolloutState::Running {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let latest = match fetch().await {
-            Err(error) if is_transient(&error) => retry_while_unavailable(fetch, console).await,
-            answer => answer,
-        };
+        let latest = send_or_retry(async || client.call(&GetRollout {}).await, console).await;
         let latest = latest.map_err(|error| {
             error.hint("the rollout goes on: run `peerage rollout status --follow` on any node")
         })?;
@@ -313,14 +309,23 @@ async fn follow(mut status: RolloutStatus, client: &Client, console: &mut Consol
         status = latest;
     }
     print_status(&status, console)?;
-    let error = |message: String| ApiError::new(ErrorCode::Failed, message);
-    match (status.state, status.steps.iter().find(|step| step.phase == StepPhase::Failed)) {
-        (RolloutState::Failed, Some(step)) => Err(error(format!("the rollout failed on {}", step.node))
-            .hint(format!("`peerage task list --on {}` and `peerage task show ID` have the output; then run `peerage rollout continue [--skip]` or `peerage rollout cancel`", step.node))
-            .into()),
-        (RolloutState::Done, _) => Ok(()),
-        (state, _) => Err(error(format!("the rollout is {}", state.as_str())).into()),
-    }
+    let failed = status.steps.iter().find(|step| step.phase == StepPhase::Failed);
+    let error = match (status.state, failed) {
+        (RolloutState::Done, _) => return Ok(()),
+        (RolloutState::Failed, Some(step)) => {
+            let hint = format!(
+                "`peerage task list --on {}` and `peerage task show ID` have the output; then run \
+                 `peerage rollout continue [--skip]` or `peerage rollout cancel`",
+                step.node
+            );
+            ApiError::new(ErrorCode::Failed, format!("the rollout failed on {}", step.node))
+                .hint(hint)
+        }
+        (state, _) => {
+            ApiError::new(ErrorCode::Failed, format!("the rollout is {}", state.as_str()))
+        }
+    };
+    Err(error.into())
 }
 
 fn print_status(status: &RolloutStatus, console: &mut Console) -> CliResult {

@@ -135,17 +135,16 @@ mod tests {
             "wanted": "local", "reached": 1, "of": 3, "met": true, "missing": [], "reasons": []
         }))
         .unwrap();
-        let texts = |list: &[&str]| list.iter().map(ToString::to_string).collect::<Vec<_>>();
         let outcome = NodeRevertOutcome {
             node: Named { name: "pve-3".into(), id: "00".into() },
             documents: vec![RevertedDocument {
                 path: "dns/lan".into(),
-                set: texts(&["server"]),
-                unset: texts(&["mirror", "port"]),
+                set: vec!["server".into()],
+                unset: vec!["mirror".into(), "port".into()],
             }],
             lost: vec![LostField { path: "dns/lan".into(), field: "zone".into() }],
-            invites: texts(&["0badcafe"]),
-            members: texts(&["pve-9"]),
+            invites: vec!["0badcafe".into()],
+            members: vec!["pve-9".into()],
             commits: 1,
             dry_run: false,
             wait,

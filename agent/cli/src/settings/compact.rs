@@ -1,7 +1,7 @@
 //! The `peerage settings compact` command, which discards the settings history to free disk space.
 
 use peerage_api::ByteSize;
-use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};
+use peerage_api::settings::{CompactSettings, Compacted};
 
 use super::{CliResult, Client, Console};
 use crate::output::table::Table;
@@ -21,19 +21,22 @@ pub(super) async fn compact_settings(client: &Client, console: &mut Console) -> 
 
 fn usage_table(Compacted { before, after, .. }: &Compacted) -> Table {
     let mut table = Table::new(&["KEPT", "BEFORE", "AFTER"]);
-    let mut row = |name: &str, of: fn(&SettingsUsage) -> u64| {
-        table.add_row([name, &ByteSize(of(before)).to_string(), &ByteSize(of(after)).to_string()]);
-    };
-    row("live", |usage| usage.live_bytes);
-    row("history", |usage| usage.history_bytes);
-    row("tombstones", |usage| usage.marker_bytes);
-    row("system records", |usage| usage.record_bytes);
-    row("journal", |usage| usage.journal_bytes);
+    for (name, before, after) in [
+        ("live", before.live_bytes, after.live_bytes),
+        ("history", before.history_bytes, after.history_bytes),
+        ("tombstones", before.marker_bytes, after.marker_bytes),
+        ("system records", before.record_bytes, after.record_bytes),
+        ("journal", before.journal_bytes, after.journal_bytes),
+    ] {
+        table.add_row([name, &ByteSize(before).to_string(), &ByteSize(after).to_string()]);
+    }
     table
 }
 
 #[cfg(test)]
 mod tests {
+    use peerage_api::settings::SettingsUsage;
+
     use super::*;
 
     #[test]

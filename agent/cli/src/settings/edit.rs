@@ -130,6 +130,12 @@ struct EditSaveError {
     merged: Option<Fields>,
 }
 
+impl From<ApiError> for EditSaveError {
+    fn from(error: ApiError) -> Self {
+        Self { error, merged: None }
+    }
+}
+
 /// Saves an edit by writing the fields that differ from the document as last read. Concurrent
 /// changes are merged unless they touch the same field. Returns `None` if nothing differs.
 async fn save_edit(
@@ -138,7 +144,6 @@ async fn save_edit(
     wait: &WaitArgs,
     client: &Client,
 ) -> Result<Option<WriteOutcome>, EditSaveError> {
-    let failed = |error| EditSaveError { error, merged: None };
     let mut tries = 0;
     loop {
         tries += 1;
@@ -160,9 +165,9 @@ async fn save_edit(
         };
         match client.call(&request).await {
             Err(error) if error.code == ErrorCode::Changed && tries < TRIES_MAX => {}
-            outcome => return outcome.map(Some).map_err(failed),
+            outcome => return Ok(Some(outcome?)),
         }
-        let now = read_document_or_empty(&last_read.path, client).await.map_err(failed)?;
+        let now = read_document_or_empty(&last_read.path, client).await?;
         let merged = merge_fields(&last_read.fields, &edited_fields, &now.fields);
         *last_read = now;
         if !merged.conflicts.is_empty() {
@@ -176,11 +181,11 @@ async fn save_edit(
 }
 
 fn conflict_error(conflicts: &BTreeSet<String>, now: &Fields) -> ApiError {
-    let is = |field: &String| match now.get(field) {
+    let states = conflicts.iter().map(|field| match now.get(field) {
         Some(value) => format!("{field} is now {value}"),
         None => format!("{field} is now unset"),
-    };
-    let fields = conflicts.iter().map(is).collect::<Vec<_>>().join("; ");
+    });
+    let fields = Vec::from_iter(states).join("; ");
     let message = format!("the same fields were changed concurrently: {fields}");
     ApiError::new(ErrorCode::Changed, message).hint("set the values that you want, and save")
 }
@@ -214,22 +219,18 @@ async fn read_document_or_empty(path: &str, client: &Client) -> Result<StampedDo
 
 /// Opens `initial_text` in the user's editor and returns the edited text.
 async fn run_editor(initial_text: &str) -> Result<String, CliError> {
-    let failed = |error: &dyn std::fmt::Display| {
-        ApiError::new(ErrorCode::Failed, format!("cannot run the editor: {error}"))
-    };
-    let mut file = tempfile::Builder::new().prefix("peerage-").suffix(".toml").tempfile()?;
-    file.write_all(initial_text.as_bytes())?;
+    let file = write_temp_file(initial_text)?;
     let editor = ["VISUAL", "EDITOR"].into_iter().find_map(|name| env::var(name).ok());
     let editor = editor.filter(|editor| !editor.trim().is_empty()).unwrap_or("vi".to_owned());
     // Run the editor through the shell, because `VISUAL` or `EDITOR` can include options.
     let command = format!("{editor} \"$1\"");
     let ended = Command::new("sh").args(["-c", &command, "sh"]).arg(file.path()).status().await;
-    let ended = ended.map_err(|error| failed(&error))?;
+    let ended = ended.map_err(editor_error)?;
     let bytes = std::fs::read(file.path())?;
     let is_new = bytes != initial_text.as_bytes();
     let text = match ended.success() {
-        true => text::decode_text(&bytes).map_err(|error| failed(&error)),
-        false => Err(failed(&format_args!("{editor} ended with {ended}"))
+        true => text::decode_text(&bytes).map_err(editor_error),
+        false => Err(editor_error(format_args!("{editor} ended with {ended}"))
             .hint("set EDITOR to an editor, such as nano; nothing was changed")),
     };
     match text {
@@ -241,15 +242,20 @@ async fn run_editor(initial_text: &str) -> Result<String, CliError> {
     }
 }
 
+fn editor_error(error: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ErrorCode::Failed, format!("cannot run the editor: {error}"))
+}
+
+fn write_temp_file(text: &str) -> std::io::Result<tempfile::NamedTempFile> {
+    let mut file = tempfile::Builder::new().prefix("peerage-").suffix(".toml").tempfile()?;
+    file.write_all(text.as_bytes())?;
+    Ok(file)
+}
+
 /// Saves the rejected text to a file and adds its path to the error's hint.
 fn save_rejected_text(error: ApiError, text: &str) -> ApiError {
-    let keep = || -> std::io::Result<std::path::PathBuf> {
-        let mut file = tempfile::Builder::new().prefix("peerage-").suffix(".toml").tempfile()?;
-        file.write_all(text.as_bytes())?;
-        Ok(file.keep()?.1)
-    };
-    match keep() {
-        Ok(saved_path) => with_file_hint(error, &saved_path),
+    match write_temp_file(text).and_then(|file| Ok(file.keep()?)) {
+        Ok((_, saved_path)) => with_file_hint(error, &saved_path),
         Err(_) => error,
     }
 }
@@ -310,8 +316,8 @@ fn field_help(info: &FieldInfo) -> String {
 
 /// Formats a field name as a TOML key.
 fn toml_key(field: &str) -> String {
-    let is_bare = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    if field.chars().all(is_bare) { field.to_owned() } else { format!("\"{field}\"") }
+    let is_bare = field.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
+    if is_bare { field.to_owned() } else { format!("\"{field}\"") }
 }
 
 fn to_toml_value(path: &str, field: &str, value: &Value) -> Result<toml::Value, ApiError> {

@@ -147,15 +147,11 @@ fn likely_path<'s>(
 ) -> Option<String> {
     /// Shorter names are one letter away from too many ordinary words.
     const FUZZY_BYTES_MIN: usize = 6;
-    let split = |section: &str| {
-        let end = path.match_indices('/').nth(section.matches('/').count());
-        path.split_at(end.map_or(path.len(), |(at, _)| at))
-    };
-    if sections.clone().any(|(section, _)| split(section).0 == section) {
+    if sections.clone().any(|(section, _)| split_like(path, section).0 == section) {
         return None;
     }
     sections.into_iter().find_map(|(section, has_names)| {
-        let (typed, rest) = split(section);
+        let (typed, rest) = split_like(path, section);
         let typed = typed.to_lowercase();
         let is_near = typed.trim_end_matches('s') == section.trim_end_matches('s')
             || section == "notify" && typed.starts_with("notification")
@@ -163,6 +159,12 @@ fn likely_path<'s>(
                 && strsim::damerau_levenshtein(&typed, section) == 1;
         (is_near && has_names != rest.is_empty()).then(|| format!("{section}{rest}"))
     })
+}
+
+/// Splits `path` after as many segments as `section` has.
+fn split_like<'p>(path: &'p str, section: &str) -> (&'p str, &'p str) {
+    let end = path.match_indices('/').nth(section.matches('/').count());
+    path.split_at(end.map_or(path.len(), |(at, _)| at))
 }
 
 fn lists(list: &Value, name: &str) -> bool {
@@ -267,10 +269,10 @@ pub(super) fn warnings_of(path: &str, statuses: &[NodeApplyStatus]) -> Vec<Strin
             nodes_by_warning.entry(&usage.at).or_default().push(&status.name);
         }
     }
-    let describe = |(text, nodes): (_, Vec<_>)| {
-        to_single_line(&format!("{path} on {}: {text}", nodes.join(", ")))
-    };
-    nodes_by_warning.into_iter().map(describe).collect()
+    nodes_by_warning
+        .into_iter()
+        .map(|(text, nodes)| to_single_line(&format!("{path} on {}: {text}", nodes.join(", "))))
+        .collect()
 }
 
 /// Why a document is not in effect on a node.

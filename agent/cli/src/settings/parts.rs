@@ -32,12 +32,12 @@ pub(super) async fn apply(
         whole => return whole,
     }
     let part_count = parts.len();
-    let part_request = |part: Vec<&Document>| ApplyDocuments {
-        prune: None,
-        prune_fields: request.prune.clone(),
-        ..with(part.into_iter().cloned().collect())
-    };
-    let mut requests = Vec::from_iter(parts.into_iter().map(part_request));
+    let mut requests = Vec::new();
+    for part in parts {
+        let part = with(part.into_iter().cloned().collect());
+        requests.push(ApplyDocuments { prune: None, prune_fields: request.prune.clone(), ..part });
+    }
+
     // Pruning comes last. Its request names the documents to keep, without their fields.
     let mut named_twice = 0;
     if let Some(prune) = &request.prune {
@@ -123,7 +123,6 @@ fn combine(mut before: Applied, after: Applied) -> Applied {
 pub(super) fn summarize_apply_result(applied: &Applied) -> String {
     let Applied { changed, unchanged, removed, dry_run, .. } = applied;
     let done = if *dry_run { "would be " } else { "" };
-    let of = |count: &usize| if *count == 1 { "document" } else { "documents" };
     if *changed + *removed == 0 {
         return format!(
             "nothing to change: {unchanged} {} up to date",
@@ -133,7 +132,8 @@ pub(super) fn summarize_apply_result(applied: &Applied) -> String {
             }
         );
     }
-    let mut summary = format!("{changed} {} {done}changed, {unchanged} unchanged", of(changed));
+    let noun = if *changed == 1 { "document" } else { "documents" };
+    let mut summary = format!("{changed} {noun} {done}changed, {unchanged} unchanged");
     if *removed > 0 {
         summary += &format!(", {removed} {done}removed");
     }

@@ -63,8 +63,9 @@ fn client_for_backup_or_agent(
     client: &Client,
     console: &mut Console,
 ) -> Result<Client, CliError> {
-    let open = |file: PathBuf| BackupInput::open_decrypted(&file, passphrase_stdin, console);
-    let backup = file.map(open).transpose()?;
+    let backup = file
+        .map(|file| BackupInput::open_decrypted(&file, passphrase_stdin, console))
+        .transpose()?;
     // Only a backup directory needs this warning: its intact part is still read, whereas a damaged
     // backup file is rejected.
     if let Some(folder) = backup.as_ref().map(BackupInput::path).filter(|file| file.is_dir())

@@ -41,22 +41,28 @@ pub(super) async fn print_apply_status(
 /// a node that uses it, the nodes that only store it are not counted, since they would hide that.
 fn summarize(statuses: &[NodeApplyStatus]) -> String {
     let latest = statuses.iter().filter_map(|status| status.stamp.as_ref()).max();
-    let is_current = |status: &&NodeApplyStatus| {
-        status.answered && status.stamp.as_ref() == latest && status.is_in_force()
-    };
-    let is_unused = |status: &&NodeApplyStatus| status.answered && status.uses.is_empty();
-    let current = statuses.iter().filter(is_current).count();
-    let unused = statuses.iter().filter(is_unused).count();
+    let mut current = 0;
+    let mut unused = 0;
+    let mut applied = 0;
+    let mut is_behind = false;
+    for status in statuses {
+        let is_current = status.answered && status.stamp.as_ref() == latest && status.is_in_force();
+        let is_used = !status.uses.is_empty();
+        current += usize::from(is_current);
+        unused += usize::from(status.answered && !is_used);
+        applied += usize::from(is_current && is_used);
+        is_behind |= is_used && !is_current;
+    }
+
     let total = statuses.len();
     if unused == 0 {
         return format!("applied on {current} of {total} nodes");
     }
-    if statuses.iter().all(|status| status.uses.is_empty() || is_current(&status)) {
+    if !is_behind {
         return format!(
             "applied on {current} of {total} nodes; it is not used on {unused} of them"
         );
     }
-    let applied = statuses.iter().filter(is_current).filter(|status| !is_unused(status)).count();
     let others = total - unused;
     format!("applied on {applied} of {others} nodes; it is not used on {unused} more")
 }

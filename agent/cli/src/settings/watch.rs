@@ -28,11 +28,15 @@ pub(super) async fn watch_settings(
         last_event_id,
         ..WatchSettings::default()
     };
-    let print = |item: &WatchedChange, console: &mut Console| match console.wants_json() {
-        true => console.print_json_line(item),
-        false => console.print_line(&format_change(item)),
-    };
-    follow_stream(from, print, &args.gaps, client, console).await
+    follow_stream(from, print_change, &args.gaps, client, console).await
+}
+
+fn print_change(item: &WatchedChange, console: &mut Console) -> CliResult {
+    if console.wants_json() {
+        console.print_json_line(item)
+    } else {
+        console.print_line(&format_change(item))
+    }
 }
 
 fn format_change(item: &WatchedChange) -> String {

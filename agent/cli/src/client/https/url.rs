@@ -49,10 +49,9 @@ impl FromStr for ServerUrl {
     /// Parses a URL, or a host whose port defaults to that of a node. No error quotes the text,
     /// which may be a token, a sign-in link or a URL with a password.
     fn from_str(text: &str) -> Result<Self, ApiError> {
-        let invalid = |message: &str| usage_error(message).hint(FORMAT_HINT);
         let text = text.trim();
         if text.starts_with(TOKEN_PREFIX) {
-            return Err(invalid("a token was given in place of the URL"));
+            return Err(format_error("a token was given in place of the URL"));
         }
         if let Ok(address) = text.parse::<Ipv6Addr>() {
             return Ok(Self { host: Host::Ipv6(address), port: NODE_PORT });
@@ -61,22 +60,29 @@ impl FromStr for ServerUrl {
         let has_scheme = text.contains("://");
         // The parser drops the port 443 from an HTTPS URL, so a bare host gets another scheme.
         let full = if has_scheme { text.to_owned() } else { format!("bare://{text}") };
-        let invalid_url = |error| invalid(&format!("the URL is not valid: {error}"));
-        let url = Url::parse(&full).map_err(invalid_url)?;
+        let url = Url::parse(&full).map_err(parse_error)?;
         if has_scheme && url.scheme() != "https" {
-            return Err(invalid("the URL must start with https://, which protects the token"));
+            return Err(format_error("the URL must start with https://, which protects the token"));
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return Err(invalid("the URL must not have a user or a password"));
+            return Err(format_error("the URL must not have a user or a password"));
         }
         if !matches!(url.path(), "" | "/") || url.query().is_some() || url.fragment().is_some() {
-            return Err(invalid("the URL must end after the host and the port"));
+            return Err(format_error("the URL must end after the host and the port"));
         }
 
-        let host = Host::parse(url.host_str().unwrap_or_default()).map_err(invalid_url)?;
+        let host = Host::parse(url.host_str().unwrap_or_default()).map_err(parse_error)?;
         let default_port = if has_scheme { HTTPS_PORT } else { NODE_PORT };
         Ok(Self { host, port: url.port().unwrap_or(default_port) })
     }
+}
+
+fn format_error(message: &str) -> ApiError {
+    usage_error(message).hint(FORMAT_HINT)
+}
+
+fn parse_error(error: url::ParseError) -> ApiError {
+    format_error(&format!("the URL is not valid: {error}"))
 }
 
 impl TryFrom<String> for ServerUrl {

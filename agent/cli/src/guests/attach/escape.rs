@@ -53,14 +53,12 @@ mod tests {
 
     #[test]
     fn escape_key_is_a_control_key_that_nothing_else_sends() {
-        let parse = |text: &str| text.parse().map(EscapeKey::byte);
-        assert_eq!(
-            [parse("ctrl-]"), parse("^o"), parse("none")],
-            [Ok(Some(0x1d)), Ok(Some(0x0f)), Ok(None)]
-        );
-        assert_eq!(parse("Ctrl+m"), Err(EscapeKeyError::Ambiguous));
+        for (text, byte) in [("ctrl-]", Some(0x1d)), ("^o", Some(0x0f)), ("none", None)] {
+            assert_eq!(text.parse().map(EscapeKey::byte), Ok(byte));
+        }
+        assert_eq!("Ctrl+m".parse().map(EscapeKey::byte), Err(EscapeKeyError::Ambiguous));
         for text in ["", "q", "^", "^ä", "ctrl-ab"] {
-            assert_eq!(parse(text), Err(EscapeKeyError::Syntax));
+            assert_eq!(text.parse().map(EscapeKey::byte), Err(EscapeKeyError::Syntax));
         }
     }
 }

@@ -78,7 +78,6 @@ pub(super) async fn run(
     options: SessionOptions,
     Input(stdin): &mut Input,
 ) -> Result<SessionEnd, ApiError> {
-    let setup_error = |error| io_error("cannot set up the terminal", &error);
     // Without raw mode, signals keep their disposition, as under nohup.
     let fatal = FATAL_SIGNALS
         .iter()
@@ -136,6 +135,10 @@ pub(super) async fn run(
     drop(raw_mode);
     let _ = timeout(CLOSE_TIMEOUT, socket.close(None)).await;
     end
+}
+
+fn setup_error(error: io::Error) -> ApiError {
+    io_error("cannot set up the terminal", &error)
 }
 
 /// Writes all output, and then returns how the console has ended.

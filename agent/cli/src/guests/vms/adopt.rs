@@ -57,9 +57,10 @@ pub(super) async fn adopt_vm(args: AdoptArgs, client: &Client, console: &mut Con
     let (node, name) = name.split_once('/').unwrap_or((&host.name, name));
 
     // Both `--node` and NODE/NAME can name another node.
-    let is_this_host = |node: &str| node.eq_ignore_ascii_case(&host.name) || node == host.id;
     let mut named_nodes = client.forwarded_to().into_iter().chain([node]);
-    if let Some(other) = named_nodes.find(|node| !is_this_host(node)) {
+    if let Some(other) =
+        named_nodes.find(|node| !node.eq_ignore_ascii_case(&host.name) && *node != host.id)
+    {
         let message = format!("this command cannot be forwarded: run it as root on {other}");
         return Err(ApiError::new(ErrorCode::Refused, message).into());
     }

@@ -172,12 +172,12 @@ fn set_fields<'t, Options, Details>(
     let keys: Vec<&str> = fields.iter().map(|field| field.key).collect();
     let mut seen_keys = BTreeSet::new();
     for pair in pairs {
-        let key_error = || DeviceError::Key(pair.to_owned(), keys.join(", "));
-        let (key, value) = pair.split_once('=').ok_or_else(key_error)?;
-        let field = fields.iter().find(|field| field.key == key).ok_or_else(key_error)?;
-        if !seen_keys.insert(key) {
-            return Err(key_error());
-        }
+        let known = pair
+            .split_once('=')
+            .and_then(|(key, value)| Some((fields.iter().find(|field| field.key == key)?, value)));
+        let Some((field, value)) = known.filter(|(field, _)| seen_keys.insert(field.key)) else {
+            return Err(DeviceError::Key(pair.to_owned(), keys.join(", ")));
+        };
         (field.set)(options, value).map_err(|why| match field.control.choices() {
             Some(choices) => {
                 let values: Vec<&str> = choices.iter().map(|choice| choice.value).collect();

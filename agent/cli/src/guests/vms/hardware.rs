@@ -50,110 +50,113 @@ pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) 
 }
 
 fn add_container_rows(table: &mut Table, vm: &VmDetails, container: &ContainerDetails) {
-    let mut add = |label: &str, value: &str| table.add_row([label, value]);
-    add("type", "unprivileged container");
+    table.add_field("type", "unprivileged container");
     if let Some(image) = &container.image {
-        add("image", image);
+        table.add_field("image", image);
     }
-    add("memory", &vm.memory.to_string());
-    add("cores", &vm.cores.to_string());
+    table.add_field("memory", &vm.memory.to_string());
+    table.add_field("cores", &vm.cores.to_string());
     for disk in &vm.disks {
-        add(&disk.name, &format_disk(disk));
+        table.add_field(&disk.name, &format_disk(disk));
     }
     for mount in &container.mounts {
-        add("mount", &mount.to_string());
+        table.add_field("mount", &mount.to_string());
     }
     for net in &vm.nets {
-        add(&net.name, &format_net(net));
+        table.add_field(&net.name, &format_net(net));
     }
 
-    add("nesting", &container.nesting.to_string());
+    table.add_field("nesting", &container.nesting.to_string());
     if let Some(uid) = container.root_uid {
-        add("root", &format!("user ID {uid} on the host"));
+        table.add_field("root", &format!("user ID {uid} on the host"));
     }
-    add("onboot", &vm.onboot.to_string());
+    table.add_field("onboot", &vm.onboot.to_string());
     if !vm.startup.is_empty() {
-        add("startup", &vm.startup.to_string());
+        table.add_field("startup", &vm.startup.to_string());
     }
-    add("protection", &vm.protection.to_string());
-    add("template", &vm.template.to_string());
+    table.add_field("protection", &vm.protection.to_string());
+    table.add_field("template", &vm.template.to_string());
     if let Some(settings) = &vm.cloud_init {
-        add("settings", &format_cloud_init(settings));
+        table.add_field("settings", &format_cloud_init(settings));
     }
 }
 
 fn add_vm_rows(table: &mut Table, vm: &VmDetails) {
-    let mut add = |label: &str, value: &str| table.add_row([label, value]);
     // The machine type, KVM and the TPM have rows of their own.
     let own_rows = [HardwareItem::Machine, HardwareItem::Kvm, HardwareItem::Tpm];
     for field in VM_FIELDS.iter().filter(|field| !own_rows.contains(&field.item)) {
         if let Some(value) = field.control.notable((field.get)(vm)) {
-            add(field.flag, &value);
+            table.add_field(field.flag, &value);
         }
         if field.item == HardwareItem::Cpu {
-            add("machine", &format!("{}, {}", vm.machine, if vm.kvm { "KVM" } else { "emulated" }));
+            table.add_field(
+                "machine",
+                &format!("{}, {}", vm.machine, if vm.kvm { "KVM" } else { "emulated" }),
+            );
         }
     }
     match vm.hardware.tpm {
-        Some(model) if vm.tpm => add("tpm", &format!("true, {model}")),
-        _ => add("tpm", &vm.tpm.to_string()),
+        Some(model) if vm.tpm => table.add_field("tpm", &format!("true, {model}")),
+        _ => table.add_field("tpm", &vm.tpm.to_string()),
     }
     if let Some(port) = &vm.spice_port {
-        add("spice-port", port);
+        table.add_field("spice-port", port);
     }
 
     for disk in &vm.disks {
-        add(&disk.name, &format_disk_with_settings(disk));
+        table.add_field(&disk.name, &format_disk_with_settings(disk));
     }
     if vm.cds.is_empty() {
-        add("cdrom", vm.iso.as_deref().unwrap_or("none"));
+        table.add_field("cdrom", vm.iso.as_deref().unwrap_or("none"));
     }
     for cd in &vm.cds {
         let mut parts = vec![cd.iso.as_deref().unwrap_or("none").to_owned()];
         parts.extend(notable_settings(CD_FIELDS, cd));
-        add(&cd.name, &parts.join(", "));
+        table.add_field(&cd.name, &parts.join(", "));
     }
     for net in &vm.nets {
-        add(&net.name, &format_net(net));
+        table.add_field(&net.name, &format_net(net));
     }
     for device in &vm.devices {
-        add(&device.name.item(), &device.to_string());
+        table.add_field(&device.name.item(), &device.to_string());
     }
 
-    add("boot", &vm.boot.join(","));
-    add("onboot", &vm.onboot.to_string());
+    table.add_field("boot", &vm.boot.join(","));
+    table.add_field("onboot", &vm.onboot.to_string());
     if !vm.startup.is_empty() {
-        add("startup", &vm.startup.to_string());
+        table.add_field("startup", &vm.startup.to_string());
     }
     match vm.failover.as_ref().map(|policy| policy.preferred_nodes.join(",")) {
-        Some(nodes) if nodes.is_empty() => add("failover", "true"),
-        Some(nodes) => add("failover", &format!("true, prefers {nodes}")),
+        Some(nodes) if nodes.is_empty() => table.add_field("failover", "true"),
+        Some(nodes) => table.add_field("failover", &format!("true, prefers {nodes}")),
         None => {}
     }
-    add("protection", &vm.protection.to_string());
-    add("secrets", if vm.store_secrets { "also on the storage" } else { "only on the host" });
-    add("template", &vm.template.to_string());
+    table.add_field("protection", &vm.protection.to_string());
+    table.add_field(
+        "secrets",
+        if vm.store_secrets { "also on the storage" } else { "only on the host" },
+    );
+    table.add_field("template", &vm.template.to_string());
     if let Some(cloud_init) = &vm.cloud_init {
-        add("cloud-init", &format_cloud_init(cloud_init));
+        table.add_field("cloud-init", &format_cloud_init(cloud_init));
     }
 }
 
 fn add_remarks(table: &mut Table, vm: &VmDetails) {
-    let mut add = |label: &str, value: &str| table.add_row([label, value]);
     for line in
         vm.notes.iter().flat_map(|notes| notes.lines()).filter(|line| !line.trim().is_empty())
     {
-        add("notes", line);
+        table.add_field("notes", line);
     }
     if !vm.quirks.is_empty() {
-        add("quirks", &vm.quirks.join(", "));
+        table.add_field("quirks", &vm.quirks.join(", "));
     }
     for difference in &vm.differences {
         let label = if difference.needs_consent { "needs consent" } else { "difference" };
-        add(label, &difference.to_string());
+        table.add_field(label, &difference.to_string());
     }
     for change in &vm.pending {
-        add("pending", &format_pending(change));
+        table.add_field("pending", &format_pending(change));
     }
 }
 

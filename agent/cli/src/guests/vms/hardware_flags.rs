@@ -100,12 +100,11 @@ fn build_flag<R: HardwareRequest>(field: &VmField) -> Option<Arg> {
     // clap names the flag in an error only if the error comes from the flag's value parser. So the
     // text is parsed twice: here only to validate it, and in `update_from_arg_matches` to store it.
     let set = setter.set;
-    let validate = move |text: &str| -> Result<String, ValueError> {
+    Some(arg.value_parser(move |text: &str| -> Result<String, ValueError> {
         let mut throwaway_request = R::default();
         set(&mut throwaway_request, text)?;
         Ok(text.to_owned())
-    };
-    Some(arg.value_parser(validate))
+    }))
 }
 
 #[cfg(test)]

@@ -141,9 +141,9 @@ impl ReadyArgs {
             timeout: self.wait_timeout.map_or(default, Span::duration),
         };
 
-        let has_address = async |ssh: &VmSsh| (!ssh.addresses.is_empty()).then_some(());
-        let (ssh, ()) =
-            console.with_progress("waiting for an address", wait.poll(client, has_address)).await?;
+        let addressed =
+            wait.poll(client, async |ssh: &VmSsh| (!ssh.addresses.is_empty()).then_some(()));
+        let (ssh, ()) = console.with_progress("waiting for an address", addressed).await?;
         console.print_info(format_args!("{} has the address {}", wait.guest, list_addresses(&ssh)));
 
         let (ssh, (address, route)) =

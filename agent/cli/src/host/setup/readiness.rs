@@ -63,13 +63,13 @@ pub(super) async fn wait(
     };
     let parts = registration.storage.iter().chain(&registration.nat);
     let paths = Vec::from_iter(parts.flat_map(|part| &part.paths));
-    let observe = async || {
+    let ready = poll("VMs", async || {
         for path in &paths {
             check_document(path, node, client).await?;
         }
         check_offer(node, storage, network, client).await
-    };
-    console.with_progress("checking the host", poll("VMs", observe)).await?;
+    });
+    console.with_progress("checking the host", ready).await?;
 
     if let Some(advice) = registration.nat.as_ref().and_then(|nat| firewall_advice(&nat.name)) {
         console.warn(advice);
@@ -89,15 +89,15 @@ pub(super) async fn wait_for_containers(
     console: &mut Console,
 ) -> Result<(), ApiError> {
     let node = client.call(&GetStatus {}).await?.node.name;
-    let observe = async || {
+    let ready = poll("containers", async || {
         let request = GetVmHost { node: node.clone(), container: true };
         if client.call(&request).await.map_err(Obstacle::of)?.storages.is_empty() {
             let error = ApiError::new(ErrorCode::Failed, "it has no storage for them");
             return Err(Obstacle::Failed(error.hint("add one that is not shared")));
         }
         Ok(())
-    };
-    console.with_progress("checking the host", poll("containers", observe)).await?;
+    });
+    console.with_progress("checking the host", ready).await?;
     console.print_info(
         "it is also ready for containers:\n  peerage guest create dns --container --image debian-13 \
          --start",
@@ -140,19 +140,21 @@ async fn check_document(path: &str, node: &str, client: &Client) -> Result<(), O
     let document = documents.into_iter().find(|document| document.path == path);
     let status = document.and_then(|document| document.nodes.into_iter().next());
 
-    let error = |message: String| ApiError::new(ErrorCode::Failed, message);
     match status.map(|status| (status.state, status.reason.unwrap_or_default())) {
         Some((DocumentState::Active, _)) => Ok(()),
-        Some((DocumentState::Failed, reason)) => {
-            Err(Obstacle::Failed(error(format!("{path} has failed: {reason}"))))
-        }
+        Some((DocumentState::Failed, reason)) => Err(Obstacle::Failed(ApiError::new(
+            ErrorCode::Failed,
+            format!("{path} has failed: {reason}"),
+        ))),
         Some((DocumentState::Disabled, _)) => {
             let hint = format!("enable it with `peerage settings set {path} disable=false`");
-            Err(Obstacle::Failed(error(format!("{path} is disabled")).hint(hint)))
+            let error = ApiError::new(ErrorCode::Failed, format!("{path} is disabled"));
+            Err(Obstacle::Failed(error.hint(hint)))
         }
         _ => {
             let hint = format!("`peerage settings status {path}` shows its state");
-            Err(Obstacle::Pending(error(format!("{path} is not active yet")).hint(hint)))
+            let error = ApiError::new(ErrorCode::Failed, format!("{path} is not active yet"));
+            Err(Obstacle::Pending(error.hint(hint)))
         }
     }
 }
@@ -186,12 +188,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failure_after_a_long_wait_has_its_own_grace() {
-        let error = || ApiError::new(ErrorCode::Failed, "the storage has failed");
+        let error = ApiError::new(ErrorCode::Failed, "the storage has failed");
         for (recovers_after, is_ready) in [(FAILURE_GRACE / 2, true), (FAILURE_GRACE * 2, false)] {
             let fails_at = Instant::now() + FAILURE_GRACE * 2;
             let observe = async || match Instant::now().checked_duration_since(fails_at) {
-                None => Err(Obstacle::Pending(error())),
-                Some(failing) if failing < recovers_after => Err(Obstacle::Failed(error())),
+                None => Err(Obstacle::Pending(error.clone())),
+                Some(failing) if failing < recovers_after => Err(Obstacle::Failed(error.clone())),
                 Some(_) => Ok(()),
             };
             assert_eq!(poll("VMs", observe).await.is_ok(), is_ready);

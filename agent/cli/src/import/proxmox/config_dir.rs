@@ -90,10 +90,11 @@ impl ConfigDir {
 
     /// Reads a file that `item` needs. Returns `None` and reports the item if it is unreadable.
     pub(super) fn read_for(&self, item: &str, name: &str, report: &mut Report) -> Option<String> {
-        let fail = |error: &io::Error| {
-            report.record(Outcome::Failed, item, &format!("cannot read {name}: {error}"));
-        };
-        self.read(name).inspect_err(fail).ok()
+        self.read(name)
+            .inspect_err(|error| {
+                report.record(Outcome::Failed, item, &format!("cannot read {name}: {error}"))
+            })
+            .ok()
     }
 
     /// Reads a file. An unreadable one is reported and treated as empty.
@@ -162,15 +163,13 @@ impl ConfigDir {
 
     /// Returns whether a directory has entries, or a file has more than what Proxmox VE puts in a new one.
     pub(super) fn has_content(&self, name: &str) -> bool {
-        let is_entry = |line: &str| {
-            !line.trim().is_empty() && !line.starts_with('#') && !line.starts_with("PATH=")
-        };
-        match name.ends_with('/') {
-            true => !self.list(name).is_empty(),
-            false => self
-                .read(name)
-                .map_or_else(|_| self.0.join(name).exists(), |text| text.lines().any(is_entry)),
+        if name.ends_with('/') {
+            return !self.list(name).is_empty();
         }
+        let Ok(text) = self.read(name) else { return self.0.join(name).exists() };
+        text.lines().any(|line| {
+            !line.trim().is_empty() && !line.starts_with('#') && !line.starts_with("PATH=")
+        })
     }
 
     fn list(&self, name: &str) -> BTreeSet<String> {

@@ -174,7 +174,7 @@ fn map_directory(section: &Section, kind: RealmType) -> RealmOptions {
         value(section, "mode").map_or(section.values("secure") == ["1"], |mode| mode == "ldaps");
     let scheme = if is_ldaps { "ldaps" } else { "ldap" };
     let port = value(section, "port").map(|port| format!(":{port}")).unwrap_or_default();
-    let url = |key| {
+    let [server, fallback_server] = ["server1", "server2"].map(|key| {
         value(section, key).map(|host| {
             if host.contains(':') {
                 format!("{scheme}://[{host}]{port}")
@@ -182,31 +182,39 @@ fn map_directory(section: &Section, kind: RealmType) -> RealmOptions {
                 format!("{scheme}://{host}{port}")
             }
         })
-    };
-    let filter = |classes, key, preset: Option<String>| {
-        let classes = String::from_iter(
-            section.list(classes).iter().map(|class| format!("(objectClass={class})")),
-        );
-        let base = if classes.is_empty() { preset? } else { format!("(|{classes})") };
-        Some(match value(section, key) {
-            Some(own) if own.starts_with('(') => format!("(&{base}{own})"),
-            Some(own) => format!("(&{base}({own}))"),
-            None => base,
-        })
-    };
+    });
+
     let presets = RealmOptions::default().with_defaults(kind);
     RealmOptions {
-        server: url("server1"),
-        fallback_server: url("server2"),
+        server,
+        fallback_server,
         base_dn: value(section, "base_dn")
             .or_else(|| Some(format!("dc={}", value(section, "domain")?.replace('.', ",dc=")))),
         bind_dn: value(section, "bind_dn"),
-        user_filter: filter("user_classes", "filter", presets.user_filter),
+        user_filter: map_filter(section, "user_classes", "filter", presets.user_filter),
         user_attribute: value(section, "user_attr"),
         group_dn: value(section, "group_dn"),
-        group_filter: filter("group_classes", "group_filter", presets.group_filter),
+        group_filter: map_filter(section, "group_classes", "group_filter", presets.group_filter),
         ..RealmOptions::default()
     }
+}
+
+/// Combines the object classes in the key `classes`, or else `preset`, with the filter in `key`.
+fn map_filter(
+    section: &Section,
+    classes: &str,
+    key: &str,
+    preset: Option<String>,
+) -> Option<String> {
+    let classes = String::from_iter(
+        section.list(classes).iter().map(|class| format!("(objectClass={class})")),
+    );
+    let base = if classes.is_empty() { preset? } else { format!("(|{classes})") };
+    Some(match value(section, key) {
+        Some(own) if own.starts_with('(') => format!("(&{base}{own})"),
+        Some(own) => format!("(&{base}({own}))"),
+        None => base,
+    })
 }
 
 fn value(section: &Section, key: &str) -> Option<String> {

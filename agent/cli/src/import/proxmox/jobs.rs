@@ -120,28 +120,25 @@ fn map_job(
     inventory: &Inventory,
     report: &mut Report,
 ) -> Result<Vec<JobOptions>, String> {
-    let value = |key: &str| section.values(key).pop();
-    let schedule = value("schedule")
+    let schedule = section
+        .last("schedule")
         .unwrap_or_default()
         .parse::<Schedule>()
         .map_err(|error| error.to_string())?;
-    if value("dumpdir").is_some() {
+    if section.last("dumpdir").is_some() {
         return Err("it writes to a directory that is not a storage".to_owned());
     }
-    let storage = value("storage").unwrap_or("local");
+    let storage = section.last("storage").unwrap_or("local");
     let storages = dir.sections("storage.cfg", report);
     let rules = [section]
         .into_iter()
         .chain(storages.iter().filter(|section| section.id == storage))
         .find_map(|section| {
-            section
-                .values("prune-backups")
-                .pop()
-                .map(str::to_owned)
-                .or(section.values("maxfiles").pop().map(|count| format!("keep-last={count}")))
+            let rules = section.last("prune-backups").map(str::to_owned);
+            rules.or(section.last("maxfiles").map(|count| format!("keep-last={count}")))
         });
     let retention = rules
-        .filter(|_| value("remove") != Some("0"))
+        .filter(|_| section.last("remove") != Some("0"))
         .unwrap_or_default()
         .parse::<Retention>()
         .map_err(|error| error.to_string())?;
@@ -164,11 +161,11 @@ fn map_job(
         storage: Some(storage.to_owned()),
         retention: Some(retention.to_string()),
         enabled: Some(false),
-        comment: value("comment").map(decode_percent),
+        comment: section.last("comment").map(decode_percent),
         ..JobOptions::default()
     };
-    let with_target = |target| JobOptions { target: Some(target), ..options.clone() };
-    Ok(targets.into_iter().map(with_target).collect())
+    let targets = targets.into_iter().map(Some);
+    Ok(targets.map(|target| JobOptions { target, ..options.clone() }).collect())
 }
 
 /// Returns the filters for the VMs of a job.
@@ -179,10 +176,9 @@ fn map_targets(
     inventory: &Inventory,
     report: &mut Report,
 ) -> Vec<String> {
-    let value = |key: &str| section.values(key).pop();
     let named = section.list("vmid");
-    let selects_all = value("all") == Some("1") || value("exclude").is_some();
-    if selects_all && value("node").is_none() {
+    let selects_all = section.last("all") == Some("1") || section.last("exclude").is_some();
+    if selects_all && section.last("node").is_none() {
         return vec!["all".to_owned()];
     }
 
@@ -192,9 +188,9 @@ fn map_targets(
         for id in ids {
             let is_selected = selects_all
                 || named.contains(&id.as_str())
-                || value("pool").is_some_and(|pool| users.pool_of(id) == Some(pool));
+                || section.last("pool").is_some_and(|pool| users.pool_of(id) == Some(pool));
             vmids.retain(|other| other != id);
-            if !is_selected || value("node").is_some_and(|only| only != node) {
+            if !is_selected || section.last("node").is_some_and(|only| only != node) {
                 continue;
             }
             vmids.push(id);
@@ -202,8 +198,8 @@ fn map_targets(
     }
 
     // A VM that was kept in another pool would drop out of the job.
-    if let Some(pool) = value("pool").and_then(|name| inventory.pools.get(name))
-        && value("node").is_none()
+    if let Some(pool) = section.last("pool").and_then(|name| inventory.pools.get(name))
+        && section.last("node").is_none()
         && vmids.iter().all(|id| pool.guests.contains(*id))
     {
         return vec![format!("pool:{}", pool.name)];

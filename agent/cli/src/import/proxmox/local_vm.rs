@@ -10,6 +10,7 @@ use peerage_api::{ApiError, ErrorCode};
 
 use super::ConfigDir;
 use super::syntax::{Section, split_properties};
+use crate::client::https::usage_error;
 use crate::client::source::decode;
 use crate::images::upload::read_error;
 use crate::import::report::Report;
@@ -41,30 +42,32 @@ impl Storages {
         }
         let (id, name) = volume.split_once(':').filter(|_| !volume.contains(".."))?;
         let section = self.0.iter().find(|section| section.id == id);
-        let value = |key| section?.values(key).pop();
         // The name of a linked clone starts with that of its base.
         let mut parts = name.rsplit('/');
         let file = parts.next()?;
         let kind =
             section.map(|section| section.kind.as_str()).or((id == "local").then_some("dir"))?;
         let path = match kind {
-            "lvm" | "lvmthin" => format!("/dev/{}/{file}", value("vgname")?),
-            "zfspool" => format!("/dev/zvol/{}/{file}", value("pool")?),
+            "lvm" | "lvmthin" => format!("/dev/{}/{file}", section?.last("vgname")?),
+            "zfspool" => format!("/dev/zvol/{}/{file}", section?.last("pool")?),
             "dir" | "btrfs" | "nfs" | "cifs" | "cephfs" | "glusterfs" => {
                 let default_root =
                     if id == "local" { "/var/lib/vz".to_owned() } else { format!("/mnt/pve/{id}") };
-                let root = value("path").unwrap_or(&default_root);
-                let directory = |content, default| {
-                    let mut configured =
-                        split_properties(value("content-dirs").unwrap_or_default(), "");
-                    configured.find(|(key, _)| *key == content).map_or(default, |(_, path)| path)
-                };
-                match (parts.next()?, file.strip_suffix(".raw")) {
-                    ("iso", _) => format!("{root}/{}/{file}", directory("iso", "template/iso")),
-                    (vmid, Some(stem)) if kind == "btrfs" => {
-                        format!("{root}/{}/{vmid}/{stem}/disk.raw", directory("images", "images"))
+                let root =
+                    section.and_then(|section| section.last("path")).unwrap_or(&default_root);
+                let vmid = parts.next()?;
+                let (content, default) =
+                    if vmid == "iso" { ("iso", "template/iso") } else { ("images", "images") };
+                let configured = section.and_then(|section| section.last("content-dirs"));
+                let directory = split_properties(configured.unwrap_or_default(), "")
+                    .find(|(key, _)| *key == content)
+                    .map_or(default, |(_, path)| path);
+                match file.strip_suffix(".raw") {
+                    _ if vmid == "iso" => format!("{root}/{directory}/{file}"),
+                    Some(stem) if kind == "btrfs" => {
+                        format!("{root}/{directory}/{vmid}/{stem}/disk.raw")
                     }
-                    (vmid, _) => format!("{root}/{}/{vmid}/{file}", directory("images", "images")),
+                    _ => format!("{root}/{directory}/{vmid}/{file}"),
                 }
             }
             _ => return None,
@@ -81,20 +84,19 @@ pub(crate) fn read_local_vm(
     named: &[(String, PathBuf)],
     dropped: &[String],
 ) -> Result<LocalVm, ApiError> {
-    let invalid = |message: String| ApiError::new(ErrorCode::BadRequest, message);
     let path = &fs::canonicalize(path).map_err(|error| read_error(path, &error))?;
     let mut bytes = Vec::new();
     let read = File::open(path)
         .and_then(|file| file.take(CONFIG_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
     if read.map_err(|error| read_error(path, &error))? > CONFIG_BYTES_MAX {
-        return Err(invalid("this is not the configuration of a Proxmox VE VM".to_owned()));
+        return Err(usage_error("this is not the configuration of a Proxmox VE VM"));
     }
     let text = decode(path, &bytes)?;
-    let config = PveConfig::parse(&text).map_err(|why| invalid(why.message))?;
+    let config = PveConfig::parse(&text).map_err(|why| usage_error(why.message))?;
     let volumes = config.volumes();
     if let Some((key, _)) = named.iter().find(|(key, _)| !volumes.contains_key(key)) {
         let keys: Vec<String> = volumes.into_keys().collect();
-        return Err(invalid(format!("the VM has no disk {key}; it has: {}", keys.join(", "))));
+        return Err(usage_error(format!("the VM has no disk {key}; it has: {}", keys.join(", "))));
     }
 
     let mut directories = path.ancestors().skip(1).take(DIRECTORY_LEVELS);
@@ -126,7 +128,7 @@ pub(crate) fn read_local_vm(
         // Volumes on two storages can have the same name.
         let found = found.to_string_lossy().into_owned();
         if let Some((other, _)) = vm.volumes.iter().find(|(_, other)| **other == found) {
-            return Err(invalid(format!(
+            return Err(usage_error(format!(
                 "{other} and {key} are both {found}: name each with --disk KEY=PATH"
             )));
         }

@@ -63,9 +63,8 @@ fn map_target(target: &Section, users: &UserConfig, report: &mut Report) -> Draf
         draft.set("mailto", recipients);
     }
     let mut missing = Vec::new();
-    let has = |key| !target.values(key).is_empty();
     match target.kind.as_str() {
-        "smtp" if has("username") && !has("password") => {
+        "smtp" if target.last("username").is_some() && target.last("password").is_none() => {
             missing.push(("password", "it is not in priv/notifications.cfg"));
         }
         "webhook" => {

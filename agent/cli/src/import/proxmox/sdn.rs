@@ -11,21 +11,16 @@ use crate::import::report::Report;
 pub(super) fn map_networks(dir: &ConfigDir, report: &mut Report) -> Vec<Draft> {
     let [zones, vnets, subnets, controllers] = ["zones", "vnets", "subnets", "controllers"]
         .map(|name| dir.sections(&format!("sdn/{name}.cfg"), report));
-    // Zones and vnets share one namespace here. A vnet keeps its name, which is that of its bridge.
-    let zone_name = |id: &str| match vnets.iter().any(|vnet| vnet.id == id) {
-        true => format!("{id}-zone"),
-        false => id.to_owned(),
-    };
     let mut drafts = Vec::new();
     for zone in &zones {
         let mut draft = map_zone(zone, &controllers);
-        draft.path = format!("network/{}", zone_name(&zone.id));
+        draft.path = format!("network/{}", zone_name(&vnets, &zone.id));
         drafts.push(draft);
     }
     for vnet in &vnets {
         let mut draft = vnet.to_draft("network");
         if let Some(zone) = draft.take("zone") {
-            draft.set("zone", zone_name(&zone));
+            draft.set("zone", zone_name(&vnets, &zone));
         }
         drafts.push(draft);
     }
@@ -53,6 +48,11 @@ pub(super) fn map_networks(dir: &ConfigDir, report: &mut Report) -> Vec<Draft> {
     drafts
 }
 
+/// Zones and vnets share one namespace here. A vnet keeps its name, which is that of its bridge.
+fn zone_name(vnets: &[Section], id: &str) -> String {
+    if vnets.iter().any(|vnet| vnet.id == id) { format!("{id}-zone") } else { id.to_owned() }
+}
+
 fn map_zone(zone: &Section, controllers: &[Section]) -> Draft {
     let mut draft = zone.to_draft("network");
     // The value names the DHCP server's implementation.
@@ -77,12 +77,13 @@ fn map_subnet(subnet: &Section) -> Draft {
         let cidr = format!("{address}/{prefix}");
         draft.set("cidr", without_host_bits(&cidr).unwrap_or(cidr));
     }
-    let to_range = |text| {
-        let bounds = split_properties(text, "");
-        Value::from_iter(bounds.map(|(key, address)| (key.trim_end_matches("-address"), address)))
-    };
     if draft.take("dhcp-range").is_some() {
-        let ranges = subnet.values("dhcp-range").into_iter().map(to_range);
+        let ranges = subnet.values("dhcp-range").into_iter().map(|text| {
+            let bounds = split_properties(text, "");
+            Value::from_iter(
+                bounds.map(|(key, address)| (key.trim_end_matches("-address"), address)),
+            )
+        });
         draft.set("dhcp-range", Value::from_iter(ranges));
     }
     draft

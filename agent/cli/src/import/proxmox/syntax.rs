@@ -26,6 +26,11 @@ impl Section {
             .collect()
     }
 
+    /// Returns the last value of a key.
+    pub(super) fn last(&self, key: &str) -> Option<&str> {
+        self.values(key).pop()
+    }
+
     /// Returns the items in all values of a key that holds a list.
     pub(super) fn list(&self, key: &str) -> Vec<&str> {
         self.values(key).into_iter().flat_map(split_list).collect()

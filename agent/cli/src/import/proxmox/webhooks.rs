@@ -32,10 +32,10 @@ pub(super) fn map_webhook(
         draft.take(field);
         let mut values = Map::new();
         for text in webhook.values(field) {
-            let get = |key| {
-                split_properties(text, "").find(|(name, _)| *name == key).map(|property| property.1)
-            };
-            match get("name").zip(get("value").and_then(decode_base64)) {
+            let [name, value] = ["name", "value"].map(|key| {
+                split_properties(text, "").find(|(name, _)| *name == key).map(|(_, value)| value)
+            });
+            match name.zip(value.and_then(decode_base64)) {
                 Some((name, value)) => drop(values.insert(name.to_owned(), value.into())),
                 None => malformed.push(field),
             }
@@ -46,11 +46,11 @@ pub(super) fn map_webhook(
     for (name, value) in &mut headers {
         let name = name.to_ascii_lowercase();
         let template = convert_template(value.as_str().unwrap_or_default(), &mut dropped);
-        let is_plain = |text: &str| {
-            PLAIN_HEADERS.contains(&name.trim_start_matches("x-"))
-                || ["Basic", "Bearer"].contains(&text)
-        };
-        *value = seal_literals(&template, &name, &mut secrets, is_plain).into();
+        let is_plain_header = PLAIN_HEADERS.contains(&name.trim_start_matches("x-"));
+        *value = seal_literals(&template, &name, &mut secrets, |text| {
+            is_plain_header || ["Basic", "Bearer"].contains(&text)
+        })
+        .into();
     }
     if let Some(mut url) = draft.take("url") {
         if let Some(login) = take_login(&mut url) {
@@ -103,15 +103,18 @@ fn seal_url(url: &str, secrets: &mut Map<String, Value>) -> String {
     let Some(end) = url[host..].find(['/', '?']).map(|at| host + at + 1) else {
         return url.to_owned();
     };
-    let is_word = |word: &str| {
+    url[..end].to_owned() + &seal_literals(&url[end..], "url", secrets, has_only_words)
+}
+
+fn has_only_words(text: &str) -> bool {
+    // A value in the query is suspect, whatever it looks like.
+    if text.trim_end_matches('=').contains('=') {
+        return false;
+    }
+    text.split(['/', '?', '&', '=']).all(|word| {
         word.len() <= 2
             || word.len() <= WORD_CHARS_MAX && word.bytes().all(|byte| byte.is_ascii_lowercase())
-    };
-    // A value in the query is suspect, whatever it looks like.
-    let is_plain = |text: &str| {
-        !text.trim_end_matches('=').contains('=') && text.split(['/', '?', '&', '=']).all(is_word)
-    };
-    url[..end].to_owned() + &seal_literals(&url[end..], "url", secrets, is_plain)
+    })
 }
 
 /// Replaces each text between the placeholders with a new secret that is named after `place`, unless it `is_plain`.

@@ -74,13 +74,14 @@ pub(super) async fn write_bundle(
             ),
         ]);
     }
-    let failed = |error: io::Error| {
+
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let written = file
+        .and_then(|file| write_archive(file, &files).inspect_err(|_| drop(fs::remove_file(path))));
+    written.map_err(|error| {
         ApiError::new(ErrorCode::Failed, format!("{} cannot be written: {error}", path.display()))
             .hint("specify a file that does not exist yet")
-    };
-    let file =
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
-    write_archive(file, &files).inspect_err(|_| drop(fs::remove_file(path))).map_err(failed)
+    })
 }
 
 /// Returns a response, or the error in its place, without the secrets that it may quote.

@@ -16,7 +16,7 @@ use peerage_api::guests::migration::IN_DOUBT_NOTICE;
 use peerage_api::monitor::doctor::{Finding, Level};
 use peerage_api::monitor::tasks::{ListTasks, TaskPage, TaskStatus};
 use peerage_api::settings::approvals::ListPendingApprovals;
-use peerage_api::settings::impact::{Impact, ListImpact};
+use peerage_api::settings::impact::ListImpact;
 
 use super::backup_jobs::check_backup_jobs;
 use super::failover::check_failover;
@@ -30,9 +30,11 @@ const BACKUP_DAYS_MAX: u64 = 30;
 
 /// Reports the VMs whose storage or network is gone, or is somewhere else.
 async fn check_vm_settings(client: &Client) -> Vec<Finding> {
-    let finding = |impact: Impact| Finding::warning("vms", impact.message, impact.hint);
     match client.call(&ListImpact::default()).await {
-        Ok(impacts) => impacts.into_iter().map(finding).collect(),
+        Ok(impacts) => impacts
+            .into_iter()
+            .map(|impact| Finding::warning("vms", impact.message, impact.hint))
+            .collect(),
         Err(error) => vec![not_checked("the storages and networks of VMs", &error)],
     }
 }
@@ -59,24 +61,14 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
         client.call(&GetBackupSchedule {}),
         client.call(&ListFormerNodes {})
     );
-    let unapproved = |path: &String| {
-        Finding::failed(
-            "secrets",
-            format!(
-                "{path} is not in effect, because the destination of its secrets is not approved"
-            ),
-            format!("review it with `peerage settings approve {path}`"),
-        )
-    };
-    let of_former_nodes =
-        |former: &FormerNodes| Finding::warning("settings", former.message(), former.hint());
+
     let results = [
         ("members", members.map(|members| check_members(&members))),
         ("certificates", certs.map(|certs| check_certs(&certs))),
         (
             "secrets",
             approvals.map(|approvals| {
-                approvals.iter().map(|approval| unapproved(&approval.path)).collect()
+                approvals.iter().map(|approval| unapproved_finding(&approval.path)).collect()
             }),
         ),
         ("backup", backups.map(|page| vec![check_backup(&page)])),
@@ -88,7 +80,7 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
         ),
         (
             "the nodes of documents",
-            former_nodes.map(|all| all.iter().map(of_former_nodes).collect()),
+            former_nodes.map(|all| all.iter().map(former_nodes_finding).collect()),
         ),
     ];
     let mut findings = results
@@ -105,11 +97,23 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     findings
 }
 
+fn unapproved_finding(path: &str) -> Finding {
+    Finding::failed(
+        "secrets",
+        format!("{path} is not in effect, because the destination of its secrets is not approved"),
+        format!("review it with `peerage settings approve {path}`"),
+    )
+}
+
+fn former_nodes_finding(former: &FormerNodes) -> Finding {
+    Finding::warning("settings", former.message(), former.hint())
+}
+
 fn check_members(members: &[Member]) -> Vec<Finding> {
-    let current = || members.iter().filter(|details| !details.state.is_gone());
+    let current = members.iter().filter(|member| !member.state.is_gone());
     let mut findings = Vec::new();
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
-    for member @ Member { name, .. } in current() {
+    for member @ Member { name, .. } in current.clone() {
         if member.is_overdue(now_ms()) {
             findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage node remove {name}`")));
         } else if let Some(by) = member.shut_down_by() {
@@ -141,13 +145,15 @@ fn check_members(members: &[Member]) -> Vec<Finding> {
                 "allow UDP between the two nodes; `peerage node reachability` shows all paths",
             ));
         }
-        member.version.iter().for_each(|version| versions.entry(version).or_default().push(name));
+        if let Some(version) = &member.version {
+            versions.entry(version).or_default().push(name);
+        }
     }
     if findings.is_empty() {
         findings.push(Finding::ok("members", "all members are online"));
     }
     // This node's own checks report its notices.
-    for details in current().filter(|details| !details.is_self) {
+    for details in current.filter(|details| !details.is_self) {
         let name = &details.name;
         if details.notice(NoticeTopic::VmBackups).is_some() {
             findings.push(Finding::warning(
@@ -191,51 +197,53 @@ fn check_members(members: &[Member]) -> Vec<Finding> {
     findings
 }
 
+fn check_cert_expiry(cert: &Cert) -> Option<Finding> {
+    let name = &cert.name;
+    let days = cert.until_ms?.checked_sub(now_ms()).map(|left_ms| left_ms / DAY_MS);
+    let remedy = format!(
+        "`peerage cert show {name}` shows why it is not renewed; if it was imported, import a new one"
+    );
+    match days {
+        None => Some(Finding::failed(
+            "certificates",
+            format!("the certificate {name} has expired"),
+            remedy,
+        )),
+        Some(days) => cert.ends_soon.then(|| Finding {
+            level: if days < 7 { Level::Failed } else { Level::Warning },
+            ..Finding::warning(
+                "certificates",
+                format!("the certificate {name} expires within {} days", days + 1),
+                remedy,
+            )
+        }),
+    }
+}
+
+fn check_cert_state(cert: &Cert) -> Option<Finding> {
+    let name = &cert.name;
+    let why = cert.why.as_deref().unwrap_or("the reason is unknown");
+    let remedy = format!("`peerage cert show {name}` has the details");
+    match cert.state {
+        CertState::Failing => Some(Finding::failed(
+            "certificates",
+            format!("the certificate {name} cannot be ordered: {why}"),
+            remedy,
+        )),
+        CertState::Undeployed => Some(Finding::warning(
+            "certificates",
+            format!("the certificate {name} is not deployed on all its nodes"),
+            remedy,
+        )),
+        _ => None,
+    }
+}
+
 fn check_certs(certs: &[Cert]) -> Vec<Finding> {
-    let check = |cert: &Cert| {
-        let name = &cert.name;
-        let days = cert.until_ms?.checked_sub(now_ms()).map(|left_ms| left_ms / DAY_MS);
-        let remedy = format!(
-            "`peerage cert show {name}` shows why it is not renewed; if it was imported, import a \
-             new one"
-        );
-        match days {
-            None => Some(Finding::failed(
-                "certificates",
-                format!("the certificate {name} has expired"),
-                remedy,
-            )),
-            Some(days) => cert.ends_soon.then(|| Finding {
-                level: if days < 7 { Level::Failed } else { Level::Warning },
-                ..Finding::warning(
-                    "certificates",
-                    format!("the certificate {name} expires within {} days", days + 1),
-                    remedy,
-                )
-            }),
-        }
-    };
-    let check_state = |cert: &Cert| {
-        let name = &cert.name;
-        let why = cert.why.as_deref().unwrap_or("the reason is unknown");
-        let remedy = format!("`peerage cert show {name}` has the details");
-        match cert.state {
-            CertState::Failing => Some(Finding::failed(
-                "certificates",
-                format!("the certificate {name} cannot be ordered: {why}"),
-                remedy,
-            )),
-            CertState::Undeployed => Some(Finding::warning(
-                "certificates",
-                format!("the certificate {name} is not deployed on all its nodes"),
-                remedy,
-            )),
-            _ => None,
-        }
-    };
     let enabled = certs.iter().filter(|cert| cert.state != CertState::Disabled);
-    let findings =
-        Vec::from_iter(enabled.flat_map(|cert| [check(cert), check_state(cert)]).flatten());
+    let findings = Vec::from_iter(
+        enabled.flat_map(|cert| [check_cert_expiry(cert), check_cert_state(cert)]).flatten(),
+    );
     if findings.is_empty() {
         vec![Finding::ok("certificates", "no certificate is failing or about to expire")]
     } else {
@@ -251,14 +259,14 @@ fn check_schedule(ScheduledBackups { problem, missing, .. }: ScheduledBackups) -
             "fix the cause, then run `peerage backup-schedule set`",
         )
     });
-    let lack = |secret| {
+    let missing = missing.into_iter().map(|secret| {
         Finding::warning(
             "backup",
             format!("a restore from the scheduled backup would leave out: {secret}"),
             "keep a copy of it outside the cluster",
         )
-    };
-    problem.into_iter().chain(missing.into_iter().map(lack)).collect()
+    });
+    problem.into_iter().chain(missing).collect()
 }
 
 fn check_backup(page: &TaskPage) -> Finding {

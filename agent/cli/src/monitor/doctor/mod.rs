@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use peerage_api::cluster::members::{ListMembers, Member, MemberState};
+use peerage_api::cluster::members::{ListMembers, MemberState};
 use peerage_api::cluster::node::GetStatus;
 use peerage_api::monitor::doctor::{CheckNode, Finding};
 use peerage_api::{ApiError, ErrorCode, Exit};
@@ -139,24 +139,21 @@ fn failure(check: &str, error: &ApiError, default_remedy: &str) -> Finding {
 async fn check_nodes(own: &str, all: bool, client: &Client) -> Vec<Row> {
     let direct = client.clone().through(None);
     let members = direct.call(&ListMembers {}).await.unwrap_or_default();
-    let takes_part = |member: &&Member| member.name != own && member.state == MemberState::Alive;
-    let others = members.iter().filter(takes_part).take(if all { usize::MAX } else { WITNESSES });
-    let others = others.map(|member| {
-        (
-            member.name.clone(),
-            direct.clone().through((!member.is_self).then_some(member.id.as_str())),
-            (!all).then(|| own.to_owned()),
-        )
-    });
-    let check = |(name, client, peer): (String, Client, Option<String>)| async move {
-        let findings = client
-            .call(&CheckNode { peer })
-            .await
-            .unwrap_or_else(|error| vec![not_checked(&name, &error)]);
-        stream::iter(findings).map(move |finding| Row { node: Some(name.clone()), finding })
-    };
-    let requests = [(own.to_owned(), client.clone(), None)].into_iter().chain(others);
-    stream::iter(requests).map(check).buffered(CONCURRENCY).flatten().collect().await
+    let others =
+        members.iter().filter(|member| member.name != own && member.state == MemberState::Alive);
+
+    let mut checks = vec![check_node(own, client.clone(), None)];
+    for member in others.take(if all { usize::MAX } else { WITNESSES }) {
+        let client = direct.clone().through((!member.is_self).then_some(member.id.as_str()));
+        checks.push(check_node(&member.name, client, (!all).then(|| own.to_owned())));
+    }
+    stream::iter(checks).buffered(CONCURRENCY).concat().await
+}
+
+async fn check_node(name: &str, client: Client, peer: Option<String>) -> Vec<Row> {
+    let findings = client.call(&CheckNode { peer }).await;
+    let findings = findings.unwrap_or_else(|error| vec![not_checked(name, &error)]);
+    findings.into_iter().map(|finding| Row { node: Some(name.to_owned()), finding }).collect()
 }
 
 /// Reports a check that could not run, so that it does not pass silently.

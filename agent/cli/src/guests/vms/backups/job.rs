@@ -178,12 +178,10 @@ async fn show_jobs(jobs: &[BackupJobDetails], client: &Client, console: &mut Con
 }
 
 fn warn_of_problems(job: &BackupJobDetails, vm_count: usize, console: &mut Console) {
-    let mut warn = |why: &str| console.warn(format_args!("{}: {why}", job.job));
-    if let Some(problem) = &job.problem {
-        warn(problem);
-    }
-    if vm_count == 0 {
-        warn("it selects no VM of libvirt, and no container that peerage has created");
+    let empty = (vm_count == 0)
+        .then_some("it selects no VM of libvirt, and no container that peerage has created");
+    for why in job.problem.as_deref().into_iter().chain(empty) {
+        console.warn(format_args!("{}: {why}", job.job));
     }
 }
 

@@ -11,6 +11,7 @@ use peerage_api::guests::backups::{
     BackUpVm, BackupRef, GetBackupCoverage, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup,
 };
 use peerage_api::guests::snapshots::format_time_ms;
+use peerage_api::guests::vms::VmId;
 
 use self::dates::warn_if_in_future;
 use self::selector::{Choice, Nodes, fetch_backups, select_backup, unique_label};
@@ -122,14 +123,17 @@ pub(super) async fn run_backup_command(
     }
 }
 
+impl VmBackupArgs {
+    fn to_request(&self, node: String, uuid: VmId) -> BackUpVm {
+        let storage = self.storage.clone();
+        BackUpVm { node, uuid, storage, full: self.full, no_freeze: self.no_freeze }
+    }
+}
+
 async fn back_up_vms(args: &VmBackupArgs, client: &Client, console: &mut Console) -> CliResult {
-    let request_for = |node, uuid| {
-        let storage = args.storage.clone();
-        BackUpVm { node, uuid, storage, full: args.full, no_freeze: args.no_freeze }
-    };
     if let (Some(name), false) = (only_name(&args.guests), args.dry_run) {
         let (node, uuid) = select_vm_at_risk(name, Risk::Harmless, client).await?;
-        return args.job.run(&request_for(node, uuid), client, console).await;
+        return args.job.run(&args.to_request(node, uuid), client, console).await;
     }
 
     let mut batch =
@@ -142,7 +146,7 @@ async fn back_up_vms(args: &VmBackupArgs, client: &Client, console: &mut Console
     }
     batch.confirm_filter("back up", console)?;
     let submit = async |guest: &Guest, client: &Client| {
-        let request = request_for(guest.node_id.clone(), vm_id(guest, &guest.full_name())?);
+        let request = args.to_request(guest.node_id.clone(), vm_id(guest, &guest.full_name())?);
         Ok(Submission::Task(client.call(&request).await?.task))
     };
     batch.run(JobCost::Heavy, args.job.detach, submit, client, console).await
@@ -224,14 +228,16 @@ async fn list_backups(
         let kind = if origin.parent.is_some() { "incremental" } else { "full" };
         let size = backup.size.to_string();
         // The origin says where and how a backup was made. Its time is 0 if that is unknown.
-        let is_origin_known = origin.time_ms > 0;
-        let if_known = |text| if is_origin_known { text } else { "-" };
+        let [kind, size, consistency, node] = match origin.time_ms {
+            0 => ["-"; 4],
+            _ => [kind, &size, origin.consistency.as_str(), &origin.node],
+        };
         table.add_row([
             unique_label(backup, &list.backups).as_str(),
-            if_known(kind),
-            if_known(&size),
-            if_known(origin.consistency.as_str()),
-            if_known(&origin.node),
+            kind,
+            size,
+            consistency,
+            node,
             or_unknown(origin.job.as_deref()),
             &format_state(backup),
         ]);

@@ -84,13 +84,13 @@ impl Acl {
         let parents = path.match_indices('/').map(|(at, _)| &path[..at.max(1)]);
         for level in parents.chain([path]).rev() {
             let Some(subjects) = self.entries.get(level) else { continue };
-            let roles_of = |names: &[String]| {
-                let roles = names.iter().filter_map(|name| subjects.get(name)).flatten();
-                Vec::from_iter(roles.filter(|(_, role)| role.propagate || level == path))
-            };
-            let mut roles = roles_of(std::slice::from_ref(&user.name));
-            if roles.is_empty() {
-                roles = roles_of(&user.groups);
+            let mut roles = Vec::new();
+            // The user's own entries replace those of their groups.
+            for names in [std::slice::from_ref(&user.name), &user.groups] {
+                if roles.is_empty() {
+                    let all = names.iter().filter_map(|name| subjects.get(name)).flatten();
+                    roles.extend(all.filter(|(_, role)| role.propagate || level == path));
+                }
             }
             if roles.iter().any(|(name, _)| *name == "NoAccess") {
                 return None;

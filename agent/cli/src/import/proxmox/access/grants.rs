@@ -31,12 +31,13 @@ pub(super) fn plan_grants<'a>(
     grantees: &'a Grantees,
     report: &mut Report,
 ) -> Vec<PlannedGrant<'a>> {
-    let to_principal = |name: &'a String| {
+    let mut users = BTreeMap::new();
+    for name in &grantees.users {
         let groups = config.groups.iter().filter(|(_, group)| group.users.contains(name));
         let groups = groups.map(|(group, _)| format!("@{group}")).collect();
-        (name.as_str(), Principal { name: name.clone(), groups })
-    };
-    let users: BTreeMap<_, _> = grantees.users.iter().map(to_principal).collect();
+        users.insert(name.as_str(), Principal { name: name.clone(), groups });
+    }
+
     let mut planner = Planner { acl: &config.acl, scopes, grantees, grants: BTreeMap::new() };
     if let Some(root) = users.get(SUPERUSER) {
         let role = AclRole { privileges: Some(ALL), propagate: true };
@@ -45,9 +46,8 @@ pub(super) fn plan_grants<'a>(
     }
     for (path, subjects) in &config.acl.entries {
         for (subject, roles) in subjects {
-            let is_holder =
-                |user: &&Principal| user.name == *subject || user.groups.contains(subject);
-            let holders = Vec::from_iter(users.values().filter(is_holder));
+            let mut holders = Vec::from_iter(users.values());
+            holders.retain(|user| user.name == *subject || user.groups.contains(subject));
             let is_group =
                 subject.strip_prefix('@').is_some_and(|group| grantees.groups.contains(group));
             if holders.is_empty() && !is_group {
@@ -87,13 +87,10 @@ impl<'a> Planner<'a> {
             let offered = self.offered_privileges(path, roles, scope);
             let Some(offered_role) = scope.role_for(offered) else { continue };
             is_mapped = true;
-            let role_of = |user: &Principal| {
-                let held =
-                    scope.covered.iter().map(|path| self.acl.effective_privileges(user, path));
-                scope.role_for(held.fold(offered, |common, held| common & held))
-            };
-            let held = Vec::from_iter(holders.iter().map(|user| (*user, role_of(user))));
-            let shared = group.zip(role_of(&newcomer)).filter(|(_, role)| {
+            let held = Vec::from_iter(
+                holders.iter().map(|user| (*user, self.role_of(user, scope, offered))),
+            );
+            let shared = group.zip(self.role_of(&newcomer, scope, offered)).filter(|(_, role)| {
                 held.iter().all(|(_, own)| own.is_some_and(|own| implies(own, role)))
             });
             let mut wanted = Vec::new();
@@ -134,16 +131,27 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Returns the role for those `offered` privileges that the user has everywhere in `scope`.
+    fn role_of(
+        &self,
+        user: &Principal,
+        scope: &Scope,
+        offered: Privileges,
+    ) -> Option<&'static TargetRole> {
+        let held = scope.covered.iter().map(|path| self.acl.effective_privileges(user, path));
+        scope.role_for(held.fold(offered, |common, held| common & held))
+    }
+
     /// Returns the privileges that an entry on `path` gives in `scope`, unless others replace it.
     fn offered_privileges(&self, path: &str, roles: &AclRoles, scope: &Scope) -> Privileges {
         if scope.is_for_pool_entries && path != "/pool" && !is_below(path, "/pool") {
             return 0;
         }
-        let applies = |role: &&AclRole| {
+        let applicable = roles.values().filter(|role| {
             let mut targets = self.acl.pools_of(&scope.source).chain([&scope.source]);
             targets.any(|target| target == path || (role.propagate && is_below(target, path)))
-        };
-        roles.values().filter(applies).filter_map(|role| role.privileges).fold(0, |a, b| a | b)
+        });
+        applicable.filter_map(|role| role.privileges).fold(0, |a, b| a | b)
     }
 
     /// Returns whether a planned grant already gives `role` in `scope`.

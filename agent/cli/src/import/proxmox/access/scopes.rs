@@ -70,16 +70,19 @@ impl Scope {
 
     /// Creates the scope for all children of `parent`.
     fn subtree(path: String, parent: &str, roles: &'static [TargetRole], acl: &Acl) -> Self {
-        let any_child = |path: &str| format!("{}/*", path.trim_end_matches('/'));
         let mut scope = Self { propagate: true, ..Self::single(path, any_child(parent), roles) };
         for path in acl.paths().into_iter().filter(|path| is_below(path, parent)) {
             scope.covered.push(path.to_owned());
         }
         // A role that does not propagate can hide a restriction on the children.
         let parents = acl.entries.keys().filter(|path| is_below(path, parent));
-        let has_children = |path: &&String| !is_below(path, "/vms") && !is_below(path, "/storage");
-        scope.covered.extend(parents.filter(has_children).map(|path| any_child(path)));
+        let parents = parents.filter(|path| !is_below(path, "/vms") && !is_below(path, "/storage"));
+        scope.covered.extend(parents.map(|path| any_child(path)));
         scope
+    }
+
+    fn of_all_guests(node: &str, acl: &Acl) -> Self {
+        Self::subtree(format!("/nodes/{node}/guests/pve"), "/vms", GUEST_ROLES, acl)
     }
 
     /// Creates the scope for the pool that Proxmox VE calls `name`.
@@ -111,14 +114,25 @@ impl Scope {
     }
 }
 
+fn any_child(path: &str) -> String {
+    format!("{}/*", path.trim_end_matches('/'))
+}
+
+/// Returns the names of the children of `parent` that the ACL mentions.
+fn named_below<'a>(acl: &'a Acl, parent: &str) -> Vec<&'a str> {
+    let ids = acl.paths().into_iter().filter_map(|path| path.strip_prefix(parent));
+    ids.filter(|id| !id.contains('/')).collect()
+}
+
+impl Inventory {
+    /// Returns why no grant can name the node, if it is not a member.
+    fn node_problem(&self, node: &str) -> Option<String> {
+        (!self.members.contains(node)).then(|| format!("{node} is not a member"))
+    }
+}
+
 /// Returns all scopes, each before those that it contains.
 pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
-    let named_below = |parent: &'static str| {
-        let ids = acl.paths().into_iter().filter_map(move |path| path.strip_prefix(parent));
-        Vec::from_iter(ids.filter(|id| !id.contains('/')))
-    };
-    let check_member =
-        |node: &str| (!inventory.members.contains(node)).then(|| format!("{node} is not a member"));
     let mut scopes = vec![
         Scope::subtree("/".into(), "/", ROOT_ROLES, acl).covering("/"),
         Scope::single("/".into(), "/".into(), CLUSTER_ROLES),
@@ -127,27 +141,29 @@ pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
     ];
 
     // A grant on a node does not propagate, because here the node's guests are below it.
-    let nodes = inventory.nodes.keys().map(String::as_str).chain(named_below("/nodes/"));
+    let nodes = inventory.nodes.keys().map(String::as_str).chain(named_below(acl, "/nodes/"));
     for node in BTreeSet::from_iter(nodes) {
         let path = format!("/nodes/{node}");
-        scopes.push(Scope::single(path.clone(), path, NODE_ROLES).with_problem(check_member(node)));
+        scopes.push(
+            Scope::single(path.clone(), path, NODE_ROLES)
+                .with_problem(inventory.node_problem(node)),
+        );
     }
 
     // Other members may belong to another Proxmox VE cluster, where the same IDs mean other guests.
-    let all_guests =
-        |node: &str| Scope::subtree(format!("/nodes/{node}/guests/pve"), "/vms", GUEST_ROLES, acl);
     for node in inventory.nodes.keys() {
-        scopes.push(all_guests(node).with_problem(check_member(node)));
+        scopes.push(Scope::of_all_guests(node, acl).with_problem(inventory.node_problem(node)));
     }
     if inventory.nodes.is_empty() {
         let problem = "the directory has neither nodes/ nor .vmlist to locate guests";
-        scopes.push(all_guests("?").with_problem(Some(problem.to_owned())));
+        scopes.push(Scope::of_all_guests("?", acl).with_problem(Some(problem.to_owned())));
     }
     scopes.extend(inventory.pools.iter().map(|(name, pool)| Scope::of_pool(name, pool, acl)));
-    let guests = inventory.nodes.values().flatten().map(String::as_str).chain(named_below("/vms/"));
+    let guests =
+        inventory.nodes.values().flatten().map(String::as_str).chain(named_below(acl, "/vms/"));
     for id in BTreeSet::from_iter(guests) {
         let (node, problem) = match inventory.nodes.iter().find(|(_, ids)| ids.contains(id)) {
-            Some((node, _)) => (node.as_str(), check_member(node)),
+            Some((node, _)) => (node.as_str(), inventory.node_problem(node)),
             None => ("?", Some(format!("guest {id} is in neither nodes/ nor .vmlist"))),
         };
         let path = format!("/nodes/{node}/guests/pve/{id}");
@@ -163,13 +179,12 @@ pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
     {
         let imported = inventory.resources.iter().filter_map(|path| path.strip_prefix(section));
         // Proxmox VE's zone IDs have no hyphen, so this suffix is one that the import added.
-        let source_id = |id: &str| match section {
-            "network/" => id.trim_end_matches("-zone").to_owned(),
-            _ => id.to_owned(),
-        };
-        let imported = BTreeMap::from_iter(imported.map(|id| (source_id(id), id)));
+        let imported = BTreeMap::from_iter(imported.map(|id| match section {
+            "network/" => (id.trim_end_matches("-zone").to_owned(), id),
+            _ => (id.to_owned(), id),
+        }));
         let ids = imported.keys().map(String::as_str);
-        let named: Vec<&str> = named_below(parent);
+        let named: Vec<&str> = named_below(acl, parent);
         for id in BTreeSet::from_iter(ids.chain(named)) {
             let name = imported.get(id);
             let problem = name.is_none().then(|| format!("{section}{id} was not imported"));

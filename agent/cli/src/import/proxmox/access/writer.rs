@@ -203,13 +203,13 @@ impl<'a> AccessWriter<'a> {
     ) -> Result<(), ApiError> {
         for name in &grantees.groups {
             let to = format!("group:{name}");
-            let is_extra = |grant: &Grant| {
+            let has_extra_grant = self.grants.iter().any(|grant| {
                 grant.to == to
                     && !grant.forbid
                     && !plan.iter().any(|planned| is_same(planned, grant))
-            };
-            let gives_more = self.grants.iter().any(is_extra)
-                || self.group(name).is_some_and(|group| !group.groups.is_empty());
+            });
+            let gives_more =
+                has_extra_grant || self.group(name).is_some_and(|group| !group.groups.is_empty());
             for user in self.config.groups[name].users.intersection(&grantees.users) {
                 let item = format!("member {user} of {name}");
                 match self.group(name).filter(|_| self.user(user).is_some()) {
