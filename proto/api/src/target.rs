@@ -8,6 +8,37 @@ use peerage_backups::jobs::FILTER_BYTES_MAX as TEXT_BYTES_MAX;
 use peerage_inventory::{Engine, State};
 use wildmatch::WildMatch;
 
+use crate::{ApiError, ErrorCode};
+
+/// An error from parsing a selector.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum TargetError {
+    #[error("a filter can be at most {TEXT_BYTES_MAX} bytes long")]
+    TooLong,
+    #[error("\"{name}\" is not a filter key; valid keys: {}", .choices.join(", "))]
+    UnknownKey { name: String, choices: Vec<&'static str> },
+    #[error("\"{word}\" needs a value")]
+    MissingValue { word: String },
+    #[error("unknown {key} \"{value}\"; valid values: {}", .choices.join(", "))]
+    UnknownValue { key: &'static str, value: String, choices: Vec<&'static str> },
+    #[error("{0}")]
+    UnknownEngine(String),
+    #[error(
+        "{:?} is not a filter for a backup job: write one such as tag:prod or name:web,db, with \
+         the keys {}",
+        .excerpt,
+        .keys.join(", ")
+    )]
+    NotForBackupJob { excerpt: String, keys: &'static [&'static str] },
+}
+
+impl From<TargetError> for ApiError {
+    fn from(error: TargetError) -> Self {
+        Self::new(ErrorCode::BadRequest, error.to_string())
+    }
+}
+
 /// The attribute that a selector term matches on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is named by its word")]
@@ -115,9 +146,12 @@ impl Target {
     ///
     /// # Errors
     /// A key or value is misspelt, which would otherwise silently match nothing.
-    pub fn of_guests(text: &str) -> Result<Self, String> {
+    pub fn of_guests(text: &str) -> Result<Self, TargetError> {
         Self::parse(text, GUEST_KEYS, |key, value| match key {
-            Key::Engine => value.parse().map(|engine: Engine| engine.as_str().to_owned()),
+            Key::Engine => match value.parse::<Engine>() {
+                Ok(engine) => Ok(engine.as_str().to_owned()),
+                Err(error) => Err(TargetError::UnknownEngine(error.to_string())),
+            },
             Key::State => require_one_of("state", value, &State::ALL.map(State::as_str)),
             Key::Kind => require_one_of("kind", value, &["vm", "container"]),
             _ => Ok(value.to_owned()),
@@ -133,7 +167,7 @@ impl Target {
     ///
     /// # Errors
     /// A key or value is misspelt, which would otherwise silently match nothing.
-    pub fn of_nodes(text: &str) -> Result<Self, String> {
+    pub fn of_nodes(text: &str) -> Result<Self, TargetError> {
         Self::parse(text, NODE_KEYS, |key, value| match key {
             Key::State => require_one_of("state", value, &NODE_STATES),
             _ => Ok(value.to_owned()),
@@ -190,11 +224,11 @@ impl Target {
 
     fn parse(
         text: &str,
-        keys: &[(&str, Key)],
-        validate_value: impl Fn(Key, &str) -> Result<String, String>,
-    ) -> Result<Self, String> {
+        keys: &[(&'static str, Key)],
+        validate_value: impl Fn(Key, &str) -> Result<String, TargetError>,
+    ) -> Result<Self, TargetError> {
         if text.len() > TEXT_BYTES_MAX {
-            return Err(format!("a filter can be at most {TEXT_BYTES_MAX} bytes long"));
+            return Err(TargetError::TooLong);
         }
 
         let mut terms = Vec::new();
@@ -204,17 +238,14 @@ impl Target {
                 continue;
             };
             let Some(&(_, key)) = keys.iter().find(|(known, _)| *known == name) else {
-                let choices: Vec<&str> = keys.iter().map(|(known, _)| *known).collect();
-                return Err(format!(
-                    "\"{name}\" is not a filter key; valid keys: {}",
-                    choices.join(", ")
-                ));
+                let choices = keys.iter().map(|(known, _)| *known).collect();
+                return Err(TargetError::UnknownKey { name: name.to_owned(), choices });
             };
 
             let mut patterns = Vec::new();
             for value in values.split(',') {
                 if value.is_empty() {
-                    return Err(format!("\"{word}\" needs a value"));
+                    return Err(TargetError::MissingValue { word: word.to_owned() });
                 }
                 patterns.push(WildMatch::new(&validate_value(key, value)?));
             }
@@ -239,11 +270,15 @@ fn is_key(prefix: &str) -> bool {
         && !prefix.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-fn require_one_of(key: &str, value: &str, choices: &[&str]) -> Result<String, String> {
-    match choices.contains(&value) {
-        true => Ok(value.to_owned()),
-        false => Err(format!("unknown {key} \"{value}\"; valid values: {}", choices.join(", "))),
+fn require_one_of(
+    key: &'static str,
+    value: &str,
+    choices: &[&'static str],
+) -> Result<String, TargetError> {
+    if choices.contains(&value) {
+        return Ok(value.to_owned());
     }
+    Err(TargetError::UnknownValue { key, value: value.to_owned(), choices: choices.to_vec() })
 }
 
 #[cfg(test)]
@@ -288,7 +323,7 @@ mod tests {
         for (text, expected) in
             [("stat:running", "state, tag"), ("state:up", "running, "), ("tag:", "needs a value")]
         {
-            let error = Target::of_guests(text).unwrap_err();
+            let error = Target::of_guests(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
         assert!(Target::of_nodes("engine:docker").is_err());

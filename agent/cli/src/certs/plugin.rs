@@ -146,7 +146,7 @@ async fn complete_credentials(
     }
     check_provider_fields(provider, fields.clone()).map_err(|error| {
         let hint = "give each variable as NAME=VALUE, NAME=- or NAME=@FILE, or all as data=@FILE";
-        ApiError::new(ErrorCode::BadRequest, error).hint(hint).into()
+        ApiError::new(ErrorCode::BadRequest, error.to_string()).hint(hint).into()
     })
 }
 

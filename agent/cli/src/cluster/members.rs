@@ -144,12 +144,12 @@ pub(crate) async fn list_members(
 /// is not mistaken for a filter.
 pub(crate) fn parse_member_filter(terms: &[String]) -> Result<Target, ApiError> {
     let text = terms.join(" ");
-    match Target::of_nodes(&text) {
-        Ok(target) if terms.is_empty() || target.is_explicit() => Ok(target),
-        Ok(_) => Err(format!("{text:?} is not a filter such as tag:rack1 or name:pve-*")),
-        Err(why) => Err(why),
+    let target = Target::of_nodes(&text)?;
+    if !terms.is_empty() && !target.is_explicit() {
+        let message = format!("{text:?} is not a filter such as tag:rack1 or name:pve-*");
+        return Err(ApiError::new(ErrorCode::BadRequest, message));
     }
-    .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))
+    Ok(target)
 }
 
 async fn accept_member(node: String, client: &Client, console: &mut Console) -> CliResult {

@@ -266,7 +266,7 @@ async fn tag_nodes(
 ) -> CliResult {
     if nodes.iter().any(|word| word.contains(':')) {
         let text = nodes.join(" ");
-        let target = Target::of_nodes(&text).map_err(usage_error)?;
+        let target = Target::of_nodes(&text).map_err(ApiError::from)?;
         if !target.is_explicit() {
             return Err(usage_error(format!(
                 "{text:?} is not a list of node names, or a filter such as name:pve-*"

@@ -261,7 +261,7 @@ fn is_filter(word: &str) -> bool {
 fn find_member<'p>(pool: &'p Pool, text: &str) -> Result<&'p PoolGuest, ApiError> {
     let has_node = !is_bare_name(text);
     let full_name = if has_node { text.to_owned() } else { format!("*/{text}") };
-    let wanted: GuestName = full_name.parse().map_err(usage_error)?;
+    let wanted: GuestName = full_name.parse()?;
     let matches = pool.guests.iter().filter(|guest| {
         let is_on_node =
             guest.node.eq_ignore_ascii_case(&wanted.node) || guest.node_id == wanted.node;

@@ -26,7 +26,7 @@ pub(super) async fn select_guest_at_risk(
     if is_bare_name(text) {
         return find_unique(text, Preference::None, risk, client).await;
     }
-    let name: GuestName = text.parse().map_err(usage_error)?;
+    let name: GuestName = text.parse()?;
     let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
     only_match(text, &name, &name.find_matches(&guests))
 }
@@ -53,7 +53,7 @@ pub(super) async fn select_vm_at_risk(
     client: &Client,
 ) -> Result<(String, VmId), ApiError> {
     let text = &with_node(text, risk, client).await?;
-    let name: GuestName = text.parse().map_err(usage_error)?;
+    let name: GuestName = text.parse()?;
     if let Ok(uuid) = name.name.to_ascii_lowercase().parse::<VmId>()
         && name.engine.is_none_or(|engine| engine == uuid.engine())
     {
@@ -168,9 +168,7 @@ pub(super) async fn select_guests(
         return Ok(GuestSelection { guests, is_target: false, unlisted_nodes: Vec::new() });
     }
     let target = selectors.join(" ");
-    if selectors.iter().any(|word| has_node(word))
-        || !Target::of_guests(&target).map_err(usage_error)?.is_explicit()
-    {
+    if selectors.iter().any(|word| has_node(word)) || !Target::of_guests(&target)?.is_explicit() {
         return Err(not_a_filter(&target));
     }
     let tree = client.call(&GetTree { target: target.clone(), bare: false }).await?;
@@ -195,7 +193,7 @@ fn resembles_filter(word: &str) -> bool {
 /// Returns the error for text that is neither the name of a guest nor a filter with keys.
 fn not_a_filter(text: &str) -> ApiError {
     if let Err(why) = Target::of_guests(text) {
-        return usage_error(why);
+        return why.into();
     }
     let message = format!(
         "{text:?} is not a guest such as NODE/NAME, or a filter such as tag:prod name:web-*"

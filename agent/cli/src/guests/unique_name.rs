@@ -51,9 +51,7 @@ pub(super) async fn find_unique(
     client: &Client,
 ) -> Result<Guest, ApiError> {
     // The node is a placeholder, which matching ignores.
-    let name: GuestName = format!("*/{text}")
-        .parse()
-        .map_err(|why: String| ApiError::new(ErrorCode::BadRequest, why))?;
+    let name: GuestName = format!("*/{text}").parse()?;
     let key = if name.name.parse::<VmId>().is_ok() { "id" } else { "name" };
     // The filter only shortens the response. Its separators become wildcards.
     let pattern = name.name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "*");

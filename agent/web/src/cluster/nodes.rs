@@ -63,7 +63,7 @@ pub(crate) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
             @if matching.is_empty() {
                 div.nil {
                     h2 { (labels.none_fits) }
-                    @if let Err(why) = &target { p.soft { (view.render_message(why)) } }
+                    @if let Err(why) = &target { p.soft { (view.render_message(&why.to_string())) } }
                     a.btn href=(Page::Cluster.path()) { (labels.take_off) }
                 }
             } @else {

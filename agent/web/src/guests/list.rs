@@ -4,6 +4,7 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
+use peerage_api::ApiError;
 use peerage_api::access::pools::PooledGuest;
 use peerage_api::guests::{Action, Branch, GetTree, Guest, Health, Kind, State};
 use peerage_api::target::Target;
@@ -72,7 +73,7 @@ async fn render_guest_list(
 ) -> Response {
     let labels = &view.messages().guests;
     let nodes = &view.messages().nodes;
-    let target = Target::of_guests(&query.q).map_err(bad_request);
+    let target = Target::of_guests(&query.q).map_err(ApiError::from);
     let mut guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
     let duplicates = migration_duplicates(guests.iter().copied());
     guests.retain(|guest| !duplicates.contains(guest));

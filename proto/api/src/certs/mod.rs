@@ -41,13 +41,13 @@ pub struct Dropped {
 /// Checks the credentials in the fields of a plugin for a built-in provider, in any of their spellings.
 ///
 /// # Errors
-/// A message that names what is missing or wrong.
+/// A variable is missing or wrong.
 pub fn check_provider_fields(
     provider: DnsProvider,
     mut fields: crate::settings::Fields,
-) -> Result<(), String> {
+) -> Result<(), peerage_settings::dns_provider::ProviderDataError> {
     let path = format!("{PLUGINS}{}", provider.name());
     peerage_settings::normalize_fields(&path, &Default::default(), &mut fields);
     let data = fields.remove("data").and_then(|data| serde_json::from_value(data).ok());
-    provider.check_data(&data.unwrap_or_default()).map_err(|error| error.to_string())
+    provider.check_data(&data.unwrap_or_default())
 }

@@ -167,18 +167,22 @@ pub struct RequestedLink {
     pub name: Option<String>,
 }
 
+/// The priority of a [`RequestedLink`] is not a number.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected ADDRESS[:PORT][@PRIORITY], such as 10.0.1.5@2, not {text:?}")]
+pub struct LinkPriorityError {
+    text: String,
+}
+
 /// Parses `ADDRESS[:PORT][@PRIORITY]`. The agent validates the address.
 impl FromStr for RequestedLink {
-    type Err = String;
+    type Err = LinkPriorityError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, LinkPriorityError> {
         let Some((address, priority)) = text.rsplit_once('@') else {
             return Ok(Self { address: text.to_owned(), ..Self::default() });
         };
-        let number = priority.parse();
-        let number = number.map_err(|_| {
-            format!("expected ADDRESS[:PORT][@PRIORITY], such as 10.0.1.5@2, not {text:?}")
-        })?;
+        let number = priority.parse().map_err(|_| LinkPriorityError { text: text.to_owned() })?;
         Ok(Self { address: address.to_owned(), priority: Some(number), name: None })
     }
 }
@@ -276,7 +280,7 @@ mod tests {
         assert_eq!(read("10.0.1.5:99@2"), Ok(("10.0.1.5:99".into(), Some(2))));
         assert_eq!(read("[2001:db8::5]:99@255"), Ok(("[2001:db8::5]:99".into(), Some(255))));
         for invalid in ["10.0.1.5@", "10.0.1.5@best", "10.0.1.5@-1"] {
-            assert!(read(invalid).unwrap_err().contains("@PRIORITY"), "{invalid}");
+            assert!(read(invalid).unwrap_err().to_string().contains("@PRIORITY"), "{invalid}");
         }
     }
 }

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::members::MemberState;
 use crate::target::{Key, Subject};
 use crate::{
-    JsonResponse, Listed, Method, Operation, Restricted, Span, Streamed, deserialize_flag,
-    deserialize_positive_count,
+    ApiError, ErrorCode, JsonResponse, Listed, Method, Operation, Restricted, Span, Streamed,
+    deserialize_flag, deserialize_positive_count,
 };
 
 const AUDIT: Privilege = Privilege::GuestAudit;
@@ -166,13 +166,15 @@ pub struct GuestName {
 }
 
 impl FromStr for GuestName {
-    type Err = String;
+    type Err = ApiError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ApiError> {
         let parts =
             text.split_once('/').filter(|(node, name)| !node.is_empty() && !name.is_empty());
         let (node, name) = parts.ok_or_else(|| {
-            format!("\"{text:.80}\" is not a guest: use NODE/NAME or NODE/ENGINE:NAME")
+            let message =
+                format!("\"{text:.80}\" is not a guest: use NODE/NAME or NODE/ENGINE:NAME");
+            ApiError::new(ErrorCode::BadRequest, message)
         })?;
         let with_engine =
             name.split_once(':').and_then(|(engine, name)| Some((engine.parse().ok()?, name)));

@@ -166,8 +166,7 @@ impl Serve<WhoHas> for Agent {
         let address = address.or_else(|| mac(what));
         // Replace spaces and commas with a wildcard, because a selector treats them as separators.
         let pattern = what.replace(|c: char| c == ',' || c.is_whitespace(), "?");
-        let name = Target::of_guests(&format!("name:{pattern}")).map_err(bad_request)?;
-
+        let name = Target::of_guests(&format!("name:{pattern}"))?;
         let guests =
             self.visible_guests(caller, &Target::default()).await.into_iter().filter(|guest| {
                 match &address {

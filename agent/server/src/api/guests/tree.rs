@@ -90,7 +90,7 @@ impl Agent {
     /// # Errors
     /// The selector is malformed or names an unknown node or pool.
     pub(super) fn parse_selector(&self, text: &str) -> ApiResult<Target> {
-        let target = Target::of_guests(text).map_err(bad_request)?;
+        let target = Target::of_guests(text)?;
         for name in target.named_pools() {
             if self.sign_in.rights().policy().access.pools().named(&name).is_none() {
                 return Err(ApiError::new(

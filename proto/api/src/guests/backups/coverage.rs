@@ -6,7 +6,7 @@ use peerage_guest::vm::VmId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::target::{PoolReading, Subject, Target};
+use crate::target::{PoolReading, Subject, Target, TargetError};
 use crate::{JsonResponse, Method, Operation};
 
 /// The health warning of a node. Everyone sees it, so it names no VM.
@@ -166,7 +166,7 @@ impl JobFilter {
     ///
     /// # Errors
     /// A filter has a term that a job cannot use.
-    pub fn of(job: &BackupJob) -> Result<Self, String> {
+    pub fn of(job: &BackupJob) -> Result<Self, TargetError> {
         let target =
             if job.target == "all" { Target::default() } else { parse_filter(&job.target)? };
         let exclude = if job.exclude.is_empty() { None } else { Some(parse_filter(&job.exclude)?) };
@@ -208,15 +208,10 @@ impl JobFilter {
 }
 
 /// Parses a filter that has at least one term, and uses only [`KEYS`].
-fn parse_filter(text: &str) -> Result<Target, String> {
+fn parse_filter(text: &str) -> Result<Target, TargetError> {
     let has_only_allowed_terms = text.to_lowercase().split_whitespace().all(is_allowed_term);
     if text.trim().is_empty() || !has_only_allowed_terms {
-        return Err(format!(
-            "{:?} is not a filter for a backup job: write one such as tag:prod or name:web,db, \
-             with the keys {}",
-            format!("{text:.80}"),
-            KEYS.join(", ")
-        ));
+        return Err(TargetError::NotForBackupJob { excerpt: format!("{text:.80}"), keys: &KEYS });
     }
     Target::of_guests(text)
 }

@@ -23,6 +23,32 @@ use crate::{ApiError, ErrorCode, text, values};
 const METADATA_KEYS: &[&str] =
     &["etag", "faults", "in_force", "lost", "meta", "stamp", "tried", "unopened"];
 
+/// An error in a settings file, or a value that its format cannot hold.
+#[derive(Debug, thiserror::Error)]
+enum FormatError {
+    #[error(transparent)]
+    YamlSyntax(#[from] granit_parser::ScanError),
+    /// The YAML is well-formed, but cannot be read as values.
+    #[error("line {}: {message}", .line)]
+    YamlContent { line: usize, message: String },
+    #[error("line {line}, column {column}: {}", .message)]
+    TomlSyntax { line: usize, column: usize, message: String },
+    #[error(
+        "it is too large: a TOML file with more than {tokens_max} tokens must have one table for \
+         each document; split it into a directory of files, or use JSON"
+    )]
+    TomlTooLarge { tokens_max: usize },
+    #[error("{path}: {field} contains null or an integer too large for TOML")]
+    NotTomlValue { path: String, field: String },
+    /// The values do not have the shape of documents.
+    #[error("{0}")]
+    Structure(String),
+    #[error("{path} is too large for one document: split it")]
+    DocumentTooLarge { path: String },
+    #[error("{path}: {field}: the number {lossy:.60} would be altered: write it in quotes")]
+    LossyNumber { path: String, field: String, lossy: String },
+}
+
 /// A file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DocumentFileFormat {
@@ -75,11 +101,11 @@ impl DocumentFileFormat {
                 let is_json_list = self == Self::Json && content.trim_start().starts_with('[');
                 let located =
                     is_json_list.then(|| serde_json::from_str::<Vec<Document>>(&content).err());
-                parse_error(name, &located.flatten().map_or(error, |located| located.to_string()))
-                    .hint(
-                        "the file must map each document's path to its fields, or be the output of \
+                let error = located.flatten().map_or(error.to_string(), |error| error.to_string());
+                parse_error(name, &error).hint(
+                    "the file must map each document's path to its fields, or be the output of \
                      `peerage settings export`",
-                    )
+                )
             })?);
         }
         Ok(documents)
@@ -91,11 +117,9 @@ impl DocumentFileFormat {
     /// TOML cannot represent one of the values.
     pub fn write(self, documents: &[Document]) -> Result<String, ApiError> {
         match self {
-            Self::Toml if !documents.is_empty() => {
-                toml_format::write(documents).map_err(|message| {
-                    ApiError::new(ErrorCode::Refused, message).hint("export as YAML or JSON")
-                })
-            }
+            Self::Toml if !documents.is_empty() => toml_format::write(documents).map_err(|error| {
+                ApiError::new(ErrorCode::Refused, error.to_string()).hint("export as YAML or JSON")
+            }),
             // An empty file would be rejected, like the output of a failed command.
             Self::Toml => Ok(format!("{}\n", toml_format::NO_DOCUMENTS)),
             Self::Yaml => Ok(yaml_writer::write(documents)),
@@ -110,7 +134,7 @@ impl DocumentFileFormat {
 /// The text is malformed.
 pub fn parse_toml_fields(path: &str, text: &str) -> Result<Fields, ApiError> {
     let fields = toml_format::read(text).and_then(|table| to_fields(path, table));
-    fields.map_err(|message| ApiError::new(ErrorCode::BadRequest, message))
+    fields.map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))
 }
 
 /// Parses documents from `text`, detecting the format from its content.
@@ -129,17 +153,17 @@ pub fn parse_detecting_format(text: &str, name: &str) -> Result<Vec<Document>, A
 }
 
 /// Converts a map from paths to fields, or a list of documents as `export` prints it.
-fn to_documents(root: Node) -> Result<Vec<Document>, String> {
+fn to_documents(root: Node) -> Result<Vec<Document>, FormatError> {
     let entries = match root.unpacked() {
         Node::Map(map) => map.into_iter().collect::<Vec<_>>(),
         Node::List(list) => {
             list.into_iter().map(split_list_entry).collect::<Result<Vec<_>, _>>()?
         }
         other => {
-            return Err(format!(
+            return Err(FormatError::Structure(format!(
                 "the file contains {}, not a map or list of settings",
                 other.describe()
-            ));
+            )));
         }
     };
 
@@ -151,38 +175,42 @@ fn to_documents(root: Node) -> Result<Vec<Document>, String> {
 }
 
 /// Returns the path and the fields of one document in a list.
-fn split_list_entry(entry: Node) -> Result<(String, Node), String> {
+fn split_list_entry(entry: Node) -> Result<(String, Node), FormatError> {
     let mut entry = match entry.unpacked() {
         Node::Map(entry) => entry,
         other => {
-            return Err(format!(
+            return Err(FormatError::Structure(format!(
                 "the file's list of settings contains {}, but each entry must \
              have `path` and `fields`",
                 other.describe()
-            ));
+            )));
         }
     };
     let Some(Value::String(path)) = entry.remove("path").map(|path| path.into_value(true)) else {
-        return Err("an entry in the file's list of settings has no `path`".to_owned());
+        let message = "an entry in the file's list of settings has no `path`";
+        return Err(FormatError::Structure(message.to_owned()));
     };
     let fields = entry.remove("fields");
     if let Some(stray) = entry.keys().find(|key| !METADATA_KEYS.contains(&key.as_str())) {
-        return Err(format!("{path}: the key {stray:.60?} is outside `fields`: move it there"));
+        let message = format!("{path}: the key {stray:.60?} is outside `fields`: move it there");
+        return Err(FormatError::Structure(message));
     }
-    let fields = fields.ok_or_else(|| format!("{path}: `fields` is missing"))?;
+    let fields =
+        fields.ok_or_else(|| FormatError::Structure(format!("{path}: `fields` is missing")))?;
     Ok((path, fields))
 }
 
-fn to_fields(path: &str, node: Node) -> Result<Fields, String> {
+fn to_fields(path: &str, node: Node) -> Result<Fields, FormatError> {
     let fields = match node.unpacked() {
         Node::Map(fields) => fields,
         other => {
-            return Err(format!("{path} is {}, but must be a map of fields", other.describe()));
+            let message = format!("{path} is {}, but must be a map of fields", other.describe());
+            return Err(FormatError::Structure(message));
         }
     };
     // Each value takes at least one byte. This spares the agent a request that must fail.
     if fields.values().map(Node::count_values).sum::<usize>() > peerage_crdt::DOCUMENT_BYTES_MAX {
-        return Err(format!("{path} is too large for one document: split it"));
+        return Err(FormatError::DocumentTooLarge { path: path.to_owned() });
     }
     let section = peerage_settings::Section::of(path);
     let mut values = Fields::new();
@@ -190,9 +218,8 @@ fn to_fields(path: &str, node: Node) -> Result<Fields, String> {
         // The field's own type reads the literal, so `mode = 0o640` does not become "416".
         let has_type = section.is_some_and(|section| section.rule(&field).is_some());
         if !has_type && let Some(lossy) = node.find_lossy_literal() {
-            return Err(format!(
-                "{path}: {field}: the number {lossy:.60} would be altered: write it in quotes"
-            ));
+            let lossy = lossy.to_owned();
+            return Err(FormatError::LossyNumber { path: path.to_owned(), field, lossy });
         }
         values.insert(field, node.into_value(has_type));
     }

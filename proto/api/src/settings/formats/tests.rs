@@ -200,7 +200,7 @@ fn large_toml_file_is_parsed_in_chunks_of_whole_tables() {
         super::toml_format::read_in_chunks(text, tokens_max).map(|node| node.into_value(false))
     };
     assert_eq!(read(&text, 60).unwrap(), read(&text, usize::MAX).unwrap());
-    assert!(read(&text, 10).unwrap_err().contains("too large"));
-    assert!(read(&format!("{text}[t0.sub]\n"), 60).unwrap_err().contains("too large"));
-    assert!(read(&format!("{text}x\n"), 60).unwrap_err().starts_with("line 141,"));
+    assert!(read(&text, 10).unwrap_err().to_string().contains("too large"));
+    assert!(read(&format!("{text}[t0.sub]\n"), 60).unwrap_err().to_string().contains("too large"));
+    assert!(read(&format!("{text}x\n"), 60).unwrap_err().to_string().starts_with("line 141,"));
 }

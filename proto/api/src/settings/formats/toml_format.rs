@@ -8,6 +8,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use toml_parser::lexer::TokenKind;
 
+use super::FormatError;
 use super::node::Node;
 use crate::settings::Document;
 use crate::values;
@@ -19,23 +20,20 @@ pub(super) const NO_DOCUMENTS: &str = "[]";
 const TOKENS_MAX: usize = 5_000_000;
 
 /// Parses a TOML file.
-pub(super) fn read(text: &str) -> Result<Node, String> {
+pub(super) fn read(text: &str) -> Result<Node, FormatError> {
     read_in_chunks(text, TOKENS_MAX)
 }
 
 /// Parses a TOML file, at most `tokens_max` tokens at a time.
-pub(super) fn read_in_chunks(text: &str, tokens_max: usize) -> Result<Node, String> {
+pub(super) fn read_in_chunks(text: &str, tokens_max: usize) -> Result<Node, FormatError> {
     if text.trim() == NO_DOCUMENTS {
         return Ok(Node::List(Vec::new()));
     }
-    let too_large = || {
-        format!(
-            "it is too large: a TOML file with more than {tokens_max} tokens must have one table \
-             for each document; split it into a directory of files, or use JSON"
-        )
-    };
+
     let mut entries = BTreeMap::new();
-    for chunk in split_at_tables(text, tokens_max).ok_or_else(too_large)? {
+    for chunk in
+        split_at_tables(text, tokens_max).ok_or(FormatError::TomlTooLarge { tokens_max })?
+    {
         let source = &text[chunk.clone()];
         let table = DeTable::parse(source).map_err(|error| {
             // The error's own message quotes the whole line, which may be huge or hold a secret.
@@ -43,11 +41,11 @@ pub(super) fn read_in_chunks(text: &str, tokens_max: usize) -> Result<Node, Stri
             let before = text.get(..at).unwrap_or(text);
             let line = before.matches('\n').count() + 1;
             let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-            format!("line {line}, column {column}: {}", error.message())
+            FormatError::TomlSyntax { line, column, message: error.message().to_owned() }
         })?;
         for (key, value) in table.into_inner() {
             if entries.insert(key.into_inner().into_owned(), to_node(value, source)).is_some() {
-                return Err(too_large());
+                return Err(FormatError::TomlTooLarge { tokens_max });
             }
         }
     }
@@ -123,13 +121,14 @@ fn to_node(value: Spanned<DeValue<'_>>, source: &str) -> Node {
 }
 
 /// Formats each document as a table.
-pub(super) fn write(documents: &[Document]) -> Result<String, String> {
+pub(super) fn write(documents: &[Document]) -> Result<String, FormatError> {
     let mut tables = Vec::new();
     for Document { path, fields, .. } in documents {
         let mut table = format!("[{}]\n", format_key(path));
         for (field, value) in fields {
-            let value = format_value(value).ok_or_else(|| {
-                format!("{path}: {field} contains null or an integer too large for TOML")
+            let value = format_value(value).ok_or_else(|| FormatError::NotTomlValue {
+                path: path.clone(),
+                field: field.clone(),
             })?;
             table += &format!("{} = {value}\n", format_key(field));
         }

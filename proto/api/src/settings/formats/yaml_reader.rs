@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
 use serde_json::Value;
 
+use super::FormatError;
 use super::node::{Node, is_json_spelling};
 
 /// Maximum nesting of lists and maps, including that of the values of aliases.
@@ -22,7 +23,7 @@ const VALUE_BYTES: usize = 64;
 const MAP_BYTES: usize = 768;
 
 /// Parses each YAML document in `text` that is not empty.
-pub(super) fn read(text: &str) -> Result<Vec<Node>, String> {
+pub(super) fn read(text: &str) -> Result<Vec<Node>, FormatError> {
     let mut reader = Reader {
         parser: Parser::new_from_str(text),
         anchors: BTreeMap::new(),
@@ -51,19 +52,19 @@ struct Reader<'t> {
 }
 
 impl<'t> Reader<'t> {
-    fn next_event(&mut self) -> Result<Event<'t>, String> {
+    fn next_event(&mut self) -> Result<Event<'t>, FormatError> {
         let next = self.parser.next_event().ok_or_else(|| self.error("the file ends early"))?;
-        let (event, span) = next.map_err(|error| error.to_string())?;
+        let (event, span) = next?;
         self.line = span.start.line();
         Ok(event)
     }
 
-    fn error(&self, message: &str) -> String {
-        format!("line {}: {message}", self.line)
+    fn error(&self, message: &str) -> FormatError {
+        FormatError::YamlContent { line: self.line, message: message.to_owned() }
     }
 
     /// Reads the value that begins with `event`.
-    fn read_node(&mut self, event: Event<'t>, depth: usize) -> Result<Node, String> {
+    fn read_node(&mut self, event: Event<'t>, depth: usize) -> Result<Node, FormatError> {
         let tag = event.tag().map(|tag| self.core_tag(tag)).transpose()?;
         let anchor = event.anchor_id();
         let node = match event {
@@ -92,7 +93,7 @@ impl<'t> Reader<'t> {
     }
 
     /// Returns the name of a tag of the YAML core schema, and rejects any other tag.
-    fn core_tag(&self, tag: &Tag) -> Result<&'static str, String> {
+    fn core_tag(&self, tag: &Tag) -> Result<&'static str, FormatError> {
         let name = if tag.original() == "!" { Some("str") } else { tag.core_suffix() };
         let known = ["bool", "float", "int", "map", "null", "seq", "str"];
         known.into_iter().find(|known| Some(*known) == name).ok_or_else(|| {
@@ -104,7 +105,7 @@ impl<'t> Reader<'t> {
         })
     }
 
-    fn read_list(&mut self, depth: usize) -> Result<Node, String> {
+    fn read_list(&mut self, depth: usize) -> Result<Node, FormatError> {
         let mut list = Vec::new();
         loop {
             match self.next_event()? {
@@ -114,7 +115,7 @@ impl<'t> Reader<'t> {
         }
     }
 
-    fn read_map(&mut self, depth: usize) -> Result<Node, String> {
+    fn read_map(&mut self, depth: usize) -> Result<Node, FormatError> {
         let mut map = BTreeMap::new();
         let mut merged = Vec::new();
         loop {
@@ -154,7 +155,7 @@ impl<'t> Reader<'t> {
     }
 
     /// Counts a copy against the limits, since nested aliases grow exponentially.
-    fn charge_copy(&mut self, node: &Node, depth: usize) -> Result<(), String> {
+    fn charge_copy(&mut self, node: &Node, depth: usize) -> Result<(), FormatError> {
         self.copied_bytes += VALUE_BYTES
             + match node {
                 Node::Value(value) => value.as_str().map_or(0, str::len),
