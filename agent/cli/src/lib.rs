@@ -6,6 +6,7 @@
 
 mod access;
 mod allowlist_file;
+mod argument_error;
 mod certs;
 mod client;
 mod cluster;

@@ -7,6 +7,7 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use serde_json::Value;
 
+use crate::argument_error::ArgumentError;
 use crate::completion::{cert_completer, issuer_completer, section_assignment_completer};
 use crate::settings::{Assignment, read_assignments};
 use crate::{CliError, Client, Console};
@@ -32,9 +33,9 @@ enum Term {
 }
 
 impl FromStr for Term {
-    type Err = String;
+    type Err = ArgumentError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ArgumentError> {
         match text.contains('=') {
             true => text.parse().map(Self::Field),
             false => Ok(Self::Domain(text.to_owned())),

@@ -14,6 +14,7 @@ use peerage_api::{ApiError, ErrorCode};
 use super::batch::{Batch, BatchArgs, JobCost, Submission};
 use super::selector::{only_name, select_guest, select_vm};
 use super::unique_name::Risk;
+use crate::argument_error::ArgumentError;
 use crate::completion::{guest_completer, guest_or_node_completer};
 use crate::jobs::{follow_job, print_follow_hint};
 use crate::output::confirm::Confirmation;
@@ -78,16 +79,16 @@ pub enum MigrationCommand {
 
 /// Parses a size per second into KiB/s. A bare number is in KiB/s, as in Proxmox VE and in
 /// `options`.
-fn parse_rate(text: &str) -> Result<u64, String> {
+fn parse_rate(text: &str) -> Result<u64, ArgumentError> {
     if let Ok(kibibytes) = text.parse::<u64>() {
         return Ok(kibibytes);
     }
     let size = text.strip_suffix("/s").unwrap_or(text);
     match size.parse::<ByteSize>() {
         Ok(ByteSize(bytes)) => Ok(bytes.div_ceil(1024)),
-        Err(_) => {
-            Err("write a rate in bytes, such as 100M or 1.5G, or a number of KiB/s".to_owned())
-        }
+        Err(_) => Err(ArgumentError::Syntax(
+            "write a rate in bytes, such as 100M or 1.5G, or a number of KiB/s",
+        )),
     }
 }
 

@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::list::{REQUESTS_MAX, plan_requests};
 use super::upload::{SourceFile, upload_file};
+use crate::argument_error::ArgumentError;
 use crate::completion::object_completer;
 use crate::jobs::follow_job;
 use crate::output::confirm::Confirmation;
@@ -60,11 +61,12 @@ struct StoredArchive {
 }
 
 /// Parses `STORAGE/NAME`, or a volume ID of Proxmox VE such as `STORAGE:backup/NAME`.
-pub(crate) fn parse_stored_archive(text: &str) -> Result<(StorageId, ArchiveName), String> {
+pub(crate) fn parse_stored_archive(text: &str) -> Result<(StorageId, ArchiveName), ArgumentError> {
     let parts = text.split_once('/').filter(|_| text.starts_with(char::is_alphanumeric));
-    let (storage, name) = parts.ok_or("write STORAGE/NAME, as in `peerage archive list`")?;
+    let (storage, name) =
+        parts.ok_or(ArgumentError::Syntax("write STORAGE/NAME, as in `peerage archive list`"))?;
     let storage = storage.trim_end_matches(":backup").trim_end_matches(":import");
-    Ok((storage.to_owned().into(), name.parse().map_err(|why| format!("{why}"))?))
+    Ok((storage.to_owned().into(), name.parse().map_err(ArgumentError::from_value)?))
 }
 
 pub(crate) async fn run_archive_command(

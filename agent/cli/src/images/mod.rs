@@ -16,6 +16,7 @@ use self::add::{AddArgs, add_image};
 use super::completion::{image_completer, object_completer};
 use super::jobs::{follow_job, print_follow_hint};
 use super::{CliResult, Client, Console};
+use crate::argument_error::ArgumentError;
 use crate::output::confirm::Confirmation;
 use crate::output::table::Table;
 
@@ -59,10 +60,10 @@ pub enum ImageCommand {
     },
 }
 
-fn parse_stored_image(text: &str) -> Result<ImageRef, String> {
+fn parse_stored_image(text: &str) -> Result<ImageRef, ArgumentError> {
     match text.parse::<ImageRef>() {
         Ok(image) if !image.storage().is_empty() => Ok(image),
-        _ => Err("write STORAGE/NAME, as in `peerage image list`".to_owned()),
+        _ => Err(ArgumentError::Syntax("write STORAGE/NAME, as in `peerage image list`")),
     }
 }
 

@@ -9,6 +9,7 @@ use peerage_api::monitor::tasks::{GetTask, ListTasks, Task, TaskPage, TaskStatus
 use peerage_api::{ApiError, HumanDuration, Since};
 use serde_json::{Value, json};
 
+use crate::argument_error::ArgumentError;
 use crate::completion::{node_completer, user_completer};
 use crate::follow::send_or_retry;
 use crate::jobs::{cancel_task, follow_task};
@@ -83,11 +84,12 @@ pub enum TaskCommand {
     },
 }
 
-fn parse_status(text: &str) -> Result<TaskStatus, String> {
+fn parse_status(text: &str) -> Result<TaskStatus, ArgumentError> {
     let status =
         TaskStatus::ALL.into_iter().find(|status| status.as_str().eq_ignore_ascii_case(text));
-    status
-        .ok_or_else(|| format!("use one of {}", TaskStatus::ALL.map(TaskStatus::as_str).join(", ")))
+    status.ok_or_else(|| ArgumentError::Choice {
+        choices: TaskStatus::ALL.map(TaskStatus::as_str).into(),
+    })
 }
 
 pub(crate) async fn list_tasks(

@@ -9,6 +9,7 @@ use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use peerage_api::{Since, Span};
 
 use crate::Console;
+use crate::argument_error::ArgumentError;
 
 /// A point in time given on the command line.
 #[derive(Debug, Clone, Copy)]
@@ -35,23 +36,19 @@ impl TimeArg {
     }
 
     /// Parses a time, which is in `zone` unless it has an offset.
-    fn parse(text: &str, zone: &TimeZone) -> Result<Self, String> {
-        let local_ms = match Since::parse_with_zone(text).map_err(|error| error.to_string())? {
+    fn parse(text: &str, zone: &TimeZone) -> Result<Self, ArgumentError> {
+        let local_ms = match Since::parse_with_zone(text)? {
             (Since::At(ms), false) => ms,
             (since, _) => return Ok(Self { since, local_offset_s: None }),
         };
         if zone.is_unknown() {
-            return Err("TZ names no time zone: correct it, or add the time's offset, such as \
-                        +01:00, or Z for UTC"
-                .to_owned());
+            return Err(ArgumentError::UnknownTimeZone);
         }
         let local = Timestamp::from_millisecond(local_ms.cast_signed());
-        let local = Offset::UTC.to_datetime(local.map_err(|error| error.to_string())?);
+        let local = Offset::UTC.to_datetime(local.map_err(ArgumentError::from_value)?);
         let AmbiguousOffset::Unambiguous { offset } = zone.to_ambiguous_timestamp(local).offset()
         else {
-            return Err("in the local time zone, this time is ambiguous or does not exist: add \
-                        its offset, such as +01:00, or Z for UTC"
-                .to_owned());
+            return Err(ArgumentError::AmbiguousTime);
         };
         let offset_s = i64::from(offset.seconds());
         let since = Since::At(local_ms.saturating_add_signed(-1000 * offset_s));
@@ -60,9 +57,9 @@ impl TimeArg {
 }
 
 impl FromStr for TimeArg {
-    type Err = String;
+    type Err = ArgumentError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ArgumentError> {
         // A host without /etc/localtime is on UTC.
         let fallback =
             if env::var_os("TZ").is_some() { TimeZone::unknown() } else { TimeZone::UTC };
@@ -89,24 +86,24 @@ impl LifetimeArg {
 }
 
 impl FromStr for LifetimeArg {
-    type Err = String;
+    type Err = ArgumentError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ArgumentError> {
         let not_a_span = match text.parse() {
             Ok(span) => return Ok(Self { span, end: None }),
             Err(error) => error,
         };
         if !matches!(text.parse(), Ok(Since::At(_))) {
-            return Err(format!("{not_a_span}; or specify a date, such as 2030-01-31"));
+            return Err(ArgumentError::Lifetime { not_a_span });
         }
         let end: TimeArg = text.parse()?;
         let left =
             (UNIX_EPOCH + Duration::from_millis(end.since.ms(0))).duration_since(SystemTime::now());
         // A lifetime of 0 would mean "never expires".
-        let seconds = left.map_err(|_| "that time has passed")?.as_secs() + 1;
+        let seconds = left.map_err(|_| ArgumentError::PastTime)?.as_secs() + 1;
         match Span::seconds(seconds) {
             span if span.duration().as_secs() == seconds => Ok(Self { span, end: Some(end) }),
-            longest => Err(format!("that time is more than {longest} away")),
+            longest => Err(ArgumentError::DistantTime { longest }),
         }
     }
 }
@@ -115,7 +112,7 @@ impl FromStr for LifetimeArg {
 mod tests {
     use super::*;
 
-    fn parse_in_cet(text: &str) -> Result<String, String> {
+    fn parse_in_cet(text: &str) -> Result<String, ArgumentError> {
         let time = TimeArg::parse(text, &TimeZone::get("Europe/Berlin").unwrap())?;
         Ok(time.since.to_string())
     }
@@ -130,14 +127,22 @@ mod tests {
 
     #[test]
     fn unknown_zone_is_not_taken_for_utc() {
-        assert!(TimeArg::parse("2026-07-01", &TimeZone::unknown()).unwrap_err().contains("TZ"));
+        assert!(
+            TimeArg::parse("2026-07-01", &TimeZone::unknown())
+                .unwrap_err()
+                .to_string()
+                .contains("TZ")
+        );
         TimeArg::parse("2026-07-01T10:00:00Z", &TimeZone::unknown()).unwrap();
     }
 
     #[test]
     fn skipped_or_repeated_local_time_is_rejected() {
         for text in ["2026-03-29 02:30", "2026-10-25 02:30"] {
-            assert!(parse_in_cet(text).unwrap_err().contains("add its offset"), "{text}");
+            assert!(
+                parse_in_cet(text).unwrap_err().to_string().contains("add its offset"),
+                "{text}"
+            );
         }
     }
 }

@@ -13,6 +13,7 @@ use peerage_api::{ApiError, ErrorCode, is_sealed, values};
 use serde_json::Value;
 
 use super::{CliError, Client, Console};
+use crate::argument_error::ArgumentError;
 use crate::client::source::{input_name, is_standard_stream, read_bytes};
 
 /// A `FIELD=VALUE` argument from the command line.
@@ -32,12 +33,13 @@ enum AssignmentSource {
 }
 
 impl FromStr for Assignment {
-    type Err = String;
+    type Err = ArgumentError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (field, value) = text.split_once('=').ok_or("there is no = in it")?;
+    fn from_str(text: &str) -> Result<Self, ArgumentError> {
+        let (field, value) =
+            text.split_once('=').ok_or(ArgumentError::Syntax("there is no = in it"))?;
         if field.is_empty() {
-            return Err("there is no field before the =".to_owned());
+            return Err(ArgumentError::Syntax("there is no field before the ="));
         }
         let source = match value.strip_prefix('@') {
             Some(file) if !file.is_empty() => AssignmentSource::File(file.into()),

@@ -4,6 +4,7 @@ use clap::Args;
 use peerage_api::access::realms::{GroupRule, RealmOptions};
 use peerage_api::{ApiError, ErrorCode};
 
+use crate::argument_error::ArgumentError;
 use crate::{CliError, Console};
 
 const OIDC: &str = "OpenID Connect";
@@ -145,6 +146,6 @@ impl RealmArgs {
     }
 }
 
-pub(super) fn parse_rule(text: &str) -> Result<GroupRule, String> {
-    text.parse().map_err(|error: ApiError| error.message)
+pub(super) fn parse_rule(text: &str) -> Result<GroupRule, ArgumentError> {
+    text.parse().map_err(|error: ApiError| ArgumentError::Value(error.message))
 }

@@ -20,6 +20,7 @@ use peerage_api::guests::vms::VmTask;
 use peerage_api::{ApiError, ErrorCode};
 
 use super::job::{JobArgs, VmAction};
+use crate::argument_error::ArgumentError;
 use crate::completion::object_completer;
 use crate::images::archives::parse_stored_archive;
 use crate::images::upload::{SourceFile, upload_file};
@@ -67,17 +68,17 @@ pub struct ImportArgs {
     job: JobArgs,
 }
 
-fn parse_pair<T: FromStr<Err: Display>>(text: &str) -> Result<(String, T), String> {
-    let (key, value) = text
-        .split_once('=')
-        .ok_or("write the key in the VM's configuration, then = and the value")?;
-    Ok((key.to_owned(), value.parse().map_err(|why| format!("{why}"))?))
+fn parse_pair<T: FromStr<Err: Display>>(text: &str) -> Result<(String, T), ArgumentError> {
+    let syntax = "write the key in the VM's configuration, then = and the value";
+    let (key, value) = text.split_once('=').ok_or(ArgumentError::Syntax(syntax))?;
+    Ok((key.to_owned(), value.parse().map_err(ArgumentError::from_value)?))
 }
 
-fn parse_mapping(text: &str) -> Result<NetworkMapping, String> {
+fn parse_mapping(text: &str) -> Result<NetworkMapping, ArgumentError> {
     let (networks, tag) = match text.rsplit_once(",tag=") {
         Some((networks, tag)) => {
-            (networks, Some(tag.parse().map_err(|_| "the tag must be a VLAN, or 0 for none")?))
+            let syntax = "the tag must be a VLAN, or 0 for none";
+            (networks, Some(tag.parse().map_err(|_| ArgumentError::Syntax(syntax))?))
         }
         None => (text, None),
     };
