@@ -79,8 +79,8 @@ impl FromStr for HostName {
         if text.len() > HOST_NAME_BYTES_MAX {
             return Err(HostNameError::TooLong(text.len()));
         }
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if let Some(invalid_char) = text.chars().find(|c| !is_allowed(*c)) {
+        let invalid = text.chars().find(|c| !c.is_ascii_alphanumeric() && !"-_.".contains(*c));
+        if let Some(invalid_char) = invalid {
             return Err(HostNameError::Character(invalid_char));
         }
         for label in text.split('.') {

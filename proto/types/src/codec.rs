@@ -135,15 +135,21 @@ pub fn json_bytes(value: &serde_json::Value) -> usize {
 /// Returns whether JSON would escape any byte of `text`. Checks eight bytes at a time, which the
 /// compiler does not do when optimizing for size.
 fn needs_escapes(text: &str) -> bool {
-    let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
-    // Returns a non-zero value if any byte of `word` is below `bound`: the subtraction borrows and
-    // sets that byte's top bit.
-    let below = |word: u64, bound: u8| word.wrapping_sub(each(bound)) & !word & each(0x80);
     let (words, rest) = text.as_bytes().as_chunks();
     let words = words.iter().map(|word| u64::from_ne_bytes(*word));
-    words.chain(rest.iter().map(|byte| each(*byte))).any(|word| {
-        below(word, b' ') | below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1) != 0
+    words.chain(rest.iter().map(|byte| repeated(*byte))).any(|word| {
+        below(word, b' ') | below(word ^ repeated(b'"'), 1) | below(word ^ repeated(b'\\'), 1) != 0
     })
+}
+
+/// Returns a non-zero value if any byte of `word` is below `bound`: the subtraction borrows and
+/// sets that byte's top bit.
+fn below(word: u64, bound: u8) -> u64 {
+    word.wrapping_sub(repeated(bound)) & !word & repeated(0x80)
+}
+
+fn repeated(byte: u8) -> u64 {
+    u64::from_ne_bytes([byte; 8])
 }
 
 /// Returns the nesting depth of a JSON value; a scalar has depth 0.

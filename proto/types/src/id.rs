@@ -74,12 +74,12 @@ macro_rules! byte_id {
             type Err = IdError;
 
             fn from_str(text: &str) -> Result<Self, IdError> {
-                let wrong = || IdError {
+                let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok();
+                let bytes = bytes.and_then(|bytes| bytes.try_into().ok());
+                bytes.map(Self).ok_or_else(|| IdError {
                     expected: $len * 2,
                     found: text.chars().take(80).collect(),
-                };
-                let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).map_err(|_| wrong())?;
-                Ok(Self(bytes.try_into().map_err(|_| wrong())?))
+                })
             }
         }
 

@@ -129,10 +129,12 @@ impl LinkAddress {
             Some((host, port)) => (host, Some(port)),
             None => (text, None),
         };
-        let no_name = |why| LinkError::NoName { text: truncate_for_error(text), why };
         let host = match host.parse::<IpAddr>() {
             Ok(ip) => Host::Ip(ip),
-            Err(_) => Host::Name(host.parse::<HostName>().map_err(no_name)?),
+            Err(_) => Host::Name(
+                host.parse::<HostName>()
+                    .map_err(|why| LinkError::NoName { text: truncate_for_error(text), why })?,
+            ),
         };
         let port = port.map(str::parse).transpose();
         let port = port.map_err(|_| LinkError::NoPort(truncate_for_error(text)))?;
@@ -229,8 +231,10 @@ impl FromStr for Priority {
     type Err = LinkError;
 
     fn from_str(text: &str) -> Result<Self, LinkError> {
-        let invalid = || LinkError::Priority(format!("{:?}", truncate_for_error(text)));
-        text.parse::<u64>().map_err(|_| invalid())?.try_into()
+        match text.parse::<u64>() {
+            Ok(number) => number.try_into(),
+            Err(_) => Err(LinkError::Priority(format!("{:?}", truncate_for_error(text)))),
+        }
     }
 }
 
@@ -282,10 +286,7 @@ pub fn validate_and_sort(mut links: Vec<Link>) -> Result<Vec<Link>, LinkError> {
         if links[..index].iter().any(|earlier| earlier.address == link.address) {
             return Err(LinkError::Twice(link.address.clone()));
         }
-        let fits = |name: &String| {
-            (1..=LINK_NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
-        };
-        if let Some(name) = link.name.as_ref().filter(|name| !fits(name)) {
+        if let Some(name) = link.name.as_ref().filter(|name| !is_valid_link_name(name)) {
             return Err(LinkError::Name(truncate_for_error(name)));
         }
     }
@@ -295,6 +296,10 @@ pub fn validate_and_sort(mut links: Vec<Link>) -> Result<Vec<Link>, LinkError> {
     }
     links.sort_by_key(|link| link.priority);
     Ok(links)
+}
+
+fn is_valid_link_name(name: &str) -> bool {
+    (1..=LINK_NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
 }
 
 /// Returns whether an address is in 240.0.0.0/4, which no host uses. peerage gives QUIC such
@@ -324,7 +329,6 @@ pub fn is_dialable(ip: IpAddr) -> bool {
 /// replaced by the best address of the other family, so that single-stack hosts can reach the node
 /// too. A DNS name may resolve to either family.
 pub fn best_of(addresses: &[Address], count: usize) -> Vec<Address> {
-    let is_ipv6 = |address: &Address| address.ip().map(|ip| ip.is_ipv6());
     let mut best: Vec<Address> = addresses.iter().take(count).cloned().collect();
     let Some(family) = best.last().and_then(is_ipv6) else { return best };
     let one_family = best.iter().all(|address| is_ipv6(address) == Some(family));
@@ -336,15 +340,19 @@ pub fn best_of(addresses: &[Address], count: usize) -> Vec<Address> {
     best
 }
 
+/// Returns `None` for a DNS name.
+fn is_ipv6(address: &Address) -> Option<bool> {
+    address.ip().map(|ip| ip.is_ipv6())
+}
+
 /// Returns `addresses` with those that have one of the preferred IPs moved to the front, in the
 /// order of preference. The others keep their order.
 pub fn move_to_front(addresses: &[Address], preferred: &[IpAddr]) -> Vec<Address> {
-    let rank = |address: &Address| {
-        let ip = address.ip()?.ip();
-        preferred.iter().position(|preferred| *preferred == ip)
-    };
     let mut ordered = addresses.to_vec();
-    ordered.sort_by_key(|address| rank(address).unwrap_or(preferred.len()));
+    ordered.sort_by_key(|address| {
+        let ip = address.ip().map(|socket| socket.ip());
+        preferred.iter().position(|other| Some(*other) == ip).unwrap_or(preferred.len())
+    });
     ordered
 }
 
@@ -363,8 +371,8 @@ impl FlapDamper {
     /// Returns how long after `now` (monotonic) an address change must wait before it is announced,
     /// or zero if it can be announced immediately.
     pub fn wait(&self, now: Duration) -> Duration {
-        let held = |last: Duration| (last + HOLD.wait(self.backoff_step)).saturating_sub(now);
-        self.last_announcement.map_or(Duration::ZERO, held)
+        let Some(last) = self.last_announcement else { return Duration::ZERO };
+        (last + HOLD.wait(self.backoff_step)).saturating_sub(now)
     }
 
     /// Records that a change was announced at `now`.

@@ -57,12 +57,13 @@ impl SharedNotice {
     /// notices, and control characters are removed.
     pub fn decode_list(text: &str) -> Vec<Self> {
         let notices: Vec<Self> = serde_json::from_str(text).unwrap_or_default();
-        let plain = |text: &str| {
-            truncate_to_shared_limit(text).chars().filter(|c| !c.is_control()).collect()
-        };
         let notices = notices.iter().take(SHARED_NOTICES_MAX);
-        notices.map(|t| Self { kind: plain(&t.kind), message: plain(&t.message) }).collect()
+        notices.map(|t| Self { kind: sanitize(&t.kind), message: sanitize(&t.message) }).collect()
     }
+}
+
+fn sanitize(text: &str) -> String {
+    truncate_to_shared_limit(text).chars().filter(|c| !c.is_control()).collect()
 }
 
 fn truncate_to_shared_limit(text: &str) -> &str {

@@ -126,10 +126,9 @@ impl Skew {
     /// make the clock correct. After [`MEASURED_FOR`] without one it resets to good, so that an
     /// isolated node can write.
     pub fn update_level(&mut self, members: &BTreeSet<NodeId>, mono: Duration) -> Level {
-        let is_old = |at: Duration| mono.saturating_sub(at) >= MEASURED_FOR;
-        self.peers.retain(|id, m| members.contains(id) && !is_old(m.at));
+        self.peers.retain(|id, m| members.contains(id) && mono.saturating_sub(m.at) < MEASURED_FOR);
         if self.peers.is_empty() {
-            if is_old(self.latest) {
+            if mono.saturating_sub(self.latest) >= MEASURED_FOR {
                 self.level = Level::Good;
             }
             return self.level;

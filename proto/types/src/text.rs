@@ -68,8 +68,9 @@ pub fn is_blank_or_comment(line: &str) -> bool {
 
 /// Replaces comment lines with empty lines, preserving line numbers.
 pub fn without_comments(text: &str) -> String {
-    let line = |line: &str| if is_blank_or_comment(line) { String::new() } else { line.to_owned() };
-    strip_bom(text).lines().map(line).collect::<Vec<_>>().join("\n")
+    let lines =
+        strip_bom(text).lines().map(|line| if is_blank_or_comment(line) { "" } else { line });
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Joins a token that was wrapped across lines, dropping comments, whitespace and invisible
@@ -99,8 +100,8 @@ pub fn url_encoded(text: &str, keep_slashes: bool) -> String {
 /// invalid UTF-8.
 pub fn url_decoded(text: &str) -> Option<String> {
     // Reject invalid escapes first, because `percent_decode_str` would pass them through unchanged.
-    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    if !text.split('%').skip(1).all(is_escape) {
+    let mut escapes = text.split('%').skip(1);
+    if escapes.any(|rest| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() < 2) {
         return None;
     }
     Some(percent_decode_str(&text.replace('+', " ")).decode_utf8().ok()?.into_owned())

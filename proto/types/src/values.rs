@@ -169,29 +169,30 @@ impl<'de> Visitor<'de> for UniqueKeysVisitor {
 /// [`CliValueError`] if it is malformed JSON, or contains a duplicate key or a number that would be
 /// altered.
 pub fn parse_cli_value(text: &str) -> Result<Value, CliValueError> {
-    let as_text = || Value::String(text.to_owned());
-    let not_json = |error: &serde_json::Error| CliValueError::NotJson(error.to_string());
-    let value = serde_json::from_str::<Value>(text);
+    let value = serde_json::from_str::<Value>(text)
+        .map_err(|error| CliValueError::NotJson(error.to_string()));
     // Input with an out-of-range number still counts as JSON: `IgnoredAny` accepts it.
-    match (serde_json::from_str::<IgnoredAny>(text), &value) {
-        (Ok(_), _) => {}
-        (Err(_), Err(error)) if looks_like_json(text) => return Err(not_json(error)),
-        (Err(_), _) => return Ok(as_text()),
+    if serde_json::from_str::<IgnoredAny>(text).is_err() {
+        return match value {
+            Err(error) if looks_like_json(text) => Err(error),
+            _ => Ok(text.into()),
+        };
     }
+
     match text.trim_start().chars().next() {
-        Some('"') => value.map_err(|error| not_json(&error)),
-        Some('{' | '[') => match find_altered_number(text, round_trips) {
-            Some(altered) => Err(CliValueError::Altered(altered)),
-            None => {
-                let value = value.map_err(|error| not_json(&error))?;
-                let unique = serde_json::from_str::<UniqueKeys>(text).map(|_| value);
-                unique.map_err(|error| CliValueError::Twice(error.to_string()))
+        Some('"') => value,
+        Some('{' | '[') => {
+            if let Some(altered) = find_altered_number(text, round_trips) {
+                return Err(CliValueError::Altered(altered));
             }
-        },
-        _ => {
-            let prints_back = |value: &Value| round_trips(text, &value.to_string());
-            Ok(value.ok().filter(prints_back).unwrap_or_else(as_text))
+            let value = value?;
+            let unique = serde_json::from_str::<UniqueKeys>(text).map(|_| value);
+            unique.map_err(|error| CliValueError::Twice(error.to_string()))
         }
+        _ => match value {
+            Ok(value) if round_trips(text, &value.to_string()) => Ok(value),
+            _ => Ok(text.into()),
+        },
     }
 }
 
@@ -254,8 +255,11 @@ fn find_altered_number(json: &str, is_unchanged: fn(&str, &str) -> bool) -> Opti
                 None => {}
             },
             b'-' | b'0'..=b'9' => {
-                let more = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-                at += bytes[at..].iter().take_while(more).count();
+                while let Some(byte) = bytes.get(at)
+                    && (byte.is_ascii_alphanumeric() || b"+-.".contains(byte))
+                {
+                    at += 1;
+                }
                 if let Some(becomes) = altered_form(&json[start..at], is_unchanged) {
                     let written = json[start..at].to_owned();
                     return Some(LossyNumber { place: format_json_path(&steps), written, becomes });

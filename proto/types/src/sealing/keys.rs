@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use data_encoding::BASE64URL_NOPAD;
 use hpke::kem::X25519HkdfSha256;
@@ -155,10 +155,9 @@ impl Keyring {
         wrap: &str,
         try_unwrap: impl FnOnce() -> bool,
     ) -> bool {
-        let verified_wraps = || self.verified_wraps.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_known = verified_wraps().get(epoch).is_some_and(|cached| cached == wrap);
+        let is_known = lock(&self.verified_wraps).get(epoch).is_some_and(|cached| cached == wrap);
         if !is_known && try_unwrap() {
-            verified_wraps().insert(*epoch, wrap.to_owned());
+            lock(&self.verified_wraps).insert(*epoch, wrap.to_owned());
             return true;
         }
         is_known
@@ -170,12 +169,15 @@ impl Keyring {
         epoch: &EpochId,
         open: impl FnOnce() -> Option<EpochKey>,
     ) -> Option<EpochKey> {
-        let opened = || self.unwrapped_keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let cached = opened().get(epoch).cloned();
+        let cached = lock(&self.unwrapped_keys).get(epoch).cloned();
         cached.or_else(|| {
             let key = open()?;
-            opened().insert(*epoch, key.clone());
+            lock(&self.unwrapped_keys).insert(*epoch, key.clone());
             Some(key)
         })
     }
+}
+
+fn lock<T>(cache: &Mutex<T>) -> MutexGuard<'_, T> {
+    cache.lock().unwrap_or_else(PoisonError::into_inner)
 }

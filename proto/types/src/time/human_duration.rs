@@ -54,19 +54,23 @@ impl HumanDuration {
     /// Formats the duration for the web UI, whose script updates it in the same format. `units`
     /// names the second, minute, hour and day, separated by spaces.
     pub fn to_localized(self, units: &str) -> String {
-        let part = |count: u64, unit: usize| {
-            format!("{count}\u{a0}{}", units.split(' ').nth(unit).unwrap_or_default())
-        };
-        let two_parts = |count: u64, unit: usize, remainder: u64| match remainder {
-            0 => part(count, unit),
-            _ => format!("{} {}", part(count, unit), part(remainder, unit - 1)),
-        };
         match self.0.as_secs() {
-            s if s < MINUTE => part(s, 0),
-            s if s < HOUR => part(s / MINUTE, 1),
-            s if s < DAY => two_parts(s / HOUR, 2, s % HOUR / MINUTE),
-            s => two_parts(s / DAY, 3, s % DAY / HOUR),
+            s if s < MINUTE => part(units, s, 0),
+            s if s < HOUR => part(units, s / MINUTE, 1),
+            s if s < DAY => two_parts(units, s / HOUR, 2, s % HOUR / MINUTE),
+            s => two_parts(units, s / DAY, 3, s % DAY / HOUR),
         }
+    }
+}
+
+fn part(units: &str, count: u64, unit: usize) -> String {
+    format!("{count}\u{a0}{}", units.split(' ').nth(unit).unwrap_or_default())
+}
+
+fn two_parts(units: &str, count: u64, unit: usize, remainder: u64) -> String {
+    match remainder {
+        0 => part(units, count, unit),
+        _ => format!("{} {}", part(units, count, unit), part(units, remainder, unit - 1)),
     }
 }
 
