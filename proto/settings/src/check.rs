@@ -27,8 +27,6 @@ pub(super) struct KindDescription {
 pub fn section_violations(path: &str, fields: &Fields) -> Vec<Violation> {
     let Some(section) = Section::of(path) else { return Vec::new() };
     let mut faults = Vec::new();
-    let mut wrong =
-        |field_path: &str, wrong| faults.push(Violation { place: field_path.to_owned(), wrong });
     match (section.id, section.id_in(path)) {
         (Some(form), Some(id)) if form.fits(id) => {}
         (None, None) => {}
@@ -41,21 +39,25 @@ pub fn section_violations(path: &str, fields: &Fields) -> Vec<Violation> {
             };
             let id = form.map(|form| format!("/{}", form.example)).unwrap_or_default();
             let example = format!("{}{id}", section.name);
-            wrong("", ViolationKind::Value { found: path.to_owned(), expected, example });
+            let wrong = ViolationKind::Value { found: path.to_owned(), expected, example };
+            faults.push(Violation { place: String::new(), wrong });
         }
     }
-    let known = || section.types.iter().map(|one| one.name).collect::<Vec<_>>().join(", ");
     let named = fields.get(TYPE).copied();
     let of_type = named.and_then(Value::as_str).and_then(|name| section.of_type(name));
     if !section.types.is_empty() && of_type.is_none() {
-        match named {
-            Some(Value::String(_)) => wrong(TYPE, ViolationKind::UnknownType { known: known() }),
-            Some(other) => wrong(TYPE, invalid_value(other, describe_types(section))),
+        let wrong = match named {
+            Some(Value::String(_)) => {
+                let names = Vec::from_iter(section.types.iter().map(|one| one.name));
+                ViolationKind::UnknownType { known: names.join(", ") }
+            }
+            Some(other) => invalid_value(other, describe_types(section)),
             None => {
                 let KindDescription { expected, example } = describe_types(section);
-                wrong(TYPE, ViolationKind::Missing { expected, example });
+                ViolationKind::Missing { expected, example }
             }
-        }
+        };
+        faults.push(Violation { place: TYPE.to_owned(), wrong });
         // The other fields cannot be validated without a known type.
         return faults;
     }
@@ -104,9 +106,6 @@ fn check_fields<'v>(
     parent_path: &str,
     faults: &mut Vec<Violation>,
 ) {
-    let field_path = |name: &str| {
-        if parent_path.is_empty() { name.to_owned() } else { format!("{parent_path}.{name}") }
-    };
     let mut missing: BTreeMap<&str, &Rule> =
         rules.iter().filter(|rule| rule.required).map(|rule| (rule.name, *rule)).collect();
     for (name, value) in fields {
@@ -116,7 +115,7 @@ fn check_fields<'v>(
             Some(rule) if rule.secret && is_sealed(value) => {}
             Some(rule) => {
                 let known = faults.len();
-                check_value(&rule.kind, value, &field_path(name), faults);
+                check_value(&rule.kind, value, &child_path(parent_path, name), faults);
                 if rule.secret {
                     faults[known..].iter_mut().for_each(Violation::redact_value);
                 }
@@ -124,7 +123,7 @@ fn check_fields<'v>(
             None => {
                 let near = closest_name(name, rules.iter().map(|rule| rule.name));
                 faults.push(Violation {
-                    place: field_path(name),
+                    place: child_path(parent_path, name),
                     wrong: ViolationKind::Unknown { near },
                 });
             }
@@ -133,10 +132,14 @@ fn check_fields<'v>(
     for (name, rule) in missing {
         let KindDescription { expected, example } = describe_kind(&rule.kind);
         faults.push(Violation {
-            place: field_path(name),
+            place: child_path(parent_path, name),
             wrong: ViolationKind::Missing { expected, example },
         });
     }
+}
+
+pub(super) fn child_path(parent_path: &str, name: &str) -> String {
+    if parent_path.is_empty() { name.to_owned() } else { format!("{parent_path}.{name}") }
 }
 
 pub(super) fn check_value(
@@ -188,14 +191,12 @@ pub(super) fn check_value(
 /// Converts user input to `kind`: `a, b` becomes a list if a list is expected, and an integer or
 /// boolean becomes a string if a string is expected. Valid values are unchanged.
 pub(super) fn coerce_to_kind(kind: &Kind, value: Value) -> Value {
-    let is_text = |kind: &Kind| {
-        matches!(kind, Kind::Text(_) | Kind::Choice(_) | Kind::Document(..) | Kind::Node)
-    };
     match (kind, value) {
         (Kind::List(each), Value::String(text)) => {
             let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-            let typed = |part: &str| if is_text(each) { part.into() } else { parse_example(part) };
-            parts.map(typed).collect()
+            parts
+                .map(|part| if is_text(each) { part.into() } else { parse_example(part) })
+                .collect()
         }
         (Kind::List(each), Value::Array(values)) => {
             values.into_iter().map(|value| coerce_to_kind(each, value)).collect()
@@ -215,6 +216,10 @@ pub(super) fn coerce_to_kind(kind: &Kind, value: Value) -> Value {
         (kind, Value::Bool(is)) if is_text(kind) => is.to_string().into(),
         (_, value) => value,
     }
+}
+
+fn is_text(kind: &Kind) -> bool {
+    matches!(kind, Kind::Text(_) | Kind::Choice(_) | Kind::Document(..) | Kind::Node)
 }
 
 fn object_entries(fields: &Map<String, Value>) -> impl Iterator<Item = (&str, &Value)> {

@@ -11,7 +11,7 @@
 use peerage_types::sealing::is_sealed;
 use serde_json::{Map, Value};
 
-use super::check::Fields;
+use super::check::{Fields, child_path};
 use super::violation::{Violation, ViolationKind, format_value};
 
 /// The field that holds a JSON Schema for the documents below this one in the path hierarchy.
@@ -74,29 +74,21 @@ pub fn schema_violations(schema: &Value) -> Vec<Violation> {
 }
 
 fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
-    let mut wrong = |field_path: &str, found: &Value, expected: &str, example: &str| {
-        let found = format_value(found);
-        let expected = expected.to_owned();
-        let example = example.to_owned();
-        faults.push(Violation {
-            place: field_path.to_owned(),
-            wrong: ViolationKind::Value { found, expected, example },
-        });
-    };
     let Value::Object(keywords) = schema else {
-        return wrong(field_path, schema, "a JSON Schema", "{\"required\": [\"address\"]}");
+        let example = "{\"required\": [\"address\"]}";
+        faults.push(wrong_value(field_path, schema, "a JSON Schema", example));
+        return;
     };
     let mut below = Vec::new();
-    let is_type = |name: &Value| TYPES.iter().any(|(one, ..)| name == one);
     for (keyword, value) in keywords {
         let at = format!("{field_path}.{keyword}");
         let is_count = value.is_u64();
         let (fits, expected, example) = match keyword.as_str() {
             "type" => {
-                let fits = is_type(value)
+                let fits = is_type_name(value)
                     || value
                         .as_array()
-                        .is_some_and(|all| !all.is_empty() && all.iter().all(is_type));
+                        .is_some_and(|all| !all.is_empty() && all.iter().all(is_type_name));
                 (fits, "a JSON type, or a list of JSON types", "\"string\"")
             }
             "enum" => {
@@ -110,13 +102,10 @@ fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
                 (value.is_object(), "an object with a schema for each name", "{\"a\": {}}")
             }
             "required" => {
-                let are_names =
-                    |all: &Vec<Value>| all.len() <= LISTED_MAX && all.iter().all(Value::is_string);
-                (
-                    value.as_array().is_some_and(are_names),
-                    "a list of up to 64 names",
-                    "[\"address\"]",
-                )
+                let fits = value
+                    .as_array()
+                    .is_some_and(|all| all.len() <= LISTED_MAX && all.iter().all(Value::is_string));
+                (fits, "a list of up to 64 names", "[\"address\"]")
             }
             "additionalProperties" if value.is_boolean() => continue,
             "additionalProperties" | "items" => {
@@ -135,12 +124,25 @@ fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
             ),
         };
         if !fits {
-            wrong(&at, value, expected, example);
+            faults.push(wrong_value(&at, value, expected, example));
         }
     }
     for (field_path, schema) in below {
         check_schema(schema, &field_path, faults);
     }
+}
+
+fn is_type_name(name: &Value) -> bool {
+    TYPES.iter().any(|(one, ..)| name == one)
+}
+
+fn wrong_value(place: &str, found: &Value, expected: &str, example: &str) -> Violation {
+    let wrong = ViolationKind::Value {
+        found: format_value(found),
+        expected: expected.to_owned(),
+        example: example.to_owned(),
+    };
+    Violation { place: place.to_owned(), wrong }
 }
 
 /// Validates a document against a user-defined schema, and returns up to `VIOLATIONS_MAX` violations.
@@ -163,9 +165,6 @@ fn check_object<'v>(
     parent_path: &str,
     faults: &mut Vec<Violation>,
 ) {
-    let field_path = |name: &str| {
-        if parent_path.is_empty() { name.to_owned() } else { format!("{parent_path}.{name}") }
-    };
     let known = schema.get("properties").and_then(Value::as_object);
     let others = schema.get("additionalProperties").unwrap_or(&Value::Bool(true));
     let required = schema.get("required").and_then(Value::as_array);
@@ -175,11 +174,11 @@ fn check_object<'v>(
         missing.remove(name);
         match (known.and_then(|known| known.get(name)), others) {
             (Some(schema), _) | (None, schema @ Value::Object(_)) => {
-                check_value(schema, value, &field_path(name), faults);
+                check_value(schema, value, &child_path(parent_path, name), faults);
             }
             (None, Value::Bool(false)) => {
                 faults.push(Violation {
-                    place: field_path(name),
+                    place: child_path(parent_path, name),
                     wrong: ViolationKind::Unknown { near: None },
                 });
             }
@@ -193,7 +192,7 @@ fn check_object<'v>(
         let schema = known.and_then(|known| known.get(name)).unwrap_or(&Value::Null);
         let (expected, example) = describe_schema(schema);
         faults.push(Violation {
-            place: field_path(name),
+            place: child_path(parent_path, name),
             wrong: ViolationKind::Missing { expected, example },
         });
     }
@@ -202,10 +201,6 @@ fn check_object<'v>(
 fn check_value(schema: &Value, value: &Value, field_path: &str, faults: &mut Vec<Violation>) {
     // An encrypted secret cannot be inspected; it was validated before encryption.
     let Some(schema) = schema.as_object().filter(|_| !is_sealed(value)) else { return };
-    let mut wrong = |expected: String, example: String| {
-        let wrong = ViolationKind::Value { found: format_value(value), expected, example };
-        faults.push(Violation { place: field_path.to_owned(), wrong });
-    };
     let is_one = match schema.get("enum") {
         Some(Value::Array(all)) => all.iter().take(LISTED_MAX).any(|one| is_json_equal(one, value)),
         _ => true,
@@ -213,9 +208,9 @@ fn check_value(schema: &Value, value: &Value, field_path: &str, faults: &mut Vec
     let is_right = schema.get("const").is_none_or(|one| is_json_equal(one, value));
     if !is_one || !is_right || !schema.get("type").is_none_or(|of| has_type(of, value)) {
         let (expected, example) = describe_schema(&Value::Object(schema.clone()));
-        return wrong(expected, example);
+        faults.push(wrong_value(field_path, value, &expected, &example));
+        return;
     }
-    let bound = |name: &str| schema.get(name).filter(|bound| bound.is_number());
     let size = match value {
         Value::String(text) => Some((text.chars().count() as f64, "Length", "characters")),
         Value::Array(all) => Some((all.len() as f64, "Items", "values")),
@@ -226,21 +221,22 @@ fn check_value(schema: &Value, value: &Value, field_path: &str, faults: &mut Vec
         for (end, words, is_out) in
             [("min", "at least", f64::lt as fn(&f64, &f64) -> bool), ("max", "at most", f64::gt)]
         {
-            if let Some(bound) = bound(&format!("{end}{what}"))
+            if let Some(bound) = schema.get(&format!("{end}{what}"))
                 && bound.as_f64().is_some_and(|bound| is_out(&size, &bound))
             {
-                let expected = format!("{words} {bound} {unit}").trim_end().to_owned();
-                wrong(expected, bound.to_string());
+                let expected = format!("{words} {bound} {unit}");
+                let example = bound.to_string();
+                faults.push(wrong_value(field_path, value, expected.trim_end(), &example));
             }
         }
     }
     let address = schema.get("format").and_then(Value::as_str).zip(value.as_str());
     match address {
         Some(("ipv4", text)) if text.parse::<std::net::Ipv4Addr>().is_err() => {
-            wrong("an IPv4 address".to_owned(), "192.0.2.7".to_owned());
+            faults.push(wrong_value(field_path, value, "an IPv4 address", "192.0.2.7"));
         }
         Some(("ipv6", text)) if text.parse::<std::net::Ipv6Addr>().is_err() => {
-            wrong("an IPv6 address".to_owned(), "2001:db8::7".to_owned());
+            faults.push(wrong_value(field_path, value, "an IPv6 address", "2001:db8::7"));
         }
         _ => {}
     }
@@ -283,7 +279,14 @@ fn is_json_equal(a: &Value, b: &Value) -> bool {
 
 /// Returns whether `value` has the type, or one of the types, in `types`.
 fn has_type(types: &Value, value: &Value) -> bool {
-    let is = |name: &Value| match name.as_str() {
+    match types.as_array() {
+        Some(names) => names.iter().take(TYPES.len()).any(|name| is_of_type(value, name)),
+        None => is_of_type(value, types),
+    }
+}
+
+fn is_of_type(value: &Value, name: &Value) -> bool {
+    match name.as_str() {
         Some("array") => value.is_array(),
         Some("boolean") => value.is_boolean(),
         // JSON does not distinguish 1.0 from 1.
@@ -293,8 +296,7 @@ fn has_type(types: &Value, value: &Value) -> bool {
         Some("object") => value.is_object(),
         Some("string") => value.is_string(),
         _ => true,
-    };
-    types.as_array().map_or_else(|| is(types), |all| all.iter().take(TYPES.len()).any(is))
+    }
 }
 
 /// Returns a description of the values that a schema accepts, and an example.

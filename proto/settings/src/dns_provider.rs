@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::format::consists_of;
+
 /// An optional variable that every provider accepts. It overrides the base URL of the API.
 pub const API_URL: &str = "API_URL";
 
@@ -369,14 +371,20 @@ impl DnsProvider {
     pub fn value<'a>(self, data: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
         let variable = self.variables().iter().find(|variable| variable.name == name);
         let aliases = variable.map_or(&[][..], |variable| variable.aliases);
-        let lookup = |name: &str| trim_value(data.get(name)?);
-        lookup(name).or_else(|| aliases.iter().find_map(|alias| lookup(alias)))
+        let mut names = [name].into_iter().chain(aliases.iter().copied());
+        names.find_map(|name| trim_value(data.get(name)?))
     }
 
     /// Returns the values in `data` that must not appear in messages.
     pub fn secrets(self, data: &BTreeMap<String, String>) -> Vec<&str> {
-        let is_secret = |name| self.variables().iter().any(|v| v.is_secret && v.has_name(name));
-        data.iter().filter(|(name, _)| is_secret(name)).filter_map(|(_, v)| trim_value(v)).collect()
+        data.iter()
+            .filter(|(name, _)| self.is_secret(name))
+            .filter_map(|(_, v)| trim_value(v))
+            .collect()
+    }
+
+    fn is_secret(self, name: &str) -> bool {
+        self.variables().iter().any(|v| v.is_secret && v.has_name(name))
     }
 
     /// Returns the base URL of the API, without a trailing slash.
@@ -396,9 +404,10 @@ impl DnsProvider {
         let mut expected = "a URL such as https://dns.example.com:8081, without a user or a query";
         if name == "OVH_END_POINT" {
             // acme.sh also accepts the names without their hyphen.
-            let is_match = |known: &str| known == url || known.replace('-', "") == url;
-            if let Some((_, url)) = OVH_ENDPOINTS.into_iter().find(|(known, _)| is_match(known)) {
-                return Ok(url);
+            for (known, endpoint) in OVH_ENDPOINTS {
+                if known == url || known.replace('-', "") == url {
+                    return Ok(endpoint);
+                }
             }
             expected = "ovh-eu, ovh-us, ovh-ca, kimsufi-eu, kimsufi-ca, soyoustart-eu, \
                         soyoustart-ca or a URL";
@@ -442,20 +451,24 @@ impl DnsProvider {
                 return Err(ProviderDataError::Malformed { name: name.clone(), expected });
             }
         }
-        let has = |name| self.value(data, name).is_some();
         for variable in entry.variables {
             // `base_url` checks the URL, for which `API_URL` can stand in.
             let is_url = entry.url_variable == Some(variable.name);
-            if variable.is_required && !is_url && !has(variable.name) {
+            if variable.is_required && !is_url && !self.has(data, variable.name) {
                 return Err(self.missing(variable.name));
             }
         }
-        let is_ttl = |text: &str| text.parse().is_ok_and(|ttl: u32| ttl <= MAX_TTL);
         match self {
-            Self::Cloudflare if !(has("CF_Token") || has("CF_Key") && has("CF_Email")) => {
+            Self::Cloudflare
+                if !(self.has(data, "CF_Token")
+                    || self.has(data, "CF_Key") && self.has(data, "CF_Email")) =>
+            {
                 Err(self.missing("CF_Token, or both CF_Key and CF_Email"))
             }
-            Self::Gandi if !has("GANDI_LIVEDNS_TOKEN") && !has("GANDI_LIVEDNS_KEY") => {
+            Self::Gandi
+                if !self.has(data, "GANDI_LIVEDNS_TOKEN")
+                    && !self.has(data, "GANDI_LIVEDNS_KEY") =>
+            {
                 Err(self.missing("GANDI_LIVEDNS_TOKEN, or the deprecated GANDI_LIVEDNS_KEY"))
             }
             Self::PowerDns if !self.value(data, "PDNS_Ttl").is_none_or(is_ttl) => {
@@ -466,16 +479,25 @@ impl DnsProvider {
         }
     }
 
+    fn has(self, data: &BTreeMap<String, String>, name: &str) -> bool {
+        self.value(data, name).is_some()
+    }
+
     fn missing(self, variables: &'static str) -> ProviderDataError {
         ProviderDataError::Missing { provider: self.title(), variables }
     }
 }
 
+fn is_ttl(text: &str) -> bool {
+    text.parse().is_ok_and(|ttl: u32| ttl <= MAX_TTL)
+}
+
 /// Strips whitespace, and the quotes that remain when a value is copied from a shell script.
 fn trim_value(value: &str) -> Option<&str> {
     let value = value.trim();
-    let unquote = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
-    Some(unquote('"').or_else(|| unquote('\'')).unwrap_or(value)).filter(|value| !value.is_empty())
+    let unquoted =
+        ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+    Some(unquoted.unwrap_or(value)).filter(|value| !value.is_empty())
 }
 
 /// Whether `url` is an HTTP or HTTPS URL to which a path can be appended.
@@ -488,15 +510,13 @@ fn is_base_url(url: &str) -> bool {
         Some((host, port)) if !authority.ends_with(']') => (host, Some(port)),
         _ => (authority, None),
     };
-    let consists_of = |text: &str, extra: &str| {
-        text.chars().all(|c| c.is_ascii_alphanumeric() || extra.contains(c))
-    };
     let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
         None => !host.is_empty() && consists_of(host, "-._"),
     };
-    let is_port = |port: &str| consists_of(port, "") && port.parse::<u16>().is_ok_and(|n| n != 0);
-    is_host && port.is_none_or(is_port) && consists_of(path, "/-._~%!$&'()*+,;=:@")
+    let is_port =
+        port.is_none_or(|port| consists_of(port, "") && port.parse::<u16>().is_ok_and(|n| n != 0));
+    is_host && is_port && consists_of(path, "/-._~%!$&'()*+,;=:@")
 }
 
 #[cfg(test)]

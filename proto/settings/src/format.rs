@@ -89,18 +89,18 @@ pub(super) const ID: &Form = &Form::new(
     "a name of 2 to 64 characters: a letter first, then letters, digits and . _ -",
     "nas1",
     |text| {
-        let is_inner = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         (2..=64).contains(&text.len())
             && text.starts_with(|c: char| c.is_ascii_alphabetic())
             && text.ends_with(|c: char| c.is_ascii_alphanumeric())
-            && text.chars().all(is_inner)
+            && consists_of(text, "._-")
     },
 );
 
 pub(super) const DIRECTORY: &Form =
     &Form::new("an absolute path without . and .. in it", "/srv/data", |text| {
-        let goes_on = |part: &str| part != "." && part != "..";
-        text.starts_with('/') && !text.contains('\0') && text.split('/').all(goes_on)
+        text.starts_with('/')
+            && !text.contains('\0')
+            && text.split('/').all(|part| part != "." && part != "..")
     })
     .usable_if(usable::one_line);
 
@@ -111,9 +111,8 @@ pub(super) const FILE: &Form = &Form::new(
     "an absolute path of letters, digits and . _ - + @ :",
     "/etc/app/app.conf",
     |text| {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
         DIRECTORY.fits(text)
-            && text.chars().all(is_plain)
+            && consists_of(text, "/._-+@:")
             && !text.ends_with('/')
             && !text.contains("//")
     },
@@ -224,7 +223,7 @@ pub(super) const INTERFACE: &Form =
     &Form::new("the name of a network interface, of at most 15 characters", "vmbr0", |text| {
         (1..=15).contains(&text.len())
             && text.starts_with(|c: char| c.is_ascii_alphabetic())
-            && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
+            && consists_of(text, "._-:")
     });
 
 pub(super) const TAG: &Form =
@@ -238,29 +237,22 @@ pub(super) const TAG: &Form =
 pub(super) const COLORS: &Form = &Form::new(
     "a color as six hexadecimal digits, optionally followed by a colon and the text color",
     "ff8000:000000",
-    |text| {
-        let is_color = |part: &str| part.len() == 6 && part.chars().all(|c| c.is_ascii_hexdigit());
-        text.split(':').count() <= 2 && text.split(':').all(is_color)
-    },
+    |text| text.split(':').count() <= 2 && text.split(':').all(|color| is_hex(color, 6)),
 );
 
 pub(super) const FINGERPRINT: &Form = &Form::new(
     "a SHA-256 as 32 pairs of hexadecimal digits with colons between them",
     "A1:B2:C3:…",
-    |text| {
-        let is_byte = |part: &str| part.len() == 2 && part.chars().all(|c| c.is_ascii_hexdigit());
-        text.split(':').count() == 32 && text.split(':').all(is_byte)
-    },
+    |text| text.split(':').count() == 32 && text.split(':').all(|byte| is_hex(byte, 2)),
 );
 
 pub(super) const CERTIFICATES: &Form =
     &Form::new("one or more certificates in PEM", "-----BEGIN CERTIFICATE-----…", |text| {
         let begins = "-----BEGIN CERTIFICATE-----";
         let ends = "-----END CERTIFICATE-----";
-        let lines = |mark: &str| text.lines().filter(|line| line.trim() == mark).count();
-        let count = lines(begins);
+        let count = text.lines().filter(|line| line.trim() == begins).count();
         count > 0
-            && count == lines(ends)
+            && count == text.lines().filter(|line| line.trim() == ends).count()
             && !text.contains("PRIVATE KEY")
             && text.trim_start().starts_with(begins)
             && text.trim_end().ends_with(ends)
@@ -270,11 +262,10 @@ pub(super) const CERTIFICATES: &Form =
 
 pub(super) const TIME_ZONE: &Form =
     &Form::new("a time zone of the IANA database", "Europe/Zurich", |text| {
-        let is_part = |part: &str| {
-            part.starts_with(|c: char| c.is_ascii_alphabetic())
-                && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-+".contains(c))
-        };
-        text.len() <= 64 && text.split('/').all(is_part)
+        text.len() <= 64
+            && text.split('/').all(|part| {
+                part.starts_with(|c: char| c.is_ascii_alphabetic()) && consists_of(part, "_-+")
+            })
     })
     .spelled(spelling::time_zone)
     .usable_if(usable::time_zone);
@@ -327,16 +318,13 @@ pub(super) const SECRET_URL: &Form =
 
 pub(super) const NTFY_TOPIC: &Form =
     &Form::new("1 to 64 letters, digits, _ and -", "alerts", |text| {
-        (1..=64).contains(&text.len())
-            && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+        (1..=64).contains(&text.len()) && consists_of(text, "_-")
     });
 
 pub(super) const CHAT_ID: &Form =
     &Form::new("a chat's number, or a channel as @NAME", "@alerts", |text| {
-        let is_name = |name: &str| {
-            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-        };
-        text.parse::<i64>().is_ok() || text.strip_prefix('@').is_some_and(is_name)
+        text.parse::<i64>().is_ok()
+            || text.strip_prefix('@').is_some_and(|name| !name.is_empty() && consists_of(name, "_"))
     });
 
 pub(super) const URL_PATH: &Form =
@@ -425,6 +413,15 @@ static ALL: [&Form; 46] = [
     MATCH,
     SECRET,
 ];
+
+/// Returns whether `text` has only ASCII letters, digits and the characters in `extra`.
+pub(super) fn consists_of(text: &str, extra: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_alphanumeric() || extra.contains(c))
+}
+
+fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits && text.chars().all(|c| c.is_ascii_hexdigit())
+}
 
 fn is_host_name_or_ip(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok() || text.parse::<HostName>().is_ok()

@@ -9,10 +9,9 @@ use super::{SECTIONS, Section};
 /// Returns the enabled documents that are limited to some nodes, with those nodes.
 pub fn documents_with_nodes(replica: &Replica) -> impl Iterator<Item = (&Path, Vec<NodeId>)> {
     let documents = SECTIONS.iter().flat_map(|section| {
-        let is_own = |path: &Path| {
+        replica.documents(section.name).filter(move |(path, _)| {
             Section::of(path.as_str()).is_some_and(|owner| owner.name == section.name)
-        };
-        replica.documents(section.name).filter(move |(path, _)| is_own(path))
+        })
     });
     documents.filter(|(_, document)| document.value("disable") != Some(&true.into())).filter_map(
         |(path, document)| {
@@ -27,11 +26,14 @@ pub fn documents_with_nodes(replica: &Replica) -> impl Iterator<Item = (&Path, V
 pub fn former_nodes(nodes: &[NodeId], roster: &Roster) -> Vec<NodeId> {
     let former = nodes.iter().copied().filter(|node| !roster.is_current(node));
     let is_for_nobody = former.clone().count() == nodes.len();
-    let has_unlisted_successor = |node: &NodeId| match roster.member(node) {
+    former.filter(|node| is_for_nobody || has_unlisted_successor(nodes, roster, node)).collect()
+}
+
+fn has_unlisted_successor(nodes: &[NodeId], roster: &Roster, node: &NodeId) -> bool {
+    match roster.member(node) {
         Some(member) => {
             roster.holder_of(&member.given_name).is_some_and(|holder| !nodes.contains(&holder.id))
         }
         None => true,
-    };
-    former.filter(|node| is_for_nobody || has_unlisted_successor(node)).collect()
+    }
 }

@@ -174,11 +174,10 @@ pub fn is_secret(path: &str, field: &str) -> bool {
 impl Section {
     /// Returns the section that `path` belongs to, or `None` for a free-form document.
     pub fn of(path: &str) -> Option<&'static Self> {
-        let is_in = |section: &&Self| {
+        SECTIONS.iter().find(|section| {
             let rest = path.strip_prefix(section.name);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
-        SECTIONS.iter().find(is_in)
+        })
     }
 
     /// Returns the document id in `path`: the part after the section name, if any.

@@ -43,9 +43,8 @@ pub fn normalize_fields(path: &str, stored: &Fields, set: &mut BTreeMap<String, 
     if section.name == "acme/plugins" {
         plugin_spelling::normalize_plugin(stored, set);
     }
-    let is_mounted = |name: &Value| ["cephfs", "cifs", "nfs"].iter().any(|kind| name == kind);
-    if let Some(id) =
-        path.strip_prefix("storage/").filter(|_| set.get(TYPE).is_some_and(is_mounted))
+    if let Some(id) = path.strip_prefix("storage/")
+        && matches!(set.get(TYPE).and_then(Value::as_str), Some("cephfs" | "cifs" | "nfs"))
     {
         let default =
             stored.get("path").map_or_else(|| format!("/mnt/{id}").into(), |path| (*path).clone());
@@ -100,8 +99,9 @@ fn normalize(kind: &Kind, value: Value) -> Value {
             map.into()
         }
         (Kind::Named(_) | Kind::Group(_), Value::String(text)) => {
-            let properties = || parse_properties(&text).filter(|_| matches!(kind, Kind::Group(_)));
-            match parse_json(&text).or_else(properties) {
+            match parse_json(&text)
+                .or_else(|| parse_properties(&text).filter(|_| matches!(kind, Kind::Group(_))))
+            {
                 Some(map) => normalize(kind, Value::Object(map)),
                 None => text.into(),
             }
@@ -155,10 +155,10 @@ fn parse_scalar(kind: &Kind, text: &str) -> Option<Value> {
 fn normalize_choice(words: &[&str], text: &str) -> String {
     let text = spelling::trim(text);
     // YAML 1.1 tools turn an unquoted `off` or `no` into false.
-    let is_meant = |word: &&&str| {
+    let meant = words.iter().find(|word| {
         word.eq_ignore_ascii_case(&text) || (text == "false" && ["off", "no"].contains(word))
-    };
-    words.iter().find(is_meant).map_or(text.clone(), |word| (*word).to_owned())
+    });
+    meant.map_or(text, |word| (*word).to_owned())
 }
 
 /// Parses a property string of Proxmox VE, such as `keep-last=3,keep-daily=7`.
@@ -192,10 +192,11 @@ fn split_aliases(entries: Value) -> Value {
             known.extend(addresses.map(|address| (address.to_string(), address.clone())));
         }
     }
-    let without_duplicates = |mut addresses: Vec<(String, Value)>| {
-        let mut seen = BTreeSet::new();
-        addresses.retain(|(text, _)| seen.insert(text.clone()));
-        Value::from_iter(addresses.into_iter().map(|(_, address)| address))
-    };
     split.into_iter().map(|(name, addresses)| (name, without_duplicates(addresses))).collect()
+}
+
+fn without_duplicates(mut addresses: Vec<(String, Value)>) -> Value {
+    let mut seen = BTreeSet::new();
+    addresses.retain(|(text, _)| seen.insert(text.clone()));
+    Value::from_iter(addresses.into_iter().map(|(_, address)| address))
 }

@@ -26,11 +26,14 @@ pub(super) fn normalize_plugin(stored: &Fields, set: &mut BTreeMap<String, Value
         set.insert(TYPE.to_owned(), "dns".into());
         set.entry("api".to_owned()).or_insert(provider.name().into());
     }
-    let text = |name| set.get(name).or(stored.get(name).copied())?.as_str();
-    if !matches!(text(TYPE), Some("dns" | "exec")) {
+
+    let type_name = set.get(TYPE).or(stored.get(TYPE).copied()).and_then(Value::as_str);
+    if !matches!(type_name, Some("dns" | "exec")) {
         return;
     }
-    let provider = text("api").and_then(DnsProvider::from_name);
+
+    let api = set.get("api").or(stored.get("api").copied()).and_then(Value::as_str);
+    let provider = api.and_then(DnsProvider::from_name);
     if let Some(variables) = set.get(DATA).and_then(|data| parse_data(data.as_str()?, provider)) {
         set.insert(DATA.to_owned(), variables.into());
     }
@@ -52,19 +55,21 @@ pub(super) fn normalize_plugin(stored: &Fields, set: &mut BTreeMap<String, Value
 /// token of a provider that needs nothing else.
 fn parse_data(text: &str, provider: Option<DnsProvider>) -> Option<Map<String, Value>> {
     let text = strip_bom(text).trim();
-    let decoded = || String::from_utf8(BASE64.decode(text.as_bytes()).ok()?).ok();
-    let bare_token = || {
-        let (provider, is_word) =
-            provider.map(|provider| (provider, !text.contains(['=', '{', ' ', '\n'])))?;
-        let data =
-            BTreeMap::from([(provider.variables().first()?.name.to_owned(), text.to_owned())]);
-        (is_word && provider.check_data(&data).is_ok())
-            .then(|| data.into_iter().map(|(name, value)| (name, value.into())).collect())
-    };
-    decoded()
+    let decoded =
+        BASE64.decode(text.as_bytes()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    decoded
         .and_then(|text| parse_assignments(&text))
         .or_else(|| parse_assignments(text))
-        .or_else(bare_token)
+        .or_else(|| parse_bare_token(text, provider?))
+}
+
+/// Takes a single word for the value of the provider's first variable, if that is all it needs.
+fn parse_bare_token(text: &str, provider: DnsProvider) -> Option<Map<String, Value>> {
+    let data = BTreeMap::from([(provider.variables().first()?.name.to_owned(), text.to_owned())]);
+    if text.contains(['=', '{', ' ', '\n']) || provider.check_data(&data).is_err() {
+        return None;
+    }
+    Some(data.into_iter().map(|(name, value)| (name, value.into())).collect())
 }
 
 /// Parses assignments as they appear in a shell profile, one on each line.

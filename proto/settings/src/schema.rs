@@ -11,8 +11,8 @@ pub fn json_schema(section: &'static Section) -> Value {
     let mut schema = match section.types {
         [] => document_schema(section, None),
         types => {
-            let of_type = |one: &'static Type| document_schema(section, Some(one));
-            json!({ "oneOf": types.iter().map(of_type).collect::<Vec<_>>() })
+            let schemas = types.iter().map(|one| document_schema(section, Some(one)));
+            json!({ "oneOf": schemas.collect::<Vec<_>>() })
         }
     };
     let named = schema.as_object_mut().expect("it is an object");

@@ -63,11 +63,15 @@ pub(super) fn url(text: &str) -> String {
 
 /// Percent-encodes the characters that cannot appear in a request line.
 pub(super) fn url_path(text: &str) -> String {
-    let encode = |c: char| match !c.is_ascii() || " <>`".contains(c) {
-        true => url_encoded(&c.to_string(), false),
-        false => c.into(),
-    };
-    text.trim().chars().map(encode).collect()
+    let mut path = String::new();
+    for c in text.trim().chars() {
+        if !c.is_ascii() || " <>`".contains(c) {
+            path += &url_encoded(&c.to_string(), false);
+        } else {
+            path.push(c);
+        }
+    }
+    path
 }
 
 /// Splits `Name <address>` into the name and the address.
@@ -178,16 +182,14 @@ pub(super) fn split_mailboxes(text: &str) -> Vec<&str> {
 
 /// Splits conditions, whose own values may contain commas.
 pub(super) fn split_conditions(text: &str) -> Vec<&str> {
-    let begins_condition = |rest: &str| {
-        ["exact:", "regex:"].iter().any(|prefix| rest.trim_start().starts_with(prefix))
-    };
     let mut conditions = Vec::new();
     let mut start = 0;
-    for (at, _) in
-        text.match_indices([',', '\n']).filter(|(at, _)| begins_condition(&text[at + 1..]))
-    {
-        conditions.push(&text[start..at]);
-        start = at + 1;
+    for (at, _) in text.match_indices([',', '\n']) {
+        let rest = text[at + 1..].trim_start();
+        if rest.starts_with("exact:") || rest.starts_with("regex:") {
+            conditions.push(&text[start..at]);
+            start = at + 1;
+        }
     }
     conditions.push(&text[start..]);
     conditions

@@ -16,16 +16,19 @@ use super::{
 
 /// Returns a field's value for display, with node ids replaced by current node names.
 pub fn display_value(path: &Path, field: &Field, value: &Value, roster: &Roster) -> Value {
-    let name_of = |id: &str| match id.parse::<NodeId>() {
+    let named = map_node_refs(path.as_str(), field.as_str(), value, &|id| display_node(roster, id));
+    named.unwrap_or_else(|| value.clone())
+}
+
+fn display_node(roster: &Roster, id: &str) -> String {
+    match id.parse::<NodeId>() {
         // Show the name only if it still resolves to this node. A removed node's name can be
         // reused, and writing the value back would then refer to the wrong node.
         Ok(id) if roster.resolve(&roster.name_of(&id)).is_ok_and(|member| member.id == id) => {
             roster.name_of(&id)
         }
         _ => id.to_owned(),
-    };
-    let named = map_node_refs(path.as_str(), field.as_str(), value, &name_of);
-    named.unwrap_or_else(|| value.clone())
+    }
 }
 
 /// Returns the latest valid state of a document that concurrent writes have made invalid: its
@@ -36,12 +39,6 @@ pub fn display_value(path: &Path, field: &Field, value: &Value, roster: &Roster)
 pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
     let section = Section::of(path.as_str())?;
     let conflicts = document.conflicts();
-    let wrong = |fields: &BTreeMap<Field, Value>| {
-        section_violations(
-            path.as_str(),
-            &fields.iter().map(|(name, value)| (name.as_str(), value)).collect(),
-        )
-    };
     // Unknown fields are normally tolerated as coming from a newer version. If the writers disagree
     // on `type`, though, a field of another type comes from the other writer and must be dropped.
     let has_two_types = conflicts.iter().any(|conflict| conflict.field.as_str() == TYPE);
@@ -49,10 +46,9 @@ pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Fie
         has_two_types && fault.may_be_newer() && section.rule(&fault.place).is_some()
     };
     let fits = |fields: &BTreeMap<Field, Value>| {
-        wrong(fields).iter().all(|fault| fault.may_be_newer() && !is_foreign(fault))
+        violations(path, fields).iter().all(|fault| fault.may_be_newer() && !is_foreign(fault))
     };
-    let current: BTreeMap<Field, Value> =
-        document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect();
+    let current = stored_fields(document);
     if fits(&current) {
         return None;
     }
@@ -60,7 +56,8 @@ pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Fie
         conflicts.iter().flat_map(|conflict| conflict.losers.iter().chain([&conflict.winner]));
     let writers: BTreeMap<_, _> =
         sides.map(|side| (side.change.stamp(), side.change.dot.writer.node)).collect();
-    let as_by = |node: &NodeId| {
+
+    for node in writers.values().rev() {
         let mut fields = current.clone();
         for conflict in &conflicts {
             let own = conflict.losers.iter().find(|side| side.change.dot.writer.node == *node);
@@ -70,14 +67,21 @@ pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Fie
                 None => {}
             }
         }
-        for foreign in wrong(&fields).into_iter().filter(is_foreign) {
+        for foreign in violations(path, &fields).into_iter().filter(is_foreign) {
             fields.remove(foreign.place.as_str());
         }
-        fields
-    };
-    let fitting =
-        writers.values().rev().map(as_by).find(|fields| !fields.is_empty() && fits(fields));
-    Some(fitting.unwrap_or_default())
+        if !fields.is_empty() && fits(&fields) {
+            return Some(fields);
+        }
+    }
+    Some(BTreeMap::new())
+}
+
+fn violations(path: &Path, fields: &BTreeMap<Field, Value>) -> Vec<Violation> {
+    section_violations(
+        path.as_str(),
+        &fields.iter().map(|(name, value)| (name.as_str(), value)).collect(),
+    )
 }
 
 /// Validates a stored document against the user-defined schema of its nearest ancestor that has
@@ -87,10 +91,12 @@ pub fn validate_by_custom_schema(
     path: &Path,
     document: &Document,
 ) -> Vec<Violation> {
-    let holder = |above: &str| replica.document(&above.parse().ok()?)?.value(SCHEMA);
-    let fields = || document.fields().map(|(field, value, _)| (field.as_str(), value)).collect();
-    let schema = schemas_above(path.as_str()).find_map(holder);
-    schema.map(|schema| custom_violations(schema, &fields())).unwrap_or_default()
+    let schema = schemas_above(path.as_str())
+        .find_map(|above| replica.document(&above.parse().ok()?)?.value(SCHEMA));
+    let Some(schema) = schema else { return Vec::new() };
+
+    let fields = document.fields().map(|(field, value, _)| (field.as_str(), value)).collect();
+    custom_violations(schema, &fields)
 }
 
 /// Returns the effective fields of a document, as passed to programs on a node. Secrets stay
@@ -100,13 +106,15 @@ pub fn effective_fields(
     document: &Document,
     roster: &Roster,
 ) -> BTreeMap<String, Value> {
-    let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
-    let fields = last_valid_state(path, document).unwrap_or_else(|| stored().collect());
-    let named = |(field, value): (Field, Value)| {
-        let value = display_value(path, &field, &value, roster);
-        (field.to_string(), value)
-    };
-    fields.into_iter().map(named).collect()
+    let fields = last_valid_state(path, document).unwrap_or_else(|| stored_fields(document));
+    fields
+        .iter()
+        .map(|(field, value)| (field.to_string(), display_value(path, field, value, roster)))
+        .collect()
+}
+
+fn stored_fields(document: &Document) -> BTreeMap<Field, Value> {
+    document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect()
 }
 
 /// Returns the effective fields of a document for `node`, or `None` if the document is disabled or
@@ -125,12 +133,11 @@ pub fn effective_fields_for_node(
 /// list.
 pub fn applies_to_node(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) -> bool {
     let name = roster.name_of(node);
-    let is_own = |named: &Value| {
-        named.as_str().is_some_and(|named| named == name || named == node.to_string())
-    };
+    let id = node.to_string();
     let is_off = fields.get("disable").and_then(Value::as_bool).unwrap_or(false);
     let nodes = fields.get("nodes").and_then(Value::as_array);
-    let is_for_others = nodes.is_some_and(|nodes| !nodes.iter().any(is_own));
+    let is_for_others =
+        nodes.is_some_and(|nodes| !nodes.iter().any(|named| *named == name || *named == id));
     !is_off && !is_for_others
 }
 

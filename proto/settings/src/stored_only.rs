@@ -30,12 +30,15 @@ impl Section {
     /// Returns whether a field has no effect in documents of this type. Without a type, returns
     /// whether it has none in any type.
     pub fn is_field_stored_only(&self, type_name: Option<&str>, field: &str) -> bool {
-        let has = |words: &str, word: &str| words.split(' ').any(|candidate| candidate == word);
         type_name.is_some_and(|name| self.is_type_stored_only(name))
             || FIELDS.iter().any(|(section, types, fields)| {
                 *section == self.name
-                    && has(fields, field)
-                    && (types.is_empty() || type_name.is_some_and(|name| has(types, name)))
+                    && has_word(fields, field)
+                    && (types.is_empty() || type_name.is_some_and(|name| has_word(types, name)))
             })
     }
+}
+
+fn has_word(words: &str, word: &str) -> bool {
+    words.split(' ').any(|candidate| candidate == word)
 }

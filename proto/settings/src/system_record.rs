@@ -10,6 +10,7 @@ pub fn path(text: &str) -> Path {
     text.parse().expect("words and IDs are well-formed parts of a path")
 }
 
+/// Parses a constant field name.
 pub fn field(name: &'static str) -> Field {
     name.parse().expect("a word is the name of a field")
 }
@@ -19,10 +20,12 @@ pub fn read<T: DeserializeOwned>(document: &Document, name: &str) -> Option<T> {
     T::deserialize(document.value(name)?).ok()
 }
 
+/// Returns the edit that sets one field of a record.
 pub fn set(path: Path, name: &'static str, value: &impl Serialize) -> (Path, Edit) {
     (path, Edit { set: [(field(name), json!(value))].into(), ..Edit::default() })
 }
 
+/// Returns the edit that removes a record.
 pub fn remove(path: Path) -> (Path, Edit) {
     (path, Edit { remove: true, ..Edit::default() })
 }

@@ -8,6 +8,7 @@ use data_encoding::BASE64;
 use jiff::tz::TimeZoneDatabase;
 use peerage_types::address::HostName;
 
+use crate::format::consists_of;
 use crate::zone::Zone;
 
 type Verdict = Result<(), String>;
@@ -34,8 +35,7 @@ pub(super) fn host_name(text: &str) -> Verdict {
 
 pub(super) fn header_name(text: &str) -> Verdict {
     // A token of RFC 9110, section 5.6.2.
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
-    let is_valid = (1..=256).contains(&text.len()) && text.chars().all(is_allowed);
+    let is_valid = (1..=256).contains(&text.len()) && consists_of(text, "!#$%&'*+-.^_`|~");
     require(is_valid, "must be the name of a header, such as X-Token")
 }
 
@@ -47,8 +47,7 @@ pub(super) fn account(text: &str) -> Verdict {
 }
 
 pub(super) fn unit(text: &str) -> Verdict {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
-    require(text.chars().all(is_allowed), "must be the exact name of a unit, such as app.service")
+    require(consists_of(text, ":-_.\\@"), "must be the exact name of a unit, such as app.service")
 }
 
 pub(super) fn ipv4(text: &str) -> Verdict {
@@ -67,13 +66,16 @@ pub(super) fn mac_prefix(text: &str) -> Verdict {
 }
 
 pub(super) fn vlan_ranges(text: &str) -> Verdict {
-    let id = |text: &str| text.parse::<u16>().ok().filter(|id| (1..=4094).contains(id));
-    let is_range = |range: &str| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        id(first).zip(id(last)).is_some_and(|(first, last)| first <= last)
-    };
     let mut ranges = text.split([' ', ',', ';']).filter(|range| !range.is_empty());
-    require(ranges.all(is_range), "must be VLAN ids from 1 to 4094 and ranges, such as 10 20-29")
+    require(
+        ranges.all(is_vlan_range),
+        "must be VLAN ids from 1 to 4094 and ranges, such as 10 20-29",
+    )
+}
+
+fn is_vlan_range(range: &str) -> bool {
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    matches!((first.parse::<u16>(), last.parse::<u16>()), (Ok(first @ 1..), Ok(last @ ..=4094)) if first <= last)
 }
 
 pub(super) fn time_zone(text: &str) -> Verdict {
@@ -119,10 +121,10 @@ pub(super) fn private_mode(text: &str) -> Verdict {
 /// Accepts a dot-atom (RFC 5322, section 3.4.1) at a DNS name.
 pub(super) fn email(text: &str) -> Verdict {
     let (local, domain) = text.rsplit_once('@').unwrap_or_default();
-    let is_atext = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-/=?^_`{|}~".contains(c);
-    let is_atom = |atom: &str| !atom.is_empty() && atom.chars().all(is_atext);
     let is_valid = local.len() <= 64
-        && local.split('.').all(is_atom)
+        && local
+            .split('.')
+            .all(|atom| !atom.is_empty() && consists_of(atom, "!#$%&'*+-/=?^_`{|}~"))
         && !domain.ends_with('.')
         && host_name(domain).is_ok();
     require(is_valid, "must be one e-mail address, such as admin@example.org")
