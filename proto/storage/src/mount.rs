@@ -410,18 +410,20 @@ fn render_credentials(
 ) -> Result<String, FieldProblem> {
     let password = password.as_deref().unwrap_or_default();
     let domain = domain.as_deref().map(|domain| ("domain", domain));
-    let line = |(field, value): (&str, &str)| {
+
+    let mut lines = String::new();
+    for (field, value) in [("username", user), ("password", password)].into_iter().chain(domain) {
         // Reject commas in the user and domain, because mount.cifs passes those to the kernel in a
         // comma-separated list.
-        match value.contains(|c: char| c.is_control() || (c == ',' && field != "password")) {
-            true => Err(FieldProblem::at(
+        if value.contains(|c: char| c.is_control() || (c == ',' && field != "password")) {
+            return Err(FieldProblem::at(
                 field,
                 format!("{field} contains a character that mount.cifs does not accept"),
-            )),
-            false => Ok(format!("{field}={value}\n")),
+            ));
         }
-    };
-    [("username", user), ("password", password)].into_iter().chain(domain).map(line).collect()
+        lines += &format!("{field}={value}\n");
+    }
+    Ok(lines)
 }
 
 fn validate_option(field: &str, option: &str) -> Result<String, FieldProblem> {

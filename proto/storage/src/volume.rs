@@ -171,8 +171,10 @@ pub fn parse_block_size(text: &str) -> Option<u64> {
 
 /// Returns the key in a Ceph keyring file, or the text itself if it is a bare key.
 pub fn ceph_key(keyring: &str) -> &str {
-    let key = |line| str::trim(line).strip_prefix("key")?.trim_start().strip_prefix('=');
-    keyring.lines().find_map(key).unwrap_or(keyring).trim()
+    let key = keyring
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("key")?.trim_start().strip_prefix('='));
+    key.unwrap_or(keyring).trim()
 }
 
 #[cfg(test)]
