@@ -108,10 +108,11 @@ impl Checkpoint {
     /// Returns the problem of each document that has one of `elements` withheld.
     pub fn refusal_problems(&self, elements: &BTreeSet<Element>) -> BTreeMap<String, String> {
         let refusals = self.refusals.iter().filter(|refusal| elements.contains(&refusal.element));
-        let describe = |Refusal { element, reason, .. }: &Refusal| {
+        let mut problems = BTreeMap::new();
+        for Refusal { element, reason, .. } in refusals {
             let problem = format!("{reason}; the node retries when this document is edited");
-            (element.document().to_owned(), problem)
-        };
-        refusals.map(describe).collect()
+            problems.insert(element.document().to_owned(), problem);
+        }
+        problems
     }
 }

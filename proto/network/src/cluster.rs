@@ -40,8 +40,8 @@ impl Host {
 
     /// Returns whether `nodes` has its ID or name. `None` means all nodes.
     pub fn is_among(&self, nodes: Option<&[impl AsRef<str>]>) -> bool {
-        let is_own = |node: &str| node == self.id || node == self.name;
-        nodes.is_none_or(|nodes| nodes.iter().any(|node| is_own(node.as_ref())))
+        let Some(nodes) = nodes else { return true };
+        nodes.iter().any(|node| node.as_ref() == self.id || node.as_ref() == self.name)
     }
 
     /// Returns the address for which its tunnels answer probes. It is in 169.254.64.0/18, which has

@@ -163,13 +163,14 @@ fn exclusive_claims(
     document: &Document,
     all: &Parsed<'_>,
 ) -> Vec<(&'static str, String)> {
-    let vlan = |parent: &LinkName, tag: u32| format!("VLAN {tag} on {parent}");
     let tagged = match (&document.kind, document.parent(all).map(|parent| &parent.kind)) {
         (Kind::VlanInterface { vlan_raw_device, vlan_id, .. }, _) => {
-            Some(vlan(vlan_raw_device, *vlan_id))
+            Some(vlan_claim(vlan_raw_device, *vlan_id))
         }
-        (Kind::Qinq { bridge, tag, .. }, _) => Some(vlan(bridge, *tag)),
-        (Kind::Vnet(vnet), Some(Kind::Vlan { bridge })) => vnet.tag.map(|tag| vlan(bridge, tag)),
+        (Kind::Qinq { bridge, tag, .. }, _) => Some(vlan_claim(bridge, *tag)),
+        (Kind::Vnet(vnet), Some(Kind::Vlan { bridge })) => {
+            vnet.tag.map(|tag| vlan_claim(bridge, tag))
+        }
         (Kind::Vnet(vnet), Some(Kind::Vxlan { .. })) => {
             vnet.tag.map(|tag| format!("the VXLAN tag {tag}"))
         }
@@ -189,6 +190,10 @@ fn exclusive_claims(
     let ports = document.ports().iter().map(|port| (port_field, format!("the port {port}")));
     let tagged = tagged.map(|claim| (tag_field, claim));
     name.into_iter().chain(ports).chain(tagged).collect()
+}
+
+fn vlan_claim(parent: &LinkName, tag: u32) -> String {
+    format!("VLAN {tag} on {parent}")
 }
 
 fn share_a_node(one: &Document, other: &Document, all: &Parsed<'_>) -> bool {

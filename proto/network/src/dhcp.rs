@@ -73,7 +73,7 @@ pub fn vnet_dhcp<'d>(documents: &'d Documents, host: &Host) -> BTreeMap<&'d str,
         let Ok(vnet @ Document { kind: Kind::Vnet(_), .. }) = vnet else { continue };
         let Some(zone) = vnet.parent(&all) else { continue };
 
-        let is_served = |document: &Document| {
+        let is_served = all.values().flatten().any(|document| {
             let Kind::Subnet(subnet) = &document.kind else { return false };
             let has_server = match zone.kind {
                 Kind::Simple { dhcp } => dhcp && host.is_among(document.nodes.as_deref()),
@@ -81,9 +81,9 @@ pub fn vnet_dhcp<'d>(documents: &'d Documents, host: &Host) -> BTreeMap<&'d str,
             };
             let has_range = subnet.gateway.is_some() && !subnet.dhcp_range.is_empty();
             subnet.vnet == id && has_range && has_server
-        };
+        });
         let server = match zone.kind {
-            _ if all.values().flatten().any(is_served) => VnetDhcp::Own,
+            _ if is_served => VnetDhcp::Own,
             Kind::Simple { .. } | Kind::Vxlan { peers: None, .. } => VnetDhcp::Absent,
             _ => VnetDhcp::External,
         };

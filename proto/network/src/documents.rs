@@ -211,14 +211,17 @@ impl Kind {
 }
 
 pub(super) fn parse(documents: &Documents) -> Parsed<'_> {
-    let has_effect = |fields: &BTreeMap<String, Value>| {
-        let type_name = fields.get(TYPE).and_then(Value::as_str).unwrap_or_default();
-        fields.get("disable").is_none_or(|value| value != true)
-            && Section::of("network").is_some_and(|section| !section.is_type_stored_only(type_name))
-    };
-    let read = |id: &str, fields| deserialize_document(&format!("{SECTION}{id}"), fields);
-    let enabled = documents.iter().filter(|(_, fields)| has_effect(fields));
-    enabled.map(|(id, fields)| (id.as_str(), read(id, fields.clone()))).collect()
+    let mut parsed = Parsed::new();
+    for (id, fields) in documents.iter().filter(|(_, fields)| has_effect(fields)) {
+        parsed.insert(id, deserialize_document(&format!("{SECTION}{id}"), fields.clone()));
+    }
+    parsed
+}
+
+fn has_effect(fields: &BTreeMap<String, Value>) -> bool {
+    let type_name = fields.get(TYPE).and_then(Value::as_str).unwrap_or_default();
+    fields.get("disable").is_none_or(|value| value != true)
+        && Section::of("network").is_some_and(|section| !section.is_type_stored_only(type_name))
 }
 
 /// Returns the nodes on which each document takes effect, by ID. `None` means all. A document is

@@ -57,20 +57,20 @@ impl Plan {
     /// Returns the plan without these elements, and without what depends on them.
     pub fn without(&self, elements: &BTreeSet<Element>) -> Self {
         let mut plan = self.clone();
-        let stays = |element| !elements.contains(&element);
         for link in &mut plan.links {
             let id = &link.document;
             let old = link.clone();
-            link.ports.retain(|port| stays(Element::Port(id.clone(), port.clone())));
-            link.addresses.retain(|address| stays(old.element_of(address)));
+            link.ports.retain(|port| !elements.contains(&Element::Port(id.clone(), port.clone())));
+            link.addresses.retain(|address| !elements.contains(&old.element_of(address)));
             link.subnets.retain(|subnet| link.addresses.contains(&subnet.gateway));
-            link.routes
-                .retain(|route| stays(Element::Network(route.document.clone(), route.network)));
+            link.routes.retain(|route| {
+                !elements.contains(&Element::Network(route.document.clone(), route.network))
+            });
             link.gateways.retain(|gateway| {
-                let is_in =
-                    |addresses: &[Cidr]| addresses.iter().any(|cidr| cidr.contains(*gateway));
-                stays(Element::DefaultRoute(id.clone(), *gateway))
-                    && is_in(&link.addresses) == is_in(&old.addresses)
+                let is_on_link = link.addresses.iter().any(|cidr| cidr.contains(*gateway));
+                let was_on_link = old.addresses.iter().any(|cidr| cidr.contains(*gateway));
+                !elements.contains(&Element::DefaultRoute(id.clone(), *gateway))
+                    && is_on_link == was_on_link
             });
         }
         plan

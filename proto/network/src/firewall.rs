@@ -2,7 +2,7 @@
 
 use super::boundaries::{forwarding_rules, input_rules};
 use super::nft_syntax::{Rule, family, name_set};
-use super::plan::{BlockedRoute, Cidr, ClosedSubnet, Link, LinkKind, Plan};
+use super::plan::{BlockedRoute, ClosedSubnet, Link, LinkKind, Plan};
 
 const NAT_CHAIN: &str = "nat hook postrouting priority srcnat";
 const FORWARD_CHAIN: &str = "filter hook forward priority 0";
@@ -64,8 +64,10 @@ pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 7] {
             gateways.push((document.as_str(), format!("ether daddr {mac} meta pkttype set host")));
         }
         if link.isolates_ports {
-            let not_uplink = |uplink| format!("iifname != \"{uplink}\" oifname != \"{uplink}\" ");
-            let between_guests = String::from_iter(link.ports.iter().map(not_uplink));
+            let mut between_guests = String::new();
+            for uplink in &link.ports {
+                between_guests += &format!("iifname != \"{uplink}\" oifname != \"{uplink}\" ");
+            }
             isolation
                 .push((document.as_str(), format!("meta ibrname \"{name}\" {between_guests}drop")));
         }
@@ -94,15 +96,18 @@ pub fn guard_table<'p>(
     bridges: &[u32],
     all: &[u32],
 ) -> NftTable<'p> {
-    let set = |indexes: &[u32]| Vec::from_iter(indexes.iter().map(u32::to_string)).join(", ");
     // With `br_netfilter`, the chain also sees what the host's own bridges switch.
     let mut rules = String::from_iter(
         bridges.iter().map(|bridge| format!("iif {bridge} oif {bridge} accept\n")),
     );
-    rules += &format!("iif {{ {} }} oif {{ {} }} drop", set(enabled), set(all));
+    rules += &format!("iif {{ {} }} oif {{ {} }} drop", index_list(enabled), index_list(all));
     let rules = documents.first().filter(|_| !enabled.is_empty()).map(|id| (*id, rules));
     let documents = if rules.is_some() { documents.to_vec() } else { Vec::new() };
     NftTable { documents, ..table("ip peerage_guard", FORWARD_CHAIN, Vec::from_iter(rules)) }
+}
+
+fn index_list(indexes: &[u32]) -> String {
+    Vec::from_iter(indexes.iter().map(u32::to_string)).join(", ")
 }
 
 fn is_bridge(link: &Link) -> bool {
@@ -141,8 +146,10 @@ pub fn forward_rules(plan: &Plan, is_ipv6: bool) -> Vec<String> {
     }
     for subnet in &plan.boundaries.closed_subnets {
         let ClosedSubnet { bridge, network, allow_from, .. } = subnet;
-        let is_of_family = |cidr: &&Cidr| cidr.address().is_ipv6() == is_ipv6;
-        for source in allow_from.iter().filter(is_of_family).filter(|_| is_of_family(&network)) {
+        if network.address().is_ipv6() != is_ipv6 {
+            continue;
+        }
+        for source in allow_from.iter().filter(|source| source.address().is_ipv6() == is_ipv6) {
             rules.push(format!("-s {} -d {network} -o {bridge} -j ACCEPT", source.network()));
         }
     }

@@ -185,15 +185,15 @@ impl<'p> Planner<'p> {
     pub(super) fn route_between_vnets(&mut self) {
         let gateways = self.gateways();
         for from in gateways.iter().filter(|gateway| !gateway.is_legacy) {
-            let has_gateway =
-                |link: &&Link| link.subnets.iter().any(|subnet| subnet.document == from.id);
-            let Some(input) = self.result.plan.links.iter().find(has_gateway) else { continue };
+            let mut links = self.result.plan.links.iter();
+            let input =
+                links.find(|link| link.subnets.iter().any(|subnet| subnet.document == from.id));
+            let Some(input) = input else { continue };
             let input = input.name.clone();
-            let is_of_family = |other: &&Gateway<'_>| {
-                other.address.address().is_ipv6() == from.address.address().is_ipv6()
-            };
-            for to in gateways.iter().filter(is_of_family).filter(|to| to.id != from.id) {
-                if !self.are_routed(&from.subnet.vnet, &to.subnet.vnet) {
+
+            let is_ipv6 = from.address.address().is_ipv6();
+            for to in gateways.iter().filter(|to| to.address.address().is_ipv6() == is_ipv6) {
+                if to.id == from.id || !self.are_routed(&from.subnet.vnet, &to.subnet.vnet) {
                     continue;
                 }
                 if from.reaches(to) && to.reaches(from) {

@@ -76,11 +76,14 @@ impl PathState {
     }
 
     fn confirmed_failure(&self) -> Option<ProbeOutcome> {
-        let is_confirmed = |failure: &&Failure| {
-            failure.count >= FAILURES_MIN
-                && (self.has_worked || failure.latest >= failure.since + SETUP_GRACE)
-        };
-        self.failure.as_ref().filter(is_confirmed).map(|failure| failure.outcome)
+        let failure = self.failure.as_ref()?;
+        let is_confirmed = failure.count >= FAILURES_MIN
+            && (self.has_worked || failure.latest >= failure.since + SETUP_GRACE);
+        is_confirmed.then_some(failure.outcome)
+    }
+
+    fn is_due(&self, now: Duration) -> bool {
+        self.is_urgent || self.probed_at.is_none_or(|at| now >= at + CHECK_INTERVAL / 2)
     }
 
     fn is_pending(&self) -> bool {
@@ -137,11 +140,8 @@ impl TunnelMonitor {
         self.in_flight.clear();
         let mut probes = Vec::new();
         for tunnel in tunnels {
-            let is_due = |state: &PathState| {
-                state.is_urgent || state.probed_at.is_none_or(|at| now >= at + CHECK_INTERVAL / 2)
-            };
             let mut due =
-                Vec::from_iter(self.probed_peers(tunnel).filter(|(_, state)| is_due(state)));
+                Vec::from_iter(self.probed_peers(tunnel).filter(|(_, state)| state.is_due(now)));
             due.sort_by_key(|(_, state)| state.probed_at);
             let mut round: Vec<(String, Probe)> = Vec::new();
             for (peer, state) in due {
@@ -259,14 +259,17 @@ impl TunnelMonitor {
 }
 
 fn list_peers(peers: Vec<&TunnelPeer>) -> String {
-    let describe = |peer: &&TunnelPeer| match peer.id == peer.name {
-        true => peer.name.clone(),
-        false => format!("{} ({})", peer.name, peer.address),
-    };
-    let named = Vec::from_iter(peers.iter().take(NAMED_MAX).map(describe)).join(", ");
+    let named = Vec::from_iter(peers.iter().take(NAMED_MAX).copied().map(describe_peer)).join(", ");
     match peers.len().saturating_sub(NAMED_MAX) {
         0 => named,
         more => format!("{named} and {more} more"),
+    }
+}
+
+fn describe_peer(peer: &TunnelPeer) -> String {
+    match peer.id == peer.name {
+        true => peer.name.clone(),
+        false => format!("{} ({})", peer.name, peer.address),
     }
 }
 

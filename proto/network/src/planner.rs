@@ -50,14 +50,21 @@ pub fn plan_for_host(documents: &Documents, cluster: &Cluster) -> NodePlan {
     }
     // Concurrent writes can store conflicting documents. The one whose ID sorts first wins.
     for conflict in conflicts_of(&all) {
-        let wins = |other: &String| *other < conflict.document && own.contains(other.as_str());
-        if conflict.other.as_ref().is_none_or(wins) && usable.remove(conflict.document.as_str()) {
+        let loses = conflict
+            .other
+            .as_ref()
+            .is_none_or(|other| *other < conflict.document && own.contains(other.as_str()));
+        if loses && usable.remove(conflict.document.as_str()) {
             planner.report(&conflict.document, &conflict.to_string());
         }
     }
     let usable = Vec::from_iter(usable.iter().filter_map(|id| Some((*id, all[id].as_ref().ok()?))));
-    usable.iter().for_each(|(id, document)| planner.add_device(id, document));
-    usable.iter().for_each(|(id, document)| planner.add_subnet(id, document));
+    for (id, document) in &usable {
+        planner.add_device(id, document);
+    }
+    for (id, document) in &usable {
+        planner.add_subnet(id, document);
+    }
     planner.route_between_vnets();
     planner.add_boundaries();
     planner.sort_by_dependency();
@@ -129,11 +136,7 @@ impl Planner<'_> {
     fn add_vnet(&mut self, name: LinkName, vnet: &Vnet, document: &Document) {
         let (id, Some(zone)) = (name.as_str(), document.parent(self.all)) else { return };
         self.warn_if_legacy(id, document);
-        let underlay_mtu = document.record.map_or(ETHERNET_MTU, |record| record.underlay_mtu);
-        let mtu_less = |overhead: u32| {
-            zone.mtu.or((!document.is_legacy()).then(|| underlay_mtu.saturating_sub(overhead)))
-        };
-        let mut mtu = mtu_less(0);
+        let mut mtu = vnet_mtu(zone, document, 0);
         let uplink = match (&zone.kind, vnet.tag) {
             (Kind::Vlan { bridge }, Some(tag)) => {
                 Some(self.add_uplink(id, vlan(bridge, tag, false), mtu))
@@ -145,7 +148,7 @@ impl Planner<'_> {
                 // The outer device keeps the MTU of the bridge, which leaves room for the inner tag.
                 let outer = self.add_uplink(&vnet.zone, outer, None);
                 Some(tag.map_or(outer.clone(), |tag| {
-                    mtu = mtu_less(VLAN_TAG_BYTES);
+                    mtu = vnet_mtu(zone, document, VLAN_TAG_BYTES);
                     self.add_uplink(id, vlan(&outer, tag, true), mtu)
                 }))
             }
@@ -158,7 +161,7 @@ impl Planner<'_> {
                 let sources = ends.sources;
                 let peers = BTreeSet::from_iter(ends.peers.iter().map(|peer| peer.address));
                 let peers = peers.into_iter().collect();
-                mtu = mtu_less(vxlan_overhead(is_ipv6));
+                mtu = vnet_mtu(zone, document, vxlan_overhead(is_ipv6));
                 let kind = LinkKind::Vxlan { vni, port: *port, is_ipv6, peers, sources };
                 let device = self.add_uplink(id, kind, mtu);
                 let tunnel = Tunnel {
@@ -212,9 +215,10 @@ impl Planner<'_> {
         let mut waiting = std::mem::take(&mut self.result.plan.links);
         loop {
             let names = BTreeSet::from_iter(waiting.iter().map(|link| link.name.clone()));
-            let is_ready = |link: &Link| link.lower_devices().all(|lower| !names.contains(lower));
             let ready: Vec<Link>;
-            (ready, waiting) = waiting.into_iter().partition(is_ready);
+            (ready, waiting) = waiting
+                .into_iter()
+                .partition(|link| link.lower_devices().all(|lower| !names.contains(lower)));
             if ready.is_empty() {
                 break;
             }
@@ -229,16 +233,21 @@ impl Planner<'_> {
     }
 }
 
+fn vnet_mtu(zone: &Document, vnet: &Document, overhead: u32) -> Option<u32> {
+    let underlay_mtu = vnet.record.map_or(ETHERNET_MTU, |record| record.underlay_mtu);
+    zone.mtu.or((!vnet.is_legacy()).then(|| underlay_mtu.saturating_sub(overhead)))
+}
+
 fn vlan(parent: &LinkName, id: u32, is_nested: bool) -> LinkKind {
     LinkKind::Vlan { parent: parent.clone(), id, protocol: Keyword("802.1q".to_owned()), is_nested }
 }
 
 fn vlan_ranges(text: &str) -> Vec<(u16, u16)> {
-    let range = |range: &str| {
+    let ranges = text.split([' ', ',', ';']).filter_map(|range| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         first.parse().ok().zip(last.parse().ok())
-    };
-    text.split([' ', ',', ';']).filter_map(range).collect()
+    });
+    ranges.collect()
 }
 
 /// Returns a locally administered unicast address.

@@ -88,16 +88,16 @@ pub fn record_edits(
     let all = documents::parse(&all);
     let records = written.keys().filter_map(|id| {
         let document = all.get(id.as_str())?.as_ref().ok()?;
-        let field = |documents: &Documents, name| documents.get(id)?.get(name).cloned();
-        let changed = |name| field(&before, name) != field(&after, name);
         let is_adopted = before.contains_key(id)
             && stored_record(replica, id).is_none_or(|record| record.is_adopted);
         let was_legacy = old
             .get(id.as_str())
             .is_none_or(|document| document.as_ref().is_ok_and(Document::is_legacy));
-        let adopts =
-            was_legacy && changed("legacy") && field(&after, "legacy") == Some(false.into());
-        let is_due = !before.contains_key(id) || changed("zone") || adopts;
+        let adopts = was_legacy
+            && field(&before, id, "legacy") != Some(&Value::Bool(false))
+            && field(&after, id, "legacy") == Some(&Value::Bool(false));
+        let has_moved = field(&before, id, "zone") != field(&after, id, "zone");
+        let is_due = !before.contains_key(id) || has_moved || adopts;
         if !is_due || !matches!(document.kind, Kind::Vnet(_) | Kind::Bridge { .. }) {
             return None;
         }
@@ -113,6 +113,10 @@ pub fn record_edits(
         is_orphan.then(|| (path.clone(), Edit { remove: true, ..Edit::default() }))
     });
     records.chain(orphans).collect()
+}
+
+fn field<'d>(documents: &'d Documents, id: &str, name: &str) -> Option<&'d Value> {
+    documents.get(id)?.get(name)
 }
 
 /// Returns the documents as they will be once they are enabled.
@@ -145,12 +149,12 @@ fn decide(
         Kind::Vxlan { .. } => {
             let ends = named_hosts(document, zone, all, hosts.iter());
             record.is_ipv6 = configured_family(zone).unwrap_or_else(|| prefers_ipv6(&ends));
-            let is_usable = |address: &IpAddr| address.is_ipv6() == record.is_ipv6;
-            let proved = ends.iter().filter_map(|host| host.mesh_path.filter(is_usable));
-            let mut addresses = Vec::from_iter(proved);
+            let mut addresses = Vec::from_iter(ends.iter().filter_map(|host| host.mesh_path));
+            addresses.retain(|address| address.is_ipv6() == record.is_ipv6);
             if addresses.is_empty() {
-                let first = |host: &Host| host.addresses.iter().copied().find(is_usable);
-                addresses.extend(ends.iter().filter_map(|host| first(host)));
+                addresses.extend(ends.iter().filter_map(|host| {
+                    host.addresses.iter().find(|address| address.is_ipv6() == record.is_ipv6)
+                }));
             }
             // The route to one of this host's own addresses has the MTU of the loopback device.
             let mtus = addresses

@@ -51,15 +51,15 @@ pub fn storage_servers<'f>(
 
 /// Returns the hosts of a storage, which may name a port themselves, each with a default port.
 fn endpoints(fields: &BTreeMap<String, Value>) -> Vec<(&str, u16)> {
-    let text = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default();
-    let option =
-        text("options").split(',').find_map(|one| one.trim().strip_prefix("port=")?.parse().ok());
+    let option = text(fields, "options")
+        .split(',')
+        .find_map(|one| one.trim().strip_prefix("port=")?.parse().ok());
     let field = fields.get("port").and_then(|port| port.as_u64()?.try_into().ok());
-    let (hosts, default_ports): (Vec<&str>, &[u16]) = match text("type") {
-        "nfs" => (vec![text("server")], &[NFS_PORT]),
-        "cifs" => (vec![text("server")], &SMB_PORTS),
-        "pbs" => (vec![text("server")], &[PBS_PORT]),
-        "iscsi" => (vec![text("portal")], &[ISCSI_PORT]),
+    let (hosts, default_ports): (Vec<&str>, &[u16]) = match text(fields, "type") {
+        "nfs" => (vec![text(fields, "server")], &[NFS_PORT]),
+        "cifs" => (vec![text(fields, "server")], &SMB_PORTS),
+        "pbs" => (vec![text(fields, "server")], &[PBS_PORT]),
+        "iscsi" => (vec![text(fields, "portal")], &[ISCSI_PORT]),
         "rbd" | "cephfs" => {
             let monitors = fields.get("monhost").and_then(Value::as_array).into_iter().flatten();
             (monitors.filter_map(Value::as_str).collect(), &CEPH_MONITOR_PORTS)
@@ -74,4 +74,8 @@ fn endpoints(fields: &BTreeMap<String, Value>) -> Vec<(&str, u16)> {
         }
     }
     endpoints
+}
+
+fn text<'f>(fields: &'f BTreeMap<String, Value>, name: &str) -> &'f str {
+    fields.get(name).and_then(Value::as_str).unwrap_or_default()
 }

@@ -61,19 +61,22 @@ pub(super) fn named_hosts<'h>(
         let nodes = vnet.effective_nodes(all);
         return hosts.filter(|host| host.is_among(nodes.as_deref())).map(Cow::Borrowed).collect();
     };
-    let resolve = |text: &String| {
-        if let Some(host) =
-            hosts.clone().find(|host| host.name == *text || host.listed_as.contains(text))
-        {
-            return Cow::Borrowed(host);
-        }
-        let address = text.parse::<IpAddr>().ok();
-        let member =
-            hosts.clone().find(|host| address.is_some_and(|ip| host.addresses.contains(&ip)));
-        let host = member.cloned().unwrap_or(Host { name: text.clone(), ..Host::default() });
-        Cow::Owned(Host { addresses: Vec::from_iter(address), mesh_path: None, ..host })
-    };
-    listed.iter().map(resolve).collect()
+    listed.iter().map(|text| resolve_peer(hosts.clone(), text)).collect()
+}
+
+fn resolve_peer<'h>(
+    mut hosts: impl Iterator<Item = &'h Host> + Clone,
+    text: &String,
+) -> Cow<'h, Host> {
+    if let Some(host) =
+        hosts.clone().find(|host| host.name == *text || host.listed_as.contains(text))
+    {
+        return Cow::Borrowed(host);
+    }
+    let address = text.parse::<IpAddr>().ok();
+    let member = hosts.find(|host| address.is_some_and(|ip| host.addresses.contains(&ip)));
+    let host = member.cloned().unwrap_or(Host { name: text.clone(), ..Host::default() });
+    Cow::Owned(Host { addresses: Vec::from_iter(address), mesh_path: None, ..host })
 }
 
 /// Returns whether the zone's own fields ask for IPv6, if they decide the family.
@@ -87,10 +90,9 @@ pub(super) fn configured_family(zone: &Document) -> Option<bool> {
 
 /// Returns whether IPv6 reaches more ends than IPv4.
 pub(super) fn prefers_ipv6(ends: &[Cow<'_, Host>]) -> bool {
-    let count = |is_ipv6| {
-        ends.iter().filter(|end| end.addresses.iter().any(|ip| ip.is_ipv6() == is_ipv6)).count()
-    };
-    count(true) > count(false)
+    let with_ipv4 = ends.iter().filter(|end| end.addresses.iter().any(IpAddr::is_ipv4));
+    let with_ipv6 = ends.iter().filter(|end| end.addresses.iter().any(IpAddr::is_ipv6));
+    with_ipv6.count() > with_ipv4.count()
 }
 
 pub(super) fn tunnel_ends(
@@ -106,12 +108,7 @@ pub(super) fn tunnel_ends(
     let fixed = configured_family(zone).or(vnet.record.map(|record| record.is_ipv6));
     let is_ipv6 = fixed.filter(|_| has_family || !is_legacy).unwrap_or_else(|| prefers_ipv6(&ends));
     let is_usable = |address: &IpAddr| address.is_ipv6() == is_ipv6;
-    let is_own = |host: &Host| {
-        host.id == cluster.me.id
-            || host.id.is_empty()
-                && host.addresses.iter().any(|address| cluster.own_addresses.contains(address))
-    };
-    let (own, others): (Vec<_>, Vec<_>) = ends.iter().partition(|host| is_own(host));
+    let (own, others): (Vec<_>, Vec<_>) = ends.iter().partition(|host| is_own(cluster, host));
     // The members in the list would not send their broadcasts here.
     let is_omitted = own.is_empty() && others.iter().any(|host| !host.id.is_empty());
     let own = own.first().map_or(&cluster.me.addresses, |host| &host.addresses);
@@ -140,10 +137,9 @@ pub(super) fn tunnel_ends(
             candidates.extend(mesh_path.or(last_known).filter(|_| candidates.is_empty()));
             // The mesh connects to only some members of a large cluster. The others are probably in
             // the same networks.
-            let affinity =
-                |address: &IpAddr| proved.iter().map(|to| common_bytes(*address, *to)).max();
             candidates.sort_by_cached_key(|address| {
-                (Some(*address) != mesh_path, Reverse(affinity(address)))
+                let affinity = proved.iter().map(|to| common_bytes(*address, *to)).max();
+                (Some(*address) != mesh_path, Reverse(affinity))
             });
         }
         let Some(address) =
@@ -173,6 +169,12 @@ pub(super) fn tunnel_ends(
         });
     }
     result
+}
+
+fn is_own(cluster: &Cluster, host: &Host) -> bool {
+    host.id == cluster.me.id
+        || host.id.is_empty()
+            && host.addresses.iter().any(|address| cluster.own_addresses.contains(address))
 }
 
 /// Counts the members that have each address. Virtual machines often share that of a NAT uplink.
