@@ -85,8 +85,13 @@ impl GuestCollector {
 
     /// Applies an engine's report. Returns `false` if the inventory is certainly unchanged.
     pub fn apply_report(&mut self, source: Source, report: Report, now_ms: u64) -> bool {
-        let status =
-            |health, why| SourceStatus { source, health, why, known_ms: None, running: None };
+        let healthy = SourceStatus {
+            source,
+            health: Health::Ok,
+            why: String::new(),
+            known_ms: None,
+            running: None,
+        };
         if self.sources.len() >= SOURCES_MAX && !self.sources.contains_key(&source) {
             return false;
         }
@@ -96,34 +101,34 @@ impl GuestCollector {
         let (earlier, times): (Vec<Guest>, Vec<u64>) = earlier.unzip();
         match report {
             Report::Listed { mut guests, is_slow } => {
-                let status = match is_slow {
-                    true => status(Health::Slow, "listing its guests is slow".to_owned()),
-                    false => status(Health::Ok, String::new()),
-                };
+                let mut status = healthy;
+                if is_slow {
+                    status.health = Health::Slow;
+                    status.why = "listing its guests is slow".to_owned();
+                }
                 // Keep one extra, so that the overflow is detected later.
                 guests.truncate(GUESTS_MAX + 1);
-                let own =
-                    |guest| Guest { engine: source.engine, user: source.user, ..guest }.bounded();
-                let guests: Vec<Guest> = guests.into_iter().map(own).collect();
+                let Source { engine, user, .. } = source;
+                let guests = guests.into_iter().map(|guest| Guest { engine, user, ..guest });
+                let guests = Vec::from_iter(guests.map(Guest::bounded));
                 self.remember_units(source, &guests);
                 self.sources
                     .insert(source, SourceState { status, guests, confirmed_ms: Some(now_ms) });
             }
             Report::Unchanged => {
-                let is_true = |known: &&mut SourceState| known.status.known_ms.is_none();
-                if let Some(known) = self.sources.get_mut(&source).filter(is_true) {
+                if let Some(known) = self.sources.get_mut(&source)
+                    && known.status.known_ms.is_none()
+                {
                     known.confirmed_ms = known.confirmed_ms.map(|_| now_ms);
                 }
                 return false;
             }
             Report::Trouble { health, why } => {
-                let before = self.sources.remove(&source);
-
-                let (guests, true_ms) = before
-                    .map_or((earlier, times.first().copied()), |previous| {
-                        (previous.guests, previous.confirmed_ms)
-                    });
-                let status = SourceStatus { known_ms: true_ms, ..status(health, why) };
+                let (guests, true_ms) = match self.sources.remove(&source) {
+                    Some(previous) => (previous.guests, previous.confirmed_ms),
+                    None => (earlier, times.first().copied()),
+                };
+                let status = SourceStatus { health, why, known_ms: true_ms, ..healthy };
                 self.sources.insert(source, SourceState { status, guests, confirmed_ms: true_ms });
             }
         }
@@ -163,31 +168,21 @@ impl GuestCollector {
             .into_iter()
             .filter(|guest| guest.machine.is_none_or(|machine| !claimed.contains(&machine)));
         let keys: BTreeSet<_> = others.iter().map(|guest| (guest.engine, guest.key())).collect();
-        let is_missing = |guest: &&Guest| {
+        let missing = self.units().filter(|guest| {
             let has_listed = self
                 .sources
                 .get(&guest.source())
                 .is_some_and(|source| source.confirmed_ms.is_some());
             has_listed && !keys.contains(&(guest.engine, guest.key()))
-        };
-        let with_network = |guest: &Guest| {
-            let mut guest = guest.clone();
-            let seen = networks.get(&guest.full_key()).filter(|_| !guest.state.is_off());
-            if let Some(Network { addresses, macs }) = seen.cloned() {
-                guest.addresses.extend(addresses);
-                guest.macs.extend(macs);
-            }
-            guest
-        };
+        });
         // Order rootless containers and unmanaged QEMU processes last, so that they are dropped
         // first if the inventory is too large. Any local user can create them.
-        let mut all: Vec<&Guest> =
-            others.iter().copied().chain(self.units().filter(is_missing)).collect();
+        let mut all: Vec<&Guest> = others.iter().copied().chain(missing).collect();
         all.sort_by_key(|guest| guest.user.is_some());
         let mut guests = Vec::new();
         let mut bytes = 0;
         let mut cut = BTreeSet::new();
-        for guest in all.into_iter().chain(bare).map(with_network) {
+        for guest in all.into_iter().chain(bare).map(|guest| with_network(networks, guest)) {
             bytes += codec::encode(&guest).len();
             if guests.len() < GUESTS_MAX && bytes <= GUESTS_BYTES_MAX {
                 guests.push(guest);
@@ -195,18 +190,13 @@ impl GuestCollector {
                 cut.insert(guest.source());
             }
         }
-        let status = |SourceState { status, .. }: &SourceState| match cut.contains(&status.source) {
-            true => {
-                SourceStatus { health: Health::Failed, why: TOO_MANY.to_owned(), ..status.clone() }
-            }
-            false => status.clone(),
-        };
-        Inventory {
-            guests,
-            sources: self.sources.values().map(status).collect(),
-            ..Inventory::default()
+
+        let mut sources = Vec::from_iter(self.sources.values().map(|known| known.status.clone()));
+        for status in sources.iter_mut().filter(|status| cut.contains(&status.source)) {
+            status.health = Health::Failed;
+            status.why = TOO_MANY.to_owned();
         }
-        .bounded()
+        Inventory { guests, sources, ..Inventory::default() }.bounded()
     }
 
     fn remember_units(&mut self, source: Source, guests: &[Guest]) {
@@ -230,4 +220,14 @@ impl GuestCollector {
             self.units.insert(guest.full_key(), stopped);
         }
     }
+}
+
+fn with_network(networks: &BTreeMap<GuestKey, Network>, guest: &Guest) -> Guest {
+    let mut guest = guest.clone();
+    let seen = networks.get(&guest.full_key()).filter(|_| !guest.state.is_off());
+    if let Some(Network { addresses, macs }) = seen.cloned() {
+        guest.addresses.extend(addresses);
+        guest.macs.extend(macs);
+    }
+    guest
 }

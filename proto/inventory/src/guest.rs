@@ -372,8 +372,9 @@ fn normalize_list<T: Ord>(list: &mut Vec<T>) {
 /// Normalizes a MAC address to lowercase with colons. Returns `None` if it is invalid or all zeros.
 pub fn mac(text: &str) -> Option<String> {
     let parts: Vec<&str> = text.split([':', '-']).take(7).collect();
-    let is_byte = |part: &&str| part.len() == 2 && part.bytes().all(|b| b.is_ascii_hexdigit());
-    let is_mac = parts.len() == 6 && parts.iter().all(is_byte) && parts.iter().any(|p| *p != "00");
+    let are_bytes =
+        parts.iter().all(|part| part.len() == 2 && part.bytes().all(|b| b.is_ascii_hexdigit()));
+    let is_mac = parts.len() == 6 && are_bytes && parts.iter().any(|p| *p != "00");
     is_mac.then(|| parts.join(":").to_ascii_lowercase())
 }
 

@@ -87,10 +87,12 @@ impl Inventory {
     /// Returns each guest with the time at which it was last confirmed, to be saved for the agent's
     /// next start.
     pub fn last_known(&self, now_ms: u64) -> Vec<(Guest, u64)> {
-        let true_ms = |guest: &Guest| {
-            self.status(guest.source()).and_then(|status| status.known_ms).unwrap_or(now_ms)
-        };
-        self.guests.iter().map(|guest| (guest.clone(), true_ms(guest))).collect()
+        let mut known = Vec::new();
+        for guest in &self.guests {
+            let known_ms = self.status(guest.source()).and_then(|status| status.known_ms);
+            known.push((guest.clone(), known_ms.unwrap_or(now_ms)));
+        }
+        known
     }
 
     /// Returns a hash of the inventory. Only the node that the inventory describes should compute
@@ -116,12 +118,14 @@ impl Inventory {
 
     /// Returns the delta from `before` to this inventory.
     pub fn delta_since(&self, before: &Self) -> Delta {
-        let of = |inventory: &Self, guest: &Guest| inventory.position(guest.engine, guest.key());
-        let is_same =
-            |guest: &Guest| of(before, guest).is_some_and(|at| before.guests[at] == *guest);
-        let gone = before.guests.iter().filter(|guest| of(self, guest).is_none());
+        let changed = self.guests.iter().filter(|guest| {
+            let position = before.position(guest.engine, guest.key());
+            position.is_none_or(|at| before.guests[at] != **guest)
+        });
+        let gone =
+            before.guests.iter().filter(|guest| self.position(guest.engine, guest.key()).is_none());
         Delta {
-            changed: self.guests.iter().filter(|guest| !is_same(guest)).cloned().collect(),
+            changed: changed.cloned().collect(),
             gone: gone.map(Guest::full_key).collect(),
             rest: Some(self.without_guests()).filter(|rest| *rest != before.without_guests()),
         }
@@ -186,11 +190,15 @@ impl Summary {
     pub fn read(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let digest = u64::from_str_radix(words.next()?, 16).ok()?;
-        let mut next = || words.next()?.parse::<u16>().ok().map(u32::from);
-        let vms = next()?;
-        let containers = next()?;
-        let running = next()?;
-        Some(Self { digest, vms, containers, running, crashed: next()?, unwell_engines: next()? })
+        let mut counts = words.map_while(|word| word.parse::<u16>().ok()).map(u32::from);
+        Some(Self {
+            digest,
+            vms: counts.next()?,
+            containers: counts.next()?,
+            running: counts.next()?,
+            crashed: counts.next()?,
+            unwell_engines: counts.next()?,
+        })
     }
 }
 

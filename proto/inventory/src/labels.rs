@@ -327,11 +327,9 @@ impl TagRules {
     /// Reads the rules from the current settings.
     pub fn of(replica: &Replica, labels: &Labels) -> Self {
         let options = replica.document(&parse_record_path("options"));
-        let field =
-            |name| options.and_then(|options| options.value(name)).cloned().unwrap_or_default();
-        let list = |value: &Value| BTreeSet::<String>::deserialize(value).unwrap_or_default();
-        let access = field("user-tag-access");
-        let mut listed = list(&access["user-allow-list"]);
+        let access =
+            options.and_then(|options| options.value("user-tag-access")).unwrap_or(&Value::Null);
+        let mut listed = parse_tags(&access["user-allow-list"]);
         let existing = labels.tags.values().flat_map(BTreeMap::values);
         let allowed = match access["user-allow"].as_str() {
             Some("none") => Some(BTreeSet::new()),
@@ -342,7 +340,9 @@ impl TagRules {
             }
             _ => None,
         };
-        let mut registered = list(&field("registered-tags"));
+
+        let registered = options.and_then(|options| options.value("registered-tags"));
+        let mut registered = registered.map(parse_tags).unwrap_or_default();
         registered.extend(
             PveOrigin::all(replica).map(|origin| format!("{VMID_TAG_PREFIX}{}", origin.vmid)),
         );
@@ -353,6 +353,10 @@ impl TagRules {
     pub fn is_reserved(&self, tag: &str) -> bool {
         self.registered.contains(tag) || self.allowed.as_ref().is_some_and(|all| !all.contains(tag))
     }
+}
+
+fn parse_tags(value: &Value) -> BTreeSet<String> {
+    BTreeSet::<String>::deserialize(value).unwrap_or_default()
 }
 
 fn is_valid_tag(tag: &str) -> bool {

@@ -104,10 +104,10 @@ impl PveHosts {
     /// Returns the edit that adds `guests` to those that `node` has hosted, or `None` if the record
     /// is up to date.
     pub fn edit(&self, node: &NodeId, guests: &[Guest]) -> Option<(Path, Edit)> {
-        let guests = || guests.iter().filter(|guest| guest.engine == Engine::Pve);
-        let cluster = format!("{:016x}", guests().find_map(|guest| guest.pve?.cluster)?);
+        let guests = guests.iter().filter(|guest| guest.engine == Engine::Pve);
+        let cluster = format!("{:016x}", guests.clone().find_map(|guest| guest.pve?.cluster)?);
         let before = self.0.get(node).filter(|before| before.cluster == cluster);
-        let mut vmids: BTreeSet<u32> = guests().filter_map(|guest| guest.id.parse().ok()).collect();
+        let mut vmids: BTreeSet<u32> = guests.filter_map(|guest| guest.id.parse().ok()).collect();
         if before.is_some_and(|before| before.vmids.is_superset(&vmids)) {
             return None;
         }

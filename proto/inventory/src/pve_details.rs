@@ -27,17 +27,11 @@ impl PveDetails {
     /// Builds the details from a guest's `startup` option, `[order=]N[,up=N][,down=N]`. `cluster` is
     /// any text that is the same on all hosts of a Proxmox VE cluster, and different elsewhere.
     pub fn new(cluster: Option<&str>, startup: &str) -> Self {
-        let number = |key: &str| {
-            let mut options = startup
-                .split(',')
-                .map(|option| option.split_once('=').unwrap_or(("order", option)));
-            options.rfind(|(name, _)| name.trim() == key)?.1.trim().parse().ok()
-        };
         Self {
             cluster: cluster.map(|text| stable_hash(text.as_bytes())),
-            order: number("order"),
-            up_s: number("up"),
-            down_s: number("down"),
+            order: startup_option(startup, "order"),
+            up_s: startup_option(startup, "up"),
+            down_s: startup_option(startup, "down"),
         }
     }
 
@@ -51,4 +45,10 @@ impl PveDetails {
         let seconds = self.down_s.filter(|seconds| *seconds > 0)?;
         Some(Duration::from_secs(seconds.into()).min(DEADLINE_MAX))
     }
+}
+
+fn startup_option<T: std::str::FromStr>(startup: &str, key: &str) -> Option<T> {
+    let mut options =
+        startup.split(',').map(|option| option.split_once('=').unwrap_or(("order", option)));
+    options.rfind(|(name, _)| name.trim() == key)?.1.trim().parse().ok()
 }

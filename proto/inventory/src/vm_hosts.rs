@@ -13,6 +13,7 @@ use peerage_types::id::NodeId;
 use serde::Deserialize;
 use serde_json::json;
 
+/// The path prefix of the records.
 pub const ROOT: &str = "@vm/";
 
 /// The hosts of each VM, by UUID.
