@@ -168,7 +168,6 @@ impl ConsoleRequest {
     /// # Errors
     /// The first invalid value.
     pub fn validate(&self) -> Result<(), ConsoleRequestError> {
-        let is_term_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.+".contains(&byte);
         if self.command.iter().map(|word| word.len() + 1).sum::<usize>() > COMMAND_BYTES_MAX {
             Err(ConsoleRequestError::TooLong)
         } else if self
@@ -200,6 +199,10 @@ impl ConsoleRequest {
             false => self.command.iter().map(String::as_str).collect(),
         }
     }
+}
+
+fn is_term_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-_.+".contains(&byte)
 }
 
 /// The stream that a console's data belongs to.

@@ -87,19 +87,12 @@ pub fn check_container(container: &Value) -> Result<Dependencies, HostAccess> {
 }
 
 fn check_confinement(config: &Value) -> Result<(), HostAccess> {
-    let is_confined = |name: &str| {
-        CONFINED_CAPABILITIES.contains(&name.to_uppercase().trim_start_matches("CAP_"))
-    };
-    if let Some(name) =
-        items(&config["CapAdd"]).iter().map(text).find(|capability| !is_confined(capability))
-    {
+    let mut capabilities = items(&config["CapAdd"]).iter().map(text);
+    if let Some(name) = capabilities.find(|name| !is_confined_capability(name)) {
         return Err(HostAccess::Setting(format!("--cap-add={name}")));
     }
-    let is_stricter =
-        |option: &str| option.starts_with("no-new-privileges") || option.starts_with("mask=");
-    if let Some(option) =
-        items(&config["SecurityOpt"]).iter().map(text).find(|option| !is_stricter(option))
-    {
+    let mut options = items(&config["SecurityOpt"]).iter().map(text);
+    if let Some(option) = options.find(|option| !is_stricter_option(option)) {
         // The value can be a whole seccomp profile.
         let name = option.split(['=', ':']).next().unwrap_or_default();
         return Err(HostAccess::Setting(format!("--security-opt={name}")));
@@ -108,6 +101,14 @@ fn check_confinement(config: &Value) -> Result<(), HostAccess> {
         return Err(HostAccess::Setting("--security-opt=systempaths".to_owned()));
     }
     Ok(())
+}
+
+fn is_stricter_option(option: &str) -> bool {
+    option.starts_with("no-new-privileges") || option.starts_with("mask=")
+}
+
+fn is_confined_capability(name: &str) -> bool {
+    CONFINED_CAPABILITIES.contains(&name.to_uppercase().trim_start_matches("CAP_"))
 }
 
 /// Returns whether a volume is storage of its own. Its options can also make it a bind mount or a

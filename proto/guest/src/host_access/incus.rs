@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::HostAccess;
+use super::{HostAccess, text};
 
 /// The prefixes of options that weaken the confinement, unless they are false.
 const UNCONFINED_OPTIONS: [&str; 3] =
@@ -13,8 +13,8 @@ const UNCONFINED_OPTIONS: [&str; 3] =
 /// # Errors
 /// How it reaches its host.
 pub fn check_instance(instance: &Value) -> Result<(), HostAccess> {
-    let table = |key: &str| instance[key].as_object().ok_or(HostAccess::Unknown);
-    for (key, value) in table("expanded_config")? {
+    let config = instance["expanded_config"].as_object().ok_or(HostAccess::Unknown)?;
+    for (key, value) in config {
         let value = value.as_str().ok_or(HostAccess::Unknown)?.to_lowercase();
         let is_set = !["", "false", "0", "no", "off"].contains(&value.as_str());
         // A change of `security.privileged` takes effect only at the next start.
@@ -27,19 +27,22 @@ pub fn check_instance(instance: &Value) -> Result<(), HostAccess> {
             return Err(HostAccess::Setting(key.clone()));
         }
     }
-    table("expanded_devices")?.values().try_for_each(check_device)
+
+    let devices = instance["expanded_devices"].as_object().ok_or(HostAccess::Unknown)?;
+    devices.values().try_for_each(check_device)
 }
 
 fn check_device(device: &Value) -> Result<(), HostAccess> {
-    let text = |key: &str| device[key].as_str().unwrap_or_default();
-    match text("type") {
-        "disk" if text("source").starts_with('/') => {
-            Err(HostAccess::Mount(text("path").to_owned()))
+    match text(&device["type"]) {
+        "disk" if text(&device["source"]).starts_with('/') => {
+            Err(HostAccess::Mount(text(&device["path"]).to_owned()))
         }
-        "proxy" if !["", "host"].contains(&text("bind")) => {
-            Err(HostAccess::Setting(format!("connect={}", text("connect"))))
+        "proxy" if !["", "host"].contains(&text(&device["bind"])) => {
+            Err(HostAccess::Setting(format!("connect={}", text(&device["connect"]))))
         }
-        "nic" if ["physical", "sriov"].contains(&text("nictype")) => Err(HostAccess::Device),
+        "nic" if ["physical", "sriov"].contains(&text(&device["nictype"])) => {
+            Err(HostAccess::Device)
+        }
         "disk" | "proxy" | "nic" | "tpm" | "none" => Ok(()),
         _ => Err(HostAccess::Device),
     }

@@ -17,10 +17,9 @@ pub fn check_config(config: &Value) -> Result<(), HostAccess> {
             return Err(HostAccess::Namespace(name.to_owned()));
         }
     }
-    let is_granted = |rule: &&Value| rule["allow"] != false && rule["access"] != "m";
     let mut devices = items(&linux["resources"]["devices"])
         .iter()
-        .filter(is_granted)
+        .filter(|rule| rule["allow"] != false && rule["access"] != "m")
         .chain(items(&linux["devices"]));
     // Rootless Podman binds devices, since it cannot create them.
     let mut sources = items(&config["mounts"]).iter().map(|mount| text(&mount["source"]));
@@ -29,9 +28,10 @@ pub fn check_config(config: &Value) -> Result<(), HostAccess> {
     {
         return Err(HostAccess::Device);
     }
-    let is_read_only =
-        |path: &&str| items(&linux["readonlyPaths"]).iter().any(|listed| listed == path);
-    if !["/proc/sys", "/proc/sysrq-trigger"].iter().all(is_read_only) {
+
+    let read_only = items(&linux["readonlyPaths"]);
+    let required = ["/proc/sys", "/proc/sysrq-trigger"];
+    if !required.iter().all(|path| read_only.iter().any(|listed| listed == path)) {
         return Err(HostAccess::Setting("--security-opt=unmask".to_owned()));
     }
     Ok(())

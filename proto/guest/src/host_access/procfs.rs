@@ -42,8 +42,9 @@ const NSPAWN_MOUNTS: [&str; 4] = [
 /// # Errors
 /// How it reaches its host.
 pub fn check_uid_map(map: &str) -> Result<(), HostAccess> {
-    let first_host_uid = |line: &str| line.split_whitespace().nth(1)?.parse::<u32>().ok();
-    match map.lines().map(first_host_uid).min().flatten() {
+    let first_host_uids =
+        map.lines().map(|line| line.split_whitespace().nth(1)?.parse::<u32>().ok());
+    match first_host_uids.min().flatten() {
         None => Err(HostAccess::Unknown),
         Some(0) => Err(HostAccess::Privileged),
         Some(_) => Ok(()),
@@ -63,18 +64,26 @@ struct Mount<'t> {
 impl Mount<'_> {
     /// Returns whether LXC or systemd-nspawn mounts this by default.
     fn is_standard(&self) -> bool {
-        let is_at = |paths: &[&str]| paths.iter().any(|path| self.point == Path::new(path));
-        let is_device = |name: &&str| {
-            self.point == Path::new("/dev").join(name) && self.root == Path::new("/").join(name)
-        };
-        STANDARD_DEVICES.iter().any(is_device)
+        STANDARD_DEVICES.iter().any(|name| self.is_device(name))
             || KERNEL_FILE_SYSTEMS.contains(&self.file_system)
-            || is_at(&NSPAWN_MOUNTS)
-            || (is_at(&["/etc/localtime", "/etc/resolv.conf"]) && self.is_read_only)
+            || self.is_at(&NSPAWN_MOUNTS)
+            || (self.is_at(&["/etc/localtime", "/etc/resolv.conf"]) && self.is_read_only)
             || (self.file_system == "devpts"
                 && self.point.starts_with("/dev")
                 && self.root != Path::new("/"))
             || (self.file_system == "tmpfs" && self.root.starts_with("/systemd/inaccessible"))
+    }
+
+    fn is_device(&self, name: &str) -> bool {
+        self.point == Path::new("/dev").join(name) && self.root == Path::new("/").join(name)
+    }
+
+    fn is_within(&self, other: &Mount<'_>) -> bool {
+        self.device == other.device && self.root.starts_with(other.root)
+    }
+
+    fn is_at(&self, paths: &[&str]) -> bool {
+        paths.iter().any(|path| self.point == Path::new(path))
     }
 }
 
@@ -100,16 +109,13 @@ fn parse_mounts(table: &str) -> Result<Vec<Mount<'_>>, HostAccess> {
 pub fn check_mounts(container: &str, host: &str) -> Result<(), HostAccess> {
     let container = parse_mounts(container)?;
     let host = parse_mounts(host)?;
-    let is_root = |mount: &&Mount<'_>| mount.point == Path::new("/");
-    let roots = container.iter().find(is_root).zip(host.iter().find(is_root));
-    let (root, host_root) = roots.ok_or(HostAccess::Unknown)?;
-    let is_in_root =
-        |mount: &Mount<'_>| mount.device == root.device && mount.root.starts_with(root.root);
-    if is_in_root(host_root) {
+    let root = root_mount(&container)?;
+    let host_root = root_mount(&host)?;
+    if host_root.is_within(root) {
         return Err(HostAccess::Mount("/".to_owned()));
     }
     for mount in &container {
-        if is_in_root(mount) || mount.is_standard() {
+        if mount.is_within(root) || mount.is_standard() {
             continue;
         }
         if host.iter().any(|host_mount| host_mount.device == mount.device) {
@@ -121,6 +127,10 @@ pub fn check_mounts(container: &str, host: &str) -> Result<(), HostAccess> {
         }
     }
     Ok(())
+}
+
+fn root_mount<'m, 't>(mounts: &'m [Mount<'t>]) -> Result<&'m Mount<'t>, HostAccess> {
+    mounts.iter().find(|mount| mount.point == Path::new("/")).ok_or(HostAccess::Unknown)
 }
 
 #[cfg(test)]

@@ -59,11 +59,16 @@ pub struct NetworkMapping {
 impl ImportOptions {
     /// Returns the most specific mapping for a card. A disconnected card needs one of its own.
     pub fn mapping_of(&self, nic: &SourceNic) -> Option<&NetworkMapping> {
-        let find = |from: Option<&String>| self.nets.iter().rfind(|net| net.from.as_ref() == from);
         if nic.disconnected {
-            return find(Some(&nic.name));
+            return self.last_mapping_from(Some(&nic.name));
         }
-        find(Some(&nic.name)).or(find(Some(&nic.network))).or(find(None))
+        self.last_mapping_from(Some(&nic.name))
+            .or(self.last_mapping_from(Some(&nic.network)))
+            .or(self.last_mapping_from(None))
+    }
+
+    fn last_mapping_from(&self, from: Option<&String>) -> Option<&NetworkMapping> {
+        self.nets.iter().rfind(|net| net.from.as_ref() == from)
     }
 }
 

@@ -280,14 +280,18 @@ fn rootfs_extension(name: &str) -> Option<&'static str> {
 
 fn is_archive_name(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
-    let ends_with_any = |ends: &[&str]| ends.iter().any(|end| lower.ends_with(end));
     // Other tarballs in the same directories are no archives of guests.
     let is_of_container = lower.starts_with("vzdump-lxc-")
-        && ends_with_any(&[".tar", ".tar.zst", ".tar.gz", ".tgz", ".tar.lzo"]);
+        && ends_with_any(&lower, &[".tar", ".tar.zst", ".tar.gz", ".tgz", ".tar.lzo"]);
     text.len() <= ARCHIVE_NAME_BYTES_MAX
         && !text.starts_with('.')
         && !text.contains(|c: char| c == '/' || c.is_control())
-        && (ends_with_any(&[".ova", ".vma", ".vma.zst", ".vma.gz", ".vma.lzo"]) || is_of_container)
+        && (ends_with_any(&lower, &[".ova", ".vma", ".vma.zst", ".vma.gz", ".vma.lzo"])
+            || is_of_container)
+}
+
+fn ends_with_any(text: &str, ends: &[&str]) -> bool {
+    ends.iter().any(|end| text.ends_with(end))
 }
 
 fn is_image_ref(text: &str) -> bool {

@@ -54,7 +54,6 @@ impl PveConfig {
     /// # Errors
     /// It is neither.
     pub fn parse_any(text: &str) -> Result<Self, VmError> {
-        let invalid = |message: &str| VmErrorKind::Invalid.error(message);
         let mut config = Self::default();
         let mut is_in_section = false;
         for (number, line) in (1..).zip(strip_bom(text).lines()) {
@@ -66,14 +65,16 @@ impl PveConfig {
                     config.sections.push(name.to_owned());
                 }
             } else if !is_in_section && config.add_line(line.trim_start()).is_none() {
-                return Err(invalid(&format!(
+                return Err(VmErrorKind::Invalid.error(format!(
                     "line {number} of the VM's configuration is not of the form KEY: VALUE"
                 )));
             }
         }
 
         if !(1..=SETTINGS_MAX).contains(&config.settings.len()) {
-            return Err(invalid("this is not the configuration of a Proxmox VE VM"));
+            return Err(
+                VmErrorKind::Invalid.error("this is not the configuration of a Proxmox VE VM")
+            );
         }
         config.notes.truncate(config.notes.trim_end().len());
         Ok(config)
@@ -149,7 +150,6 @@ impl PveConfig {
     /// Returns the VMID in a file name such as `100.conf` or `vzdump-qemu-100-DATE.vma`, or else the
     /// one in the names of the volumes.
     pub fn vmid(&self, file_name: &str) -> Option<u32> {
-        let leading_number = |text: &str| text.split_once('-')?.0.parse().ok();
         if let Some(vmid) = file_name.strip_suffix(".conf").and_then(|stem| stem.parse().ok()) {
             return Some(vmid);
         }
@@ -185,6 +185,10 @@ impl PveConfig {
         }
         obstacles
     }
+}
+
+fn leading_number(text: &str) -> Option<u32> {
+    text.split_once('-')?.0.parse().ok()
 }
 
 /// The `KEY=VALUE` pairs of one setting that have not been taken yet.

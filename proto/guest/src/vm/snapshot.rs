@@ -174,8 +174,9 @@ fn refuse_if_some(reason: Option<&str>) -> Result<(), VmError> {
 
 /// Rejects a description that is too long, or has a control character, U+FFFE or U+FFFF.
 fn check_description(description: &str) -> Result<(), VmError> {
-    let is_forbidden = |c: char| c.is_control() || "\u{fffe}\u{ffff}".contains(c);
-    if description.len() > DESCRIPTION_BYTES_MAX || description.contains(is_forbidden) {
+    let has_forbidden =
+        description.contains(|c: char| c.is_control() || "\u{fffe}\u{ffff}".contains(c));
+    if description.len() > DESCRIPTION_BYTES_MAX || has_forbidden {
         let message =
             format!("the description must be one line of at most {DESCRIPTION_BYTES_MAX} bytes");
         return Err(VmErrorKind::Invalid.error(message));

@@ -174,7 +174,6 @@ fn skip_options(line: &str) -> Option<&str> {
 
 /// Checks an option with a value, as OpenSSH's `auth-options.c` does.
 fn is_valid_option(name: &str, value: &str) -> bool {
-    let is_port = |text: &str| text == "*" || text.parse::<u16>().is_ok_and(|port| port > 0);
     match name {
         "environment" => value.split_once('=').is_some_and(|(variable, _)| {
             !variable.is_empty() && variable.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
@@ -188,6 +187,10 @@ fn is_valid_option(name: &str, value: &str) -> bool {
         "tunnel" => value == "any" || value.parse::<u32>().is_ok(),
         _ => SINGLE_OPTIONS.contains(&name),
     }
+}
+
+fn is_port(text: &str) -> bool {
+    text == "*" || text.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
 /// Returns the type of a complete key.

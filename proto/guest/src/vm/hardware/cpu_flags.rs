@@ -75,8 +75,10 @@ impl FromStr for CpuFlags {
 
 impl fmt::Display for CpuFlags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let signed = |(name, is_on)| if is_on { format!("+{name}") } else { format!("-{name}") };
-        f.pad(&join_list(self.iter().map(signed)))
+        let flags = self
+            .iter()
+            .map(|(name, is_on)| if is_on { format!("+{name}") } else { format!("-{name}") });
+        f.pad(&join_list(flags))
     }
 }
 

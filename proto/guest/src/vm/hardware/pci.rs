@@ -25,18 +25,17 @@ impl FromStr for PciLocation {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let invalid = || ValueError::PciAddress(shorten(text));
-        let hex = |digits| u8::from_str_radix(digits, 16).map_err(|_| invalid());
-
-        let (bus, rest) = text.split_once(':').ok_or_else(invalid)?;
-        let (slot, function) = rest.split_once('.').unwrap_or((rest, "0"));
-        let slot = hex(slot)?;
-        let function = hex(function)?;
-        if slot > SLOT_MAX || function > FUNCTION_MAX {
-            return Err(invalid());
-        }
-        Ok(Self([hex(bus)?, slot, function]))
+        parse_location(text).ok_or_else(|| ValueError::PciAddress(shorten(text)))
     }
+}
+
+fn parse_location(text: &str) -> Option<PciLocation> {
+    let (bus, rest) = text.split_once(':')?;
+    let (slot, function) = rest.split_once('.').unwrap_or((rest, "0"));
+    let bus = u8::from_str_radix(bus, 16).ok()?;
+    let slot = u8::from_str_radix(slot, 16).ok()?;
+    let function = u8::from_str_radix(function, 16).ok()?;
+    (slot <= SLOT_MAX && function <= FUNCTION_MAX).then_some(PciLocation([bus, slot, function]))
 }
 
 impl fmt::Display for PciLocation {
@@ -109,8 +108,9 @@ impl FromStr for PciControllers {
 
 impl fmt::Display for PciControllers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let entry = |PciController { model, address }: &_| format!("{model}={address}");
-        f.pad(&join_list(self.0.iter().map(entry)))
+        let entries =
+            self.0.iter().map(|PciController { model, address }| format!("{model}={address}"));
+        f.pad(&join_list(entries))
     }
 }
 
@@ -149,11 +149,10 @@ impl FromStr for BuiltInDevice {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let index_after = |prefix| text.strip_prefix(prefix)?.parse::<u8>().ok();
-        if let Some(index) = index_after("scsi") {
+        if let Some(Ok(index)) = text.strip_prefix("scsi").map(str::parse) {
             return Ok(Self::Scsi(index));
         }
-        if let Some(index) = index_after("sata") {
+        if let Some(Ok(index)) = text.strip_prefix("sata").map(str::parse) {
             return Ok(Self::Sata(index));
         }
         super::text::parse_variant(text)

@@ -91,16 +91,20 @@ impl Smbios {
 
 /// Checks the two strings that libvirt and QEMU parse.
 fn has_required_form(key: &str, text: &str) -> bool {
-    let numbers = |separator| -> Option<Vec<u16>> {
-        text.split(separator).map(|part: &str| part.parse().ok()).collect()
-    };
     match key {
         "bios-date" => {
-            matches!(numbers('/').as_deref(), Some([1..=12, 1..=31, 0..=99 | 1900..=9999]))
+            matches!(
+                split_numbers(text, '/').as_deref(),
+                Some([1..=12, 1..=31, 0..=99 | 1900..=9999])
+            )
         }
-        "bios-release" => matches!(numbers('.').as_deref(), Some([0..=255, 0..=255])),
+        "bios-release" => matches!(split_numbers(text, '.').as_deref(), Some([0..=255, 0..=255])),
         _ => true,
     }
+}
+
+fn split_numbers(text: &str, separator: char) -> Option<Vec<u16>> {
+    text.split(separator).map(|part: &str| part.parse().ok()).collect()
 }
 
 /// Splits at each single comma, and turns each doubled one into a comma.

@@ -200,8 +200,8 @@ fn parse_id(text: &str) -> Option<DeviceId> {
 
 fn is_usb_port(text: &str) -> bool {
     let Some((bus, ports)) = text.split_once('-') else { return false };
-    let is_number = |part: &str| part.parse::<u8>().is_ok() && !part.starts_with(['0', '+']);
-    is_number(bus) && ports.split('.').all(is_number)
+    let mut numbers = ports.split('.').chain([bus]);
+    numbers.all(|number| number.parse::<u8>().is_ok() && !number.starts_with(['0', '+']))
 }
 
 fn selector_error(text: &str) -> ParseDeviceError {
