@@ -260,8 +260,9 @@ impl Domain {
             ..spec.clone()
         };
         running.devices.retain(|device| self.devices.declares(&device.name));
-        let find_image = |path: &str| spec.cd_images().find(|image| image.path() == path).cloned();
-        self.copy_cd_drives(&mut running, find_image);
+        self.copy_cd_drives(&mut running, |path| {
+            spec.cd_images().find(|image| image.path() == path).cloned()
+        });
         self.complete_from(&mut running, spec);
         // A migration cannot change the number of threads.
         if io_thread_count(&running) != usize::from(self.io_thread_count) {

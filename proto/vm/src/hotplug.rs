@@ -70,13 +70,11 @@ impl HotplugIntent {
             }
         }
 
-        let is_removed = |nic: &Nic| changes.remove_nets.contains(&nic.name());
-        intent
-            .cards
-            .extend(old.nics.iter().filter(|nic| is_removed(nic)).map(|nic| nic.mac.clone()));
+        let (removed, kept): (Vec<&Nic>, Vec<&Nic>) =
+            old.nics.iter().partition(|nic| changes.remove_nets.contains(&nic.name()));
+        intent.cards.extend(removed.iter().map(|nic| nic.mac.clone()));
         for nic in &new.nics {
-            let former =
-                old.nics.iter().find(|other| other.index == nic.index && !is_removed(other));
+            let former = kept.iter().find(|other| other.index == nic.index);
             let is_named = changes.set_nets.iter().any(|change| change.net == nic.name());
             let is_added = former.is_none() && !changes.add_nets.is_empty();
             if is_named || is_added {
@@ -238,12 +236,11 @@ fn check_can_plug(spec: &VmSpec, live: &Domain, address: Option<PciAddress>) -> 
         );
     };
     // The running VM may have libvirt's own controller for that bus.
-    let controller = |controllers: &[_]| {
-        usize::from(address[0]).checked_sub(1).and_then(|index| controllers.get(index).copied())
-    };
+    let live_controllers = &live.platform.settings.pci_controllers.0;
+    let controllers = &spec.platform.settings.pci_controllers.0;
+    let index = usize::from(address[0]).checked_sub(1);
     let has_same_bus = live.platform.is_q35() == spec.platform.is_q35()
-        && controller(&live.platform.settings.pci_controllers.0)
-            == controller(&spec.platform.settings.pci_controllers.0);
+        && index.is_none_or(|index| live_controllers.get(index) == controllers.get(index));
     if !has_same_bus {
         fail!(Refused, "the running VM does not have its PCI bus yet");
     }

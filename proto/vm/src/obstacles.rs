@@ -186,8 +186,8 @@ fn collect_controller_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>)
     const PCI_MODELS: &str = "pci-root,pcie-root,pcie-root-port,pcie-to-pci-bridge,\
         dmi-to-pci-bridge,pci-bridge,pcie-switch-upstream-port,pcie-switch-downstream-port";
     let controllers = select(root, "devices/controller");
-    let is_scsi = |controller: &&Node<'_, '_>| controller.attribute("type") == Some("scsi");
-    let has_several_scsi = controllers.iter().filter(is_scsi).count() > 1;
+    let scsi = controllers.iter().filter(|node| node.attribute("type") == Some("scsi"));
+    let has_several_scsi = scsi.count() > 1;
     for controller in controllers {
         let allowed = match controller.attribute("type") {
             Some("scsi") if has_several_scsi => "virtio-scsi",
@@ -274,14 +274,14 @@ fn has_equal_numa_nodes(root: Node<'_, '_>) -> bool {
     }
 
     let cores_per_node = (cores / cells.len()).max(1);
-    let memory = |cell| number::<u64>(cell, "@memory").unwrap_or(0);
+    let last_memory: u64 = number(*last_cell, "@memory").unwrap_or(0);
     // The first node also has the mebibytes that cannot be divided. libvirt prints KiB.
     let tolerance = cells.len() as u64 * 1024;
     cells.iter().enumerate().all(|(node, cell)| {
         let first = node * cores_per_node;
         let expected = [format!("{first}-{}", first + cores_per_node - 1), first.to_string()];
         expected.iter().any(|cpus| cell.attribute("cpus") == Some(cpus.as_str()))
-            && memory(*cell).abs_diff(memory(*last_cell)) <= tolerance
+            && last_memory.abs_diff(number(*cell, "@memory").unwrap_or(0)) <= tolerance
     })
 }
 
@@ -290,10 +290,6 @@ fn has_equal_numa_nodes(root: Node<'_, '_>) -> bool {
 fn collect_drive_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
     let mut drives = select(root, "devices/disk");
     drives.retain(|drive| value(*drive, "alias@name") != Some(SEED_ALIAS));
-    let scsi_part = |drive: Node<'_, '_>, path| {
-        let is_scsi = value(drive, "target@bus") == Some("scsi");
-        number::<u32>(drive, path).filter(|_| is_scsi).unwrap_or(0)
-    };
     let has_several_controllers =
         drives.iter().any(|drive| scsi_part(*drive, "address@controller") > 0);
 
@@ -327,6 +323,12 @@ fn collect_drive_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
             obstacles.push(format!("<disk>[{name},cdrom]"));
         }
     }
+}
+
+/// Returns a part of a drive's SCSI address, or 0 if the drive is on another bus.
+fn scsi_part(drive: Node<'_, '_>, path: &str) -> u32 {
+    let is_scsi = value(drive, "target@bus") == Some("scsi");
+    number::<u32>(drive, path).filter(|_| is_scsi).unwrap_or(0)
 }
 
 /// Returns whether a comma-separated list has this word.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use roxmltree::Node;
 use serde::{Deserialize, Serialize};
 
-use crate::xml::{find, select, value};
+use crate::xml::{exists, find, has, select, value};
 
 /// The names of the VirtIO ports of QEMU's guest agent and of SPICE's.
 const AGENT_PORT: &str = "org.qemu.guest_agent.0";
@@ -97,56 +97,69 @@ impl Quirk {
 
 /// Reads the quirks of a `<domain>`.
 pub(crate) fn parse_quirks(root: Node<'_, '_>, is_plain_uefi: bool) -> BTreeSet<Quirk> {
-    let lacks = |path| select(root, path).is_empty();
-    let has = |path, attribute, wanted| find(root, path, attribute, wanted).is_some();
-    let has_controller = |kind| has("devices/controller", "type", kind);
-    let is_spare = |bus| has_controller(bus) && !has("devices/disk/target", "bus", bus);
     let is_q35 = value(root, "os/type@machine").is_some_and(|machine| machine.contains("q35"));
     let mut cds = select(root, "devices/disk");
     cds.retain(|drive| drive.attribute("device") == Some("cdrom"));
     // libvirt sorts the drives by bus. Of peerage's CD drives, only the first has no alias of its own.
-    let has_own_alias = |cd| value(cd, "alias@name").is_some_and(|alias| alias.starts_with("ua-"));
     let first_cd = cds.iter().copied().find(|cd| !has_own_alias(*cd));
 
     let usb = find(root, "devices/controller", "type", "usb");
     let usb_model = usb.and_then(|controller| controller.attribute("model")).unwrap_or_default();
 
     let channels = select(root, "devices/channel/target");
-    let has_virtio_console = has("devices/console/target", "type", "virtio");
+    let has_virtio_console = has(root, "devices/console/target", "type", "virtio");
     let has_virtio_ports = has_virtio_console || !channels.is_empty();
-    let port_of = |name| channels.iter().position(|target| target.attribute("name") == Some(name));
-    let agent_port = port_of(AGENT_PORT);
-    let spice_port = port_of(SPICE_PORT);
+    let agent_port = channel_position(&channels, AGENT_PORT);
+    let spice_port = channel_position(&channels, SPICE_PORT);
 
     let conditions = [
-        (Quirk::NoAcpi, lacks("features/acpi")),
-        (Quirk::NoApic, lacks("features/apic")),
-        (Quirk::Pae, !lacks("features/pae")),
-        (Quirk::ImplicitSmm, is_plain_uefi && is_q35 && lacks("features/smm")),
-        (Quirk::Vmport, !has("features/vmport", "state", "off")),
+        (Quirk::NoAcpi, !exists(root, "features/acpi")),
+        (Quirk::NoApic, !exists(root, "features/apic")),
+        (Quirk::Pae, exists(root, "features/pae")),
+        (Quirk::ImplicitSmm, is_plain_uefi && is_q35 && !exists(root, "features/smm")),
+        (Quirk::Vmport, !has(root, "features/vmport", "state", "off")),
         (Quirk::DefaultTimers, value(root, "clock/timer@tickpolicy").is_none()),
-        (Quirk::Suspend, !has("pm/suspend-to-mem", "enabled", "no")),
-        (Quirk::BootMenu, has("os/bootmenu", "enable", "yes")),
-        (Quirk::NoSerialPort, lacks("devices/serial")),
+        (Quirk::Suspend, !has(root, "pm/suspend-to-mem", "enabled", "no")),
+        (Quirk::BootMenu, has(root, "os/bootmenu", "enable", "yes")),
+        (Quirk::NoSerialPort, !exists(root, "devices/serial")),
         (Quirk::VirtioConsole, has_virtio_console),
-        (Quirk::NoSerialController, !has_controller("virtio-serial") && !has_virtio_ports),
+        (Quirk::NoSerialController, !has_controller(root, "virtio-serial") && !has_virtio_ports),
         (Quirk::NoAgentChannel, agent_port.is_none()),
-        (Quirk::NoSpiceChannel, has("devices/graphics", "type", "spice") && spice_port.is_none()),
+        (
+            Quirk::NoSpiceChannel,
+            has(root, "devices/graphics", "type", "spice") && spice_port.is_none(),
+        ),
         (Quirk::SpiceChannelFirst, spice_port.is_some() && spice_port < agent_port),
-        (Quirk::NoRng, lacks("devices/rng")),
+        (Quirk::NoRng, !exists(root, "devices/rng")),
         (Quirk::NoCdDrive, cds.is_empty()),
         (
             Quirk::CloudInitCd,
             first_cd.and_then(|cd| value(cd, "serial")) == Some(CLOUD_INIT_SERIAL),
         ),
-        (Quirk::NoVideo, lacks("devices/video")),
-        (Quirk::SpareScsi, is_spare("scsi")),
-        (Quirk::SpareSata, !is_q35 && is_spare("sata")),
+        (Quirk::NoVideo, !exists(root, "devices/video")),
+        (Quirk::SpareScsi, has_spare_controller(root, "scsi")),
+        (Quirk::SpareSata, !is_q35 && has_spare_controller(root, "sata")),
         (Quirk::NoUsb, usb_model == "none"),
         (Quirk::Piix3Usb, !is_q35 && usb_model == "piix3-uhci"),
         (Quirk::Ich9Usb, usb_model.starts_with("ich9-")),
         (Quirk::NecUsb, usb_model == "nec-xhci"),
-        (Quirk::RedirectionFirst, has("devices/redirdev/address", "port", "1")),
+        (Quirk::RedirectionFirst, has(root, "devices/redirdev/address", "port", "1")),
     ];
     conditions.into_iter().filter_map(|(quirk, applies)| applies.then_some(quirk)).collect()
+}
+
+fn channel_position(channels: &[Node<'_, '_>], name: &str) -> Option<usize> {
+    channels.iter().position(|target| target.attribute("name") == Some(name))
+}
+
+fn has_own_alias(cd: Node<'_, '_>) -> bool {
+    value(cd, "alias@name").is_some_and(|alias| alias.starts_with("ua-"))
+}
+
+fn has_controller(root: Node<'_, '_>, kind: &str) -> bool {
+    has(root, "devices/controller", "type", kind)
+}
+
+fn has_spare_controller(root: Node<'_, '_>, bus: &str) -> bool {
+    has_controller(root, bus) && !has(root, "devices/disk/target", "bus", bus)
 }

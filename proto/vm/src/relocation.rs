@@ -70,11 +70,14 @@ impl Relocation {
 
     /// Replaces the old paths in XML that libvirt has formatted, such as the record of a snapshot.
     pub fn rewrite_xml(&self, xml: &str) -> String {
-        let attribute = |file: &FileRef| format!("file='{}'", escape(file.path()));
         let mut xml = xml.to_owned();
         for MovedFile { old, new, .. } in &self.files {
-            xml = xml.replace(&attribute(old), &attribute(new));
+            xml = xml.replace(&file_attribute(old), &file_attribute(new));
         }
         xml
     }
+}
+
+fn file_attribute(file: &FileRef) -> String {
+    format!("file='{}'", escape(file.path()))
 }

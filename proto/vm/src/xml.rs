@@ -33,6 +33,16 @@ pub(crate) fn find<'a, 'x>(
     select(from, path).into_iter().find(|node| node.attribute(attribute) == Some(wanted))
 }
 
+/// Returns whether there is an element at a path.
+pub(crate) fn exists(from: Node<'_, '_>, path: &str) -> bool {
+    !select(from, path).is_empty()
+}
+
+/// Returns whether an element at a path has this value of `attribute`.
+pub(crate) fn has(from: Node<'_, '_>, path: &str, attribute: &str, wanted: &str) -> bool {
+    find(from, path, attribute, wanted).is_some()
+}
+
 /// Returns the first text at a path such as `os/type`, or the first attribute at a path such as
 /// `os/type@arch`. The empty path is `from` itself.
 pub(crate) fn value<'a>(from: Node<'a, '_>, path: &str) -> Option<&'a str> {
@@ -50,6 +60,11 @@ pub(crate) fn text(node: Node<'_, '_>, path: &str) -> Option<String> {
 /// Parses the [`value`] at a path. Returns `None` if it is missing or is not a `T`.
 pub(crate) fn number<T: std::str::FromStr>(node: Node<'_, '_>, path: &str) -> Option<T> {
     value(node, path)?.parse().ok()
+}
+
+/// Returns whether XML allows the character, and it is no control other than a line feed or a tab.
+pub(crate) fn is_valid_in_notes(c: char) -> bool {
+    matches!(c, '\n' | '\t') || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'))
 }
 
 /// An element under construction. Names are constants, and every value is escaped.

@@ -209,7 +209,6 @@ pub fn socket_filter(mac: Mac) -> Vec<FilterInstruction> {
     const LOAD_WORD: u16 = 0x20;
     const LOAD_HALF: u16 = 0x28;
     const LOAD_BYTE: u16 = 0x30;
-    const JUMP_IF_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
     /// `SKF_AD_OFF + SKF_AD_PKTTYPE`, and its value for a frame on its way into the guest.
     const PACKET_TYPE: u32 = 0xffff_f004;
@@ -220,13 +219,6 @@ pub fn socket_filter(mac: Mac) -> Vec<FilterInstruction> {
     const PASS: u8 = 19;
     const DROP: u8 = 20;
 
-    let statement = |code, operand| FilterInstruction { code, if_true: 0, if_false: 0, operand };
-    let compare = |operand, if_true, if_false| FilterInstruction {
-        code: JUMP_IF_EQUAL,
-        if_true,
-        if_false,
-        operand,
-    };
     let [a, b, c, d, e, f] = mac;
     let mut program = vec![
         statement(LOAD_WORD, PACKET_TYPE),
@@ -258,4 +250,13 @@ pub fn socket_filter(mac: Mac) -> Vec<FilterInstruction> {
         instruction.if_false = instruction.if_false.saturating_sub(following);
     }
     program
+}
+
+fn statement(code: u16, operand: u32) -> FilterInstruction {
+    FilterInstruction { code, if_true: 0, if_false: 0, operand }
+}
+
+fn compare(operand: u32, if_true: u8, if_false: u8) -> FilterInstruction {
+    const JUMP_IF_EQUAL: u16 = 0x15;
+    FilterInstruction { code: JUMP_IF_EQUAL, if_true, if_false, operand }
 }

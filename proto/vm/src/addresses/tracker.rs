@@ -148,16 +148,16 @@ impl AddressTracker {
     }
 
     fn confirm(&mut self, address: IpAddr, now: Duration) {
-        let is_same_family = |other: &IpAddr| other.is_ipv4() == address.is_ipv4();
         let is_new = !self.addresses().any(|known| known == address);
         if is_new {
-            let confirmed = self.addresses().filter(is_same_family).count();
+            let confirmed =
+                self.addresses().filter(|other| other.is_ipv4() == address.is_ipv4()).count();
             if !is_routable(address) || confirmed >= CONFIRMED_MAX {
                 return;
             }
             // The new address may have replaced an old one, so those are checked at once.
             for (other, entry) in &mut self.entries {
-                if is_same_family(other) && entry.unanswered_probes == 0 {
+                if other.is_ipv4() == address.is_ipv4() && entry.unanswered_probes == 0 {
                     entry.probe_at = now;
                 }
             }

@@ -46,12 +46,11 @@ fn compare_item(name: &str, old: &BTreeSet<String>, new: &BTreeSet<String>) -> V
     // libvirt derives the ID of a SCSI drive from its alias, unless it has a serial number.
     let is_alias_visible = old.contains("disk/target@bus=scsi")
         && !old.iter().any(|setting| setting.starts_with("disk/serial="));
-    let is_visible_alias = |setting: &str| is_alias_visible && setting.starts_with("disk/alias@");
 
     let mut differences = Vec::new();
     for setting in old.symmetric_difference(new) {
         let is_lost = old.contains(setting);
-        let rule = if is_visible_alias(setting) {
+        let rule = if is_alias_visible && setting.starts_with("disk/alias@") {
             Some(&OTHER_HARDWARE)
         } else if is_lost {
             rule_for_loss(setting)

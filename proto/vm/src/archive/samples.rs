@@ -57,12 +57,6 @@ pub fn vma(config: &str, devices: &[(&str, &[u8])]) -> Vec<u8> {
 
 fn vma_header(config: &str, devices: &[(&str, &[u8])]) -> Vec<u8> {
     let mut header = vec![0; DEVICES.end + 1];
-    let add_blob = |header: &mut Vec<u8>, pointer: usize, text: &str| {
-        let offset = (header.len() - DEVICES.end) as u32;
-        put(header, pointer, &offset.to_be_bytes());
-        header.extend((text.len() as u16).to_le_bytes());
-        header.extend(text.as_bytes());
-    };
     add_blob(&mut header, CONFIG_NAMES.start, &format!("{VM_CONFIG}\0"));
     add_blob(&mut header, CONFIG_DATA.start, config);
     for (id, (key, data)) in (1..).zip(devices) {
@@ -79,6 +73,13 @@ fn vma_header(config: &str, devices: &[(&str, &[u8])]) -> Vec<u8> {
     put(&mut header, BLOBS_SIZE.start, &blobs_size.to_be_bytes());
     put(&mut header, HEADER_SIZE.start, &(size as u32).to_be_bytes());
     header
+}
+
+fn add_blob(header: &mut Vec<u8>, pointer: usize, text: &str) {
+    let offset = (header.len() - DEVICES.end) as u32;
+    put(header, pointer, &offset.to_be_bytes());
+    header.extend((text.len() as u16).to_le_bytes());
+    header.extend(text.as_bytes());
 }
 
 /// Makes the checksums of a changed VMA valid again, as far as its lengths lead to headers.

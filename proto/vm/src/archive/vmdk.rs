@@ -221,11 +221,13 @@ impl<'a> VmdkReader<'a> {
 
 /// Returns whether a descriptor has no parent, and is of a kind that has only one file.
 fn is_self_contained(descriptor: &str) -> bool {
-    let value = |wanted: &str| {
-        let mut entries = descriptor.lines().filter_map(|line| line.split_once('='));
-        let (_, value) = entries.find(|(key, _)| key.trim() == wanted)?;
-        Some(value.trim().trim_matches('"').to_ascii_lowercase())
-    };
-    matches!(value("createType").as_deref(), Some("streamoptimized" | "monolithicsparse"))
-        && value("parentCID").is_none_or(|id| id == "ffffffff")
+    let create_type = descriptor_value(descriptor, "createType");
+    matches!(create_type.as_deref(), Some("streamoptimized" | "monolithicsparse"))
+        && descriptor_value(descriptor, "parentCID").is_none_or(|id| id == "ffffffff")
+}
+
+fn descriptor_value(descriptor: &str, wanted: &str) -> Option<String> {
+    let mut entries = descriptor.lines().filter_map(|line| line.split_once('='));
+    let (_, value) = entries.find(|(key, _)| key.trim() == wanted)?;
+    Some(value.trim().trim_matches('"').to_ascii_lowercase())
 }

@@ -21,10 +21,10 @@ impl CloudInit {
         for gateway in &old.gateways {
             let is_replaced = given.iter().any(|other| other.is_ipv4() == gateway.is_ipv4());
             // A gateway outside the subnets, as with a hoster's /32, is reached on the link.
-            let is_on_same_link = |net: &IpNet| {
-                net.prefix_len() == net.max_prefix_len() || old.is_in_subnets(&net.addr())
-            };
-            let stays_on_link = !old.is_in_subnets(gateway) && nets.iter().any(is_on_same_link);
+            let stays_on_link = !old.is_in_subnets(gateway)
+                && nets.iter().any(|net| {
+                    net.prefix_len() == net.max_prefix_len() || old.is_in_subnets(&net.addr())
+                });
             let is_reachable = self.is_in_subnets(gateway) || stays_on_link;
             if !is_replaced && is_reachable && serves_an_address(gateway, &nets) {
                 gateways.push(*gateway);
@@ -51,11 +51,12 @@ impl CloudInit {
     /// Returns the gateways of `old` whose IP version now has a fixed address, but no gateway.
     pub(crate) fn lost_gateways(&self, old: &Self) -> Vec<IpAddr> {
         let nets = self.nets();
-        let is_lost = |gateway: &IpAddr| {
+        let mut lost = old.gateways.clone();
+        lost.retain(|gateway| {
             let has_address = nets.iter().any(|net| net.addr().is_ipv4() == gateway.is_ipv4());
             has_address && self.gateways.iter().all(|other| other.is_ipv4() != gateway.is_ipv4())
-        };
-        old.gateways.iter().copied().filter(is_lost).collect()
+        });
+        lost
     }
 
     fn nets(&self) -> Vec<IpNet> {

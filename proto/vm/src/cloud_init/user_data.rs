@@ -115,7 +115,6 @@ fn parse_scalars(text: &str, scalars: &mut Vec<String>) -> bool {
 }
 
 fn has_known_header(text: &str) -> bool {
-    let starts_with_header = |text: &str| HEADERS.iter().any(|header| text.starts_with(header));
     if text.starts_with(JINJA_HEADER) {
         // The rendered template needs a header of its own, which an expression may produce.
         let (_, template) = text.split_once('\n').unwrap_or_default();
@@ -127,6 +126,10 @@ fn has_known_header(text: &str) -> bool {
     let is_mime = !text.starts_with('#')
         && mime_headers.find("mime-version:").is_some_and(|offset| offset < MIME_SEARCH_BYTES);
     starts_with_header(text) || is_mime
+}
+
+fn starts_with_header(text: &str) -> bool {
+    HEADERS.iter().any(|header| text.starts_with(header))
 }
 
 /// Checks that PyYAML, which cloud-init uses, reads the text as one mapping.

@@ -128,7 +128,6 @@ pub(super) fn parse_addresses(options: &CloudInitOptions) -> Result<Vec<String>>
 /// Checks that each gateway is the only one of its IP version, and has a fixed address to serve.
 pub(super) fn check_gateways(gateways: &[IpAddr], nets: &[IpNet]) -> Result<()> {
     for gateway in gateways {
-        let has_same_version = |other: &IpAddr| other.is_ipv4() == gateway.is_ipv4();
         if !serves_an_address(gateway, nets) {
             fail_at!(
                 "gateways",
@@ -137,7 +136,8 @@ pub(super) fn check_gateways(gateways: &[IpAddr], nets: &[IpNet]) -> Result<()> 
                  its own"
             );
         }
-        let gateways_of_version = gateways.iter().filter(|other| has_same_version(other)).count();
+        let gateways_of_version =
+            gateways.iter().filter(|other| other.is_ipv4() == gateway.is_ipv4()).count();
         if gateways_of_version > 1 {
             fail_at!("gateways", Invalid, "a VM can have one gateway for IPv4, and one for IPv6");
         }

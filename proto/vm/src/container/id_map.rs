@@ -88,9 +88,10 @@ impl IdMap {
 
     /// Returns whether an ACL names several users, or several groups.
     pub fn has_several_ids(acl: &[u8]) -> bool {
-        let entries = || acl.get(4..).unwrap_or_default().as_chunks::<8>().0.iter();
-        let count = |tag: u16| entries().filter(|entry| entry[..2] == tag.to_le_bytes()).count();
-        count(ACL_USER) > 1 || count(ACL_GROUP) > 1
+        let (entries, _) = acl.get(4..).unwrap_or_default().as_chunks::<8>();
+        [ACL_USER, ACL_GROUP]
+            .iter()
+            .any(|tag| entries.iter().filter(|entry| entry[..2] == tag.to_le_bytes()).count() > 1)
     }
 
     /// An ACL is a version of 4 bytes, and then entries of a tag, permissions and an ID.

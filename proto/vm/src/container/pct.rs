@@ -198,12 +198,8 @@ impl Translation<'_> {
 
     /// vzdump includes a volume with `backup=1` at its mount point, so that becomes part of the disk.
     fn take_volumes(&mut self) -> Result<()> {
-        let size_of = |volume: &mut Properties| {
-            let size = volume.take_with("size", |text| ByteSize::parse_disk(text).ok());
-            size.filter(|size| size.0 > 0).unwrap_or(DEFAULT_DISK).0
-        };
         let mut bytes =
-            size_of(&mut Properties::parse(&self.take("rootfs").unwrap_or_default(), "volume"));
+            take_size(&mut Properties::parse(&self.take("rootfs").unwrap_or_default(), "volume"));
         for number in 0..=u8::MAX {
             let key = format!("mp{number}");
             let Some(text) = self.take(&key) else { continue };
@@ -222,7 +218,7 @@ impl Translation<'_> {
                 );
                 Difference::visible(&key, &text, effect)
             } else if volume.take_flag("backup") == Some(true) {
-                bytes = bytes.saturating_add(size_of(&mut volume));
+                bytes = bytes.saturating_add(take_size(&mut volume));
                 if volume.take_flag("ro") == Some(true) {
                     let effect =
                         "its files become part of the container's one disk, which is writable";
@@ -323,6 +319,11 @@ impl Translation<'_> {
             }
         }
     }
+}
+
+fn take_size(volume: &mut Properties) -> u64 {
+    let size = volume.take_with("size", |text| ByteSize::parse_disk(text).ok());
+    size.filter(|size| size.0 > 0).unwrap_or(DEFAULT_DISK).0
 }
 
 const NOT_IMPORTED: &str = "peerage has no such setting for containers, so it is left out";

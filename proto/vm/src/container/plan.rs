@@ -222,11 +222,11 @@ impl<'h> Draft<'h> {
     }
 
     pub(super) fn add_card(&mut self, options: &NicOptions) -> Result<()> {
-        let is_free = |index: &u8| {
+        let free_index = (0..NICS_MAX).find(|index| {
             let interface = format!("eth{index}");
             self.spec.cards.iter().all(|card| card.index != *index && card.interface != interface)
-        };
-        let Some(index) = (0..NICS_MAX).find(is_free) else {
+        });
+        let Some(index) = free_index else {
             fail!(Invalid, "a container can have at most {NICS_MAX} network cards");
         };
         let interface = format!("eth{index}");
@@ -252,13 +252,10 @@ impl<'h> Draft<'h> {
             ),
         };
 
-        let is_taken = |other: &Card| {
+        let is_taken = self.spec.cards.iter().any(|other| {
             other.index == card.index || other.interface == card.interface || other.mac == card.mac
-        };
-        if card.index >= NICS_MAX
-            || !is_interface_name(&card.interface)
-            || self.spec.cards.iter().any(is_taken)
-        {
+        });
+        if card.index >= NICS_MAX || !is_interface_name(&card.interface) || is_taken {
             let name = card.name();
             fail!(Invalid, "{name} needs a name and a MAC address that no other card has");
         }
@@ -268,11 +265,12 @@ impl<'h> Draft<'h> {
 
     /// Returns the next of the host's unused MAC addresses, or else a random one.
     pub(super) fn new_mac(&self) -> String {
-        let is_free = |mac: &&String| self.spec.cards.iter().all(|card| card.mac != **mac);
-        match self.host.unused_macs().iter().find(is_free) {
-            Some(mac) => mac.clone(),
-            None => random_mac(self.host.mac_prefix(), self.host.random()),
+        for mac in self.host.unused_macs().iter() {
+            if self.spec.cards.iter().all(|card| card.mac != *mac) {
+                return mac.clone();
+            }
         }
+        random_mac(self.host.mac_prefix(), self.host.random())
     }
 
     pub(super) fn enable_nesting(&mut self) -> Result<()> {
@@ -310,10 +308,11 @@ impl<'h> Draft<'h> {
 /// Returns a path without a final slash, if it is absolute, plain and not the root.
 pub(super) fn normalize_path(text: &str) -> Result<String> {
     let path = text.trim_end_matches('/');
-    let is_plain = |name: &str| !["", ".", ".."].contains(&name);
     let is_valid = path.len() <= PATH_BYTES_MAX
         && !path.contains(|c: char| c.is_control() || c == '\\')
-        && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain));
+        && path
+            .strip_prefix('/')
+            .is_some_and(|rest| rest.split('/').all(|name| !["", ".", ".."].contains(&name)));
     if !is_valid {
         let text = printable(text);
         fail_at!("mounts", Invalid, "{text:?} is not an absolute path such as /srv/media");

@@ -109,7 +109,6 @@ pub fn check_same_lease_storage(there: &VmSpec, here: &VmSpec) -> Result<()> {
     if there.failover.is_none() {
         return Ok(());
     }
-    let lease_storage_id = |disk: &Disk| disk.chain.volume.lease_dir()?.storage.clone();
     for disk in there.disks.iter().filter(|disk| matches!(disk.chain.volume, Volume::Rbd(_))) {
         let expected = lease_storage_id(disk);
         if here.successor_of(disk).is_some_and(|local| lease_storage_id(local) != expected) {
@@ -124,6 +123,10 @@ pub fn check_same_lease_storage(there: &VmSpec, here: &VmSpec) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn lease_storage_id(disk: &Disk) -> Option<String> {
+    disk.chain.volume.lease_dir()?.storage.clone()
 }
 
 /// Checks that a definition or a running VM has only what [`lease_storage`] has seen in its spec.

@@ -263,10 +263,11 @@ pub fn takeover_rank<'n>(
     me: &str,
     others: impl IntoIterator<Item = &'n str>,
 ) -> u32 {
-    let key = |node: &str| {
-        let position = preferred.iter().position(|other| other == node).unwrap_or(usize::MAX);
-        (position, digest(&SHA256, format!("{vm} {node}").as_bytes()).as_ref().to_vec())
-    };
-    let own_key = key(me);
-    others.into_iter().filter(|node| key(node) < own_key).count() as u32
+    let own_key = takeover_key(vm, preferred, me);
+    others.into_iter().filter(|node| takeover_key(vm, preferred, node) < own_key).count() as u32
+}
+
+fn takeover_key(vm: &VmId, preferred: &[String], node: &str) -> (usize, Vec<u8>) {
+    let position = preferred.iter().position(|other| other == node).unwrap_or(usize::MAX);
+    (position, digest(&SHA256, format!("{vm} {node}").as_bytes()).as_ref().to_vec())
 }

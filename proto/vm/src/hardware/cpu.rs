@@ -98,9 +98,11 @@ pub(super) fn parse_cpu(root: Node<'_, '_>) -> (CpuModel, CpuFlags) {
         Some("host-model") => return (CpuModel::HostModel, flags),
         _ => value(root, "cpu/model").unwrap_or(LEVEL_BASE_MODEL),
     };
-    let has_flags_of = |level: &CpuLevel| level.flags().all(|flag| flags.get(flag) == Some(true));
     if name == LEVEL_BASE_MODEL
-        && let Some(level) = CpuLevel::ALL.into_iter().rev().find(has_flags_of)
+        && let Some(level) = CpuLevel::ALL
+            .into_iter()
+            .rev()
+            .find(|level| level.flags().all(|flag| flags.get(flag) == Some(true)))
     {
         flags.retain(|flag, _| level.flags().all(|of_level| of_level != flag));
         return (CpuModel::Level(level), flags);

@@ -257,12 +257,11 @@ fn parse_drive_address(node: Node<'_, '_>) -> Option<DriveAddress> {
     if value(node, "address@type") != Some("drive") {
         return None;
     }
-    let part = |path| number(node, path).unwrap_or(0);
     Some(DriveAddress {
-        controller: part("address@controller"),
-        channel: part("address@bus"),
-        target: part("address@target"),
-        unit: part("address@unit"),
+        controller: number(node, "address@controller").unwrap_or(0),
+        channel: number(node, "address@bus").unwrap_or(0),
+        target: number(node, "address@target").unwrap_or(0),
+        unit: number(node, "address@unit").unwrap_or(0),
     })
 }
 

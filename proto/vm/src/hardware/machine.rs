@@ -313,15 +313,14 @@ impl Platform {
     /// Removes the settings that a host cannot provide, and returns them.
     pub(crate) fn remove_unsupported(&mut self, capabilities: &Capabilities) -> Vec<Unsupported> {
         let mut removed = Vec::new();
-        let mut note = |item, value: String| removed.push(Unsupported { item, value });
         let settings = &mut self.settings;
 
-        let lacks_flag = |name: &str, is_on: bool| is_on && capabilities.processor.lacks(name);
         let mut missing_flags = settings.cpu_flags.clone();
-        missing_flags.retain(lacks_flag);
+        missing_flags.retain(|name, is_on| is_on && capabilities.processor.lacks(name));
         if !missing_flags.is_empty() {
-            note(HardwareItem::CpuFlags, missing_flags.to_string());
-            settings.cpu_flags.retain(|name, is_on| !lacks_flag(name, is_on));
+            let value = missing_flags.to_string();
+            removed.push(Unsupported { item: HardwareItem::CpuFlags, value });
+            settings.cpu_flags.retain(|name, is_on| !is_on || !capabilities.processor.lacks(name));
         }
 
         if let Some(hyperv) = &mut settings.hyperv
@@ -331,20 +330,22 @@ impl Platform {
             missing.enlightenments.clone_from(&hyperv.enlightenments);
             missing.enlightenments.retain(|&one| !capabilities.has_enlightenment(one));
             if !missing.enlightenments.is_empty() {
-                note(HardwareItem::Hyperv, missing.to_string());
+                removed
+                    .push(Unsupported { item: HardwareItem::Hyperv, value: missing.to_string() });
                 hyperv.enlightenments.retain(|one| !missing.enlightenments.contains(one));
                 remove_incomplete(hyperv);
             }
         }
 
         if settings.spice && !capabilities.spice {
-            note(HardwareItem::Spice, true.to_string());
+            removed.push(Unsupported { item: HardwareItem::Spice, value: true.to_string() });
             settings.spice = false;
             settings.spice_port = None;
             settings.usb_redirection = 0;
         }
         if !capabilities.has_display(settings.display) {
-            note(HardwareItem::Display, settings.display.to_string());
+            let value = settings.display.to_string();
+            removed.push(Unsupported { item: HardwareItem::Display, value });
             settings.display = DisplayModel::Vga;
         }
         removed

@@ -75,8 +75,9 @@ impl VmSpec {
         mut slots: impl Iterator<Item = u8>,
     ) -> Option<PciAddress> {
         let devices = self.placed_devices();
-        let is_free = |slot: &u8| devices.iter().all(|device| device.address[..2] != [0, *slot]);
-        slots.find(is_free).map(|slot| [0, slot, 0])
+        let slot =
+            slots.find(|slot| devices.iter().all(|device| device.address[..2] != [0, *slot]))?;
+        Some([0, slot, 0])
     }
 
     /// Returns the built-in devices, including the controllers of detached disks.
@@ -190,11 +191,8 @@ impl VmSpec {
 
     /// Checks the addresses, if they differ from those of `old`. libvirt has accepted those.
     pub(crate) fn check_pci_addresses(&self, old: Option<&Self>) -> Result<()> {
-        let by_name = |spec: &Self| -> BTreeMap<String, PciAddress> {
-            spec.placed_devices().into_iter().map(|device| (device.name, device.address)).collect()
-        };
         if let Some(old) = old
-            && by_name(old) == by_name(self)
+            && old.pci_addresses_by_name() == self.pci_addresses_by_name()
             && old.platform.settings.pci_controllers == self.platform.settings.pci_controllers
         {
             return Ok(());
@@ -235,6 +233,10 @@ impl VmSpec {
             }
         }
         Ok(())
+    }
+
+    fn pci_addresses_by_name(&self) -> BTreeMap<String, PciAddress> {
+        self.placed_devices().into_iter().map(|device| (device.name, device.address)).collect()
     }
 
     fn is_chipset_slot(&self, bus: u8, slot: u8) -> bool {

@@ -13,11 +13,16 @@ use crate::xml::{number, select, value};
 pub(super) const Q35_CHIPSET_SLOT: u8 = 0x1f;
 
 pub(crate) fn parse_pci_address(node: Node<'_, '_>) -> Option<PciAddress> {
-    let hex_byte = |path| {
-        let digits = value(node, path)?.strip_prefix("0x")?;
-        u8::from_str_radix(digits, 16).ok()
-    };
-    Some([hex_byte("address@bus")?, hex_byte("address@slot")?, hex_byte("address@function")?])
+    Some([
+        hex_byte(node, "address@bus")?,
+        hex_byte(node, "address@slot")?,
+        hex_byte(node, "address@function")?,
+    ])
+}
+
+fn hex_byte(node: Node<'_, '_>, path: &str) -> Option<u8> {
+    let digits = value(node, path)?.strip_prefix("0x")?;
+    u8::from_str_radix(digits, 16).ok()
 }
 
 /// Reads the controllers of bus 1, 2 and so on, up to the first that a spec cannot express.

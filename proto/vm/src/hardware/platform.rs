@@ -227,11 +227,14 @@ impl Platform {
 
     /// Returns a warning for each item that differs from the platform in the backup.
     fn replacement_warnings(&self, saved: Self) -> Vec<String> {
-        let sockets = |platform: &Self| platform.settings.sockets.to_string();
         let items = [
             (HardwareItem::Memory, saved.memory.aligned().to_string(), self.memory.to_string()),
             (HardwareItem::Cores, saved.cores.to_string(), self.cores.to_string()),
-            (HardwareItem::Sockets, sockets(&saved), sockets(self)),
+            (
+                HardwareItem::Sockets,
+                saved.settings.sockets.to_string(),
+                self.settings.sockets.to_string(),
+            ),
             (HardwareItem::Kvm, saved.kvm.to_string(), self.kvm.to_string()),
             (HardwareItem::Cpu, saved.cpu.to_string(), self.cpu.to_string()),
             (HardwareItem::Machine, saved.machine, self.machine.clone()),

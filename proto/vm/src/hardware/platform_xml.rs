@@ -18,7 +18,7 @@ use crate::models::CpuModel;
 use crate::quirks::parse_quirks;
 use crate::settings::{DEFAULT_DISPLAY_MEMORY, MachineSettings, SpicePort};
 use crate::spec::Platform;
-use crate::xml::{find, number, select, text, value};
+use crate::xml::{exists, find, number, select, text, value};
 
 impl Platform {
     /// Reads the platform of a `<domain>`.
@@ -163,9 +163,8 @@ impl Platform {
 
 /// Reads all settings but the CPU flags. A device that a spec cannot express counts as the default.
 fn parse_settings(root: Node<'_, '_>, cores: u32) -> MachineSettings {
-    let has = |path| !select(root, path).is_empty();
-    let is_on = |path| value(root, path) == Some("on");
-    let other_display = if has("devices/video") { DisplayModel::Vga } else { DisplayModel::None };
+    let other_display =
+        if exists(root, "devices/video") { DisplayModel::Vga } else { DisplayModel::None };
     let display = number(root, "devices/video/model@type").unwrap_or(other_display);
     let spice = find(root, "devices/graphics", "type", "spice");
     let watchdog = find(root, "devices/watchdog", "model", "i6300esb");
@@ -180,11 +179,11 @@ fn parse_settings(root: Node<'_, '_>, cores: u32) -> MachineSettings {
         // Without a topology, each core is a socket.
         sockets: number(root, "cpu/topology@sockets").unwrap_or(cores),
         threads: number(root, "cpu/topology@threads").unwrap_or(1),
-        numa: has("cpu/numa"),
-        hide_kvm: is_on("features/kvm/hidden@state"),
+        numa: exists(root, "cpu/numa"),
+        hide_kvm: value(root, "features/kvm/hidden@state") == Some("on"),
         hyperv: Some(parse_hyperv(root)),
         balloon: value(root, "devices/memballoon@model") != Some("none"),
-        free_page_reporting: is_on("devices/memballoon@freePageReporting"),
+        free_page_reporting: value(root, "devices/memballoon@freePageReporting") == Some("on"),
         tpm_model: if is_tis { TpmModel::Tis } else { TpmModel::Crb },
         scsi_controller: parse_scsi_controller(root),
         io_threads: drivers.iter().any(|driver| driver.has_attribute("iothread")),
@@ -235,15 +234,16 @@ fn parse_scsi_controller(root: Node<'_, '_>) -> ScsiController {
     if let Some(emulated) = select(root, "devices").into_iter().find_map(parse_emulated_scsi) {
         return emulated;
     }
-    let is_on_further_controller = |drive: &Node<'_, '_>| {
-        value(*drive, "target@bus") == Some("scsi")
-            && value(*drive, "address@controller").is_some_and(|index| index != "0")
-    };
     if select(root, "devices/disk").iter().any(is_on_further_controller) {
         ScsiController::VirtioScsiSingle
     } else {
         ScsiController::VirtioScsiPci
     }
+}
+
+fn is_on_further_controller(drive: &Node<'_, '_>) -> bool {
+    value(*drive, "target@bus") == Some("scsi")
+        && value(*drive, "address@controller").is_some_and(|index| index != "0")
 }
 
 fn parse_display_memory(root: Node<'_, '_>, model: DisplayModel) -> u32 {

@@ -109,11 +109,10 @@ impl VmSpec {
     pub(crate) fn unused_port(&self, name: &str, bus: &DiskBus, preferred: u8) -> Result<u8> {
         let mut used = self.drive_ports(&self.disks);
         used.retain(|(other, port)| other != name && port.bus == *bus);
-        let is_free = |port: &u8| used.iter().all(|(_, other)| other.port != *port);
 
         let count = bus.port_count(&self.platform);
-        let candidates = [preferred].into_iter().filter(|port| *port < count).chain(0..count);
-        match candidates.into_iter().find(is_free) {
+        let mut candidates = [preferred].into_iter().filter(|port| *port < count).chain(0..count);
+        match candidates.find(|port| used.iter().all(|(_, other)| other.port != *port)) {
             Some(port) => Ok(port),
             None => fail!(Invalid, "all {count} ports of the bus {bus} are in use: choose another"),
         }

@@ -9,6 +9,11 @@ use crate::spec::VmSpec;
 impl VmSpec {
     /// Gives the VM peerage's own device wherever its settings need one.
     pub fn remove_overridden_quirks(&mut self) {
+        let quirks = self.platform.settings.quirks.iter().copied();
+        self.platform.settings.quirks = quirks.filter(|quirk| !self.overrides(*quirk)).collect();
+    }
+
+    fn overrides(&self, quirk: Quirk) -> bool {
         let platform = &self.platform;
         let settings = &platform.settings;
         let has_spice_channel = settings.spice && !settings.has(Quirk::NoSpiceChannel);
@@ -18,7 +23,7 @@ impl VmSpec {
             channels => channels.saturating_add(1),
         };
 
-        let is_overridden = |quirk: &Quirk| match quirk {
+        match quirk {
             Quirk::NoAcpi => platform.firmware != Firmware::Bios,
             Quirk::ImplicitSmm => platform.firmware != Firmware::Uefi,
             Quirk::NoSerialController => has_spice_channel,
@@ -30,8 +35,6 @@ impl VmSpec {
             Quirk::Piix3Usb => usb_ports > 2 || platform.is_q35(),
             Quirk::RedirectionFirst => settings.tablet,
             _ => false,
-        };
-        let kept = settings.quirks.iter().copied().filter(|quirk| !is_overridden(quirk)).collect();
-        self.platform.settings.quirks = kept;
+        }
     }
 }

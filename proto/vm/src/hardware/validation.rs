@@ -66,8 +66,8 @@ fn check_disk(disk: &Disk) -> Result<()> {
 
 pub(crate) fn is_valid_serial(serial: &str) -> bool {
     // These are the characters that libvirt accepts.
-    let is_safe = |letter: char| letter.is_ascii_alphanumeric() || "_.+- ".contains(letter);
-    (1..=SERIAL_BYTES_MAX).contains(&serial.len()) && serial.chars().all(is_safe)
+    (1..=SERIAL_BYTES_MAX).contains(&serial.len())
+        && serial.chars().all(|letter| letter.is_ascii_alphanumeric() || "_.+- ".contains(letter))
 }
 
 fn check_nic(nic: &Nic) -> Result<()> {

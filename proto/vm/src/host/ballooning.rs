@@ -19,6 +19,16 @@ pub struct Balloon {
     pub maximum: ByteSize,
 }
 
+impl Balloon {
+    fn spare_bytes(&self) -> u64 {
+        self.current.0.saturating_sub(self.minimum.0)
+    }
+
+    fn missing_bytes(&self) -> u64 {
+        self.maximum.0.saturating_sub(self.current.0)
+    }
+}
+
 /// Returns the memory that each VM should have next, on a host with this much `free` memory.
 pub fn next_sizes(balloons: &[Balloon], total: ByteSize, free: ByteSize) -> Vec<ByteSize> {
     let reserve = total.0 / 5;
@@ -27,15 +37,13 @@ pub fn next_sizes(balloons: &[Balloon], total: ByteSize, free: ByteSize) -> Vec<
     let shortage = reserve.saturating_sub(free.0);
     let surplus = free.0.saturating_sub(plenty);
 
-    let spare = |vm: &Balloon| vm.current.0.saturating_sub(vm.minimum.0);
-    let missing = |vm: &Balloon| vm.maximum.0.saturating_sub(vm.current.0);
-    let all_spare = balloons.iter().map(spare).sum();
-    let all_missing = balloons.iter().map(missing).sum();
+    let all_spare = balloons.iter().map(Balloon::spare_bytes).sum();
+    let all_missing = balloons.iter().map(Balloon::missing_bytes).sum();
 
     let mut sizes = Vec::new();
     for vm in balloons {
-        let taken = share(shortage, spare(vm), all_spare).min(SHRINK_STEP_MAX.0);
-        let given = share(surplus, missing(vm), all_missing);
+        let taken = share(shortage, vm.spare_bytes(), all_spare).min(SHRINK_STEP_MAX.0);
+        let given = share(surplus, vm.missing_bytes(), all_missing);
         let size = ByteSize(vm.current.0 + given - taken).aligned();
         sizes.push(size.max(vm.minimum).min(vm.maximum));
     }

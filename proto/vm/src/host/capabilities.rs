@@ -212,8 +212,12 @@ impl Capabilities {
     /// Returns false only if libvirt lists the enlightenments, and lacks this one. Every KVM has
     /// `relaxed`, so a list without it means that libvirt could not find out.
     pub(crate) fn has_enlightenment(&self, enlightenment: Enlightenment) -> bool {
-        let is_listed = |name: &str| self.enlightenments.iter().any(|listed| listed == name);
-        !is_listed("relaxed") || enlightenment_name(enlightenment).is_none_or(is_listed)
+        !self.lists_enlightenment("relaxed")
+            || enlightenment_name(enlightenment).is_none_or(|name| self.lists_enlightenment(name))
+    }
+
+    fn lists_enlightenment(&self, name: &str) -> bool {
+        self.enlightenments.iter().any(|listed| listed == name)
     }
 
     pub(crate) fn can_run(&self, cpu: &CpuModel) -> bool {

@@ -173,16 +173,16 @@ pub fn is_fixed_vhd(last_sector: &[u8]) -> bool {
 /// Returns the least length in bytes that a complete file has, or 0 if its header does not say.
 /// `length` is the actual one.
 pub fn declared_length(content: Content, header: &[u8], length: u64) -> u64 {
-    let number = |offset, bytes| little_endian(header, offset, bytes);
     match content {
         // The primary volume descriptor has the number and the size of the blocks.
         Content::Native(ImageFormat::Iso) if has_bytes(header, 0x8000, b"\x01CD001") => {
-            number(0x8050, 4) * number(0x8080, 2)
+            little_endian(header, 0x8050, 4) * little_endian(header, 0x8080, 2)
         }
         Content::Native(ImageFormat::Raw) => last_partition_end(header).saturating_mul(SECTOR),
         // The offset of the data, plus the number of allocated blocks times their size.
         Content::Foreign(ForeignFormat::Vdi) => {
-            number(0x158, 4) + number(0x184, 4) * number(0x178, 4)
+            little_endian(header, 0x158, 4)
+                + little_endian(header, 0x184, 4) * little_endian(header, 0x178, 4)
         }
         Content::Foreign(ForeignFormat::Vmdk) => end_of_last_grain(header, length).unwrap_or(0),
         _ => 0,
@@ -276,8 +276,9 @@ fn is_text(header: &[u8]) -> bool {
         // The header can end within a character.
         Err(error) => error.error_len().is_none(),
     };
-    let is_control = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
-    looks_like_text(header) || (is_utf8 && !header.iter().any(is_control))
+    let has_control =
+        header.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+    looks_like_text(header) || (is_utf8 && !has_control)
 }
 
 fn has_bytes(header: &[u8], offset: usize, bytes: &[u8]) -> bool {

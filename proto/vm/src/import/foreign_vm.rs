@@ -9,6 +9,7 @@ use crate::cloud_init::CloudInit;
 use crate::models::{CpuModel, DiskBus, NicModel};
 use crate::settings::{DiskSettings, MachineSettings};
 use crate::spec::{DrivePort, PciAddress, Platform};
+use crate::xml::is_valid_in_notes;
 use crate::{Result, fail_at};
 
 /// Maximum length of the notes, in characters. Proxmox VE has the same limit.
@@ -111,10 +112,7 @@ impl ForeignVm {
     }
 
     fn set_notes(&mut self, notes: &str) {
-        let is_valid_in_xml = |c: &char| {
-            matches!(c, '\n' | '\t') || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'))
-        };
-        let mut characters = notes.trim().chars().filter(is_valid_in_xml);
+        let mut characters = notes.trim().chars().filter(|c| is_valid_in_notes(*c));
         let kept: String = characters.by_ref().take(NOTES_CHARS_MAX).collect();
         if characters.next().is_some() {
             self.note(Difference::minor(

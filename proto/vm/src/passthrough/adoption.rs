@@ -69,9 +69,10 @@ impl NamedInventory<'_> {
             let DeviceMapping::Pci { rom, .. } = mapping else { continue };
             let functions = self.inventory.mapped(mapping);
             let addresses: Vec<_> = functions.iter().map(|function| function.address).collect();
-            let is_in_domain = |address: &_| remaining.iter().any(|other| other.source == *address);
             if addresses.contains(&first.source)
-                && addresses.iter().all(is_in_domain)
+                && addresses
+                    .iter()
+                    .all(|address| remaining.iter().any(|other| other.source == *address))
                 && (first.rom.is_none() || first.rom == *rom)
             {
                 candidates.push((name, addresses));

@@ -105,11 +105,11 @@ impl Inventory {
     /// Returns the functions at an address. A card does not include its virtual functions, which
     /// can share its slot.
     pub fn functions(&self, selector: PciSelector) -> Vec<&Function> {
-        let is_selected = |function: &&Function| match selector.function {
+        let selected = self.pci.iter().filter(|function| match selector.function {
             Some(_) => function.address == selector,
             None => selector.contains(function.address) && !function.is_virtual,
-        };
-        self.pci.iter().filter(is_selected).filter(|function| !function.is_bridge()).collect()
+        });
+        selected.filter(|function| !function.is_bridge()).collect()
     }
 
     /// Returns the functions at an address, or none unless the first has this ID.
@@ -175,21 +175,19 @@ impl Inventory {
 
     /// Returns the USB devices that match a selector.
     pub fn peripherals(&self, selector: &UsbSelector) -> Vec<&Peripheral> {
-        let is_selected = |device: &&Peripheral| match selector {
-            UsbSelector::Id(id) => device.id == *id,
-            UsbSelector::Port(port) => device.port == *port,
-        };
-        self.usb.iter().filter(is_selected).collect()
+        match selector {
+            UsbSelector::Id(id) => self.usb.iter().filter(|device| device.id == *id).collect(),
+            UsbSelector::Port(port) => {
+                self.usb.iter().filter(|device| device.port == *port).collect()
+            }
+        }
     }
 
     /// Returns the other members of a function's IOMMU group.
     pub fn companions(&self, function: &Function) -> Vec<&Function> {
-        let is_companion = |other: &&Function| {
-            other.group.is_some()
-                && other.group == function.group
-                && other.address != function.address
-        };
-        self.pci.iter().filter(is_companion).collect()
+        let group =
+            self.pci.iter().filter(|other| other.group.is_some() && other.group == function.group);
+        group.filter(|other| other.address != function.address).collect()
     }
 
     /// Returns how the host uses a function, or another member of its group.

@@ -22,8 +22,9 @@ impl Draft<'_> {
 
     /// Adds a drive with the first free index.
     pub(super) fn add_cd(&mut self, options: &CdOptions) -> Result<()> {
-        let is_free = |index: &u8| self.spec.further_cds.iter().all(|cd| cd.index != *index);
-        let Some(index) = (1..CDS_MAX).find(is_free) else {
+        let drives = &self.spec.further_cds;
+        let Some(index) = (1..CDS_MAX).find(|index| drives.iter().all(|cd| cd.index != *index))
+        else {
             fail!(Invalid, "a VM can have at most {CDS_MAX} CD drives");
         };
         // The first drive comes with it, and needs its port.

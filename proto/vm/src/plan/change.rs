@@ -13,6 +13,7 @@ use super::draft::{Draft, Plan};
 use super::host::{PlanHost, host_facts};
 use crate::domain::Domain;
 use crate::spec::{CDROM, CdDrive, Disk, Nic, VmSpec};
+use crate::xml::is_valid_in_notes;
 use crate::{Result, fail, fail_at};
 
 /// Maximum size of the notes, as in Proxmox VE.
@@ -119,10 +120,7 @@ pub(crate) fn normalize_notes(notes: &str) -> Result<Option<String>> {
             "the notes have more than {NOTES_BYTES_MAX} bytes: shorten them"
         );
     }
-    let is_invalid_in_xml = |c: char| {
-        (c.is_control() && c != '\n' && c != '\t') || matches!(c, '\u{fffe}' | '\u{ffff}')
-    };
-    if notes.contains(is_invalid_in_xml) {
+    if !notes.chars().all(is_valid_in_notes) {
         fail_at!("notes", Invalid, "the notes contain a control character: remove it");
     }
     let notes = notes.trim_end();

@@ -101,18 +101,10 @@ fn has_slot_names(platform: &Platform) -> bool {
 }
 
 fn list_replacements(old: &Platform, new: &Platform) -> Vec<Difference> {
-    let describe = |platform: &Platform| {
-        [
-            ("memory", platform.memory.aligned().to_string()),
-            ("cores", platform.cores.to_string()),
-            ("sockets", platform.settings.sockets.to_string()),
-            ("kvm", platform.kvm.to_string()),
-            ("cpu", platform.cpu.to_string()),
-        ]
-    };
     let is_too_small = old.memory < MEMORY_MIN;
     let mut differences = Vec::new();
-    for ((item, old), (_, new)) in describe(old).into_iter().zip(describe(new)) {
+    for ((item, old), (_, new)) in describe_resources(old).into_iter().zip(describe_resources(new))
+    {
         if old != new {
             let is_raised = item == "memory" && is_too_small;
             let effect = if is_raised { "a VM needs at least this much memory" } else { LACKING };
@@ -136,4 +128,14 @@ fn list_replacements(old: &Platform, new: &Platform) -> Vec<Difference> {
             .push(Difference::visible("machine", &old.machine, effect).replaced_by(&new.machine));
     }
     differences
+}
+
+fn describe_resources(platform: &Platform) -> [(&'static str, String); 5] {
+    [
+        ("memory", platform.memory.aligned().to_string()),
+        ("cores", platform.cores.to_string()),
+        ("sockets", platform.settings.sockets.to_string()),
+        ("kvm", platform.kvm.to_string()),
+        ("cpu", platform.cpu.to_string()),
+    ]
 }

@@ -57,11 +57,12 @@ impl Draft<'_> {
 
     /// Returns the next of the host's unused MAC addresses, or else a random one.
     pub(super) fn random_mac(&self) -> String {
-        let is_free = |mac: &&String| self.spec.nics.iter().all(|nic| nic.mac != **mac);
-        match self.host.unused_macs().iter().find(is_free) {
-            Some(mac) => mac.clone(),
-            None => random_mac(self.host.mac_prefix(), self.host.random()),
+        for mac in self.host.unused_macs().iter() {
+            if self.spec.nics.iter().all(|nic| nic.mac != *mac) {
+                return mac.clone();
+            }
         }
+        random_mac(self.host.mac_prefix(), self.host.random())
     }
 
     fn has_nic(&self, index: u8) -> bool {

@@ -42,16 +42,17 @@ fn with_running_disk_order(xml: &str, migratable_xml: &str) -> Result<String> {
 /// libvirt has completed the CPU at the start, in a way that depends on its version, and the
 /// target's libvirt does that again.
 fn with_running_cpu(xml: &str, migratable_xml: &str) -> Result<String> {
-    let cpu_range = |xml| -> Result<_> {
-        let document = parse(xml)?;
-        Ok(select(document.root_element(), "cpu").first().map(|cpu| cpu.range()))
-    };
     let running_cpu = cpu_range(migratable_xml)?.map_or("", |range| &migratable_xml[range]);
     let mut result = xml.to_owned();
     if let Some(range) = cpu_range(xml)? {
         result.replace_range(range, running_cpu);
     }
     Ok(result)
+}
+
+fn cpu_range(xml: &str) -> Result<Option<std::ops::Range<usize>>> {
+    let document = parse(xml)?;
+    Ok(select(document.root_element(), "cpu").first().map(|cpu| cpu.range()))
 }
 
 /// libvirt compares controllers by their position, and puts those that it has added itself last.

@@ -31,7 +31,6 @@ const VNC: &str = "<graphics type='vnc'><listen type='none'/></graphics>";
 
 pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
     let settings = &spec.platform.settings;
-    let placed = |device: Element, name| device.children(built_in_address(spec, name));
     let interfaces = spec
         .nics
         .iter()
@@ -64,11 +63,17 @@ pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
         .markup_if(settings.display != DisplayModel::None, VNC)
         .markup_if(has_spice_channel && !is_spice_first, SPICE_CHANNEL)
         .children(spice_devices(settings))
-        .children(has_video.then(|| placed(video(settings), BuiltInDevice::Display)))
-        .children(sound(settings.sound).map(|card| placed(card, BuiltInDevice::Sound)))
-        .children(watchdog(settings.watchdog).map(|timer| placed(timer, BuiltInDevice::Watchdog)))
-        .child(placed(balloon(settings), BuiltInDevice::Balloon))
-        .children(has_rng.then(|| placed(random_source, BuiltInDevice::Rng)))
+        .children(has_video.then(|| placed(spec, video(settings), BuiltInDevice::Display)))
+        .children(sound(settings.sound).map(|card| placed(spec, card, BuiltInDevice::Sound)))
+        .children(
+            watchdog(settings.watchdog).map(|timer| placed(spec, timer, BuiltInDevice::Watchdog)),
+        )
+        .child(placed(spec, balloon(settings), BuiltInDevice::Balloon))
+        .children(has_rng.then(|| placed(spec, random_source, BuiltInDevice::Rng)))
+}
+
+fn placed(spec: &VmSpec, device: Element, name: BuiltInDevice) -> Element {
+    device.children(built_in_address(spec, name))
 }
 
 pub(crate) fn card_alias(nic: &Nic) -> String {

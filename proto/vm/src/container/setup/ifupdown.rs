@@ -178,21 +178,14 @@ fn renumber(mut stanzas: Vec<(Stanza, &mut Lines)>, change: &Renumbering<'_>) {
     let Renumbering { old, new } = change;
     let keeps_addresses = old.addresses == new.addresses && old.gateways == new.gateways;
     let mut wanted = if keeps_addresses { Vec::new() } else { render(new) };
-    let is_ours = |stanza: &Stanza| match stanza.address {
-        Some(address) => change.had(address),
-        None => {
-            let uses_dhcp = old.addresses.is_empty() || new.addresses.is_empty();
-            uses_dhcp && stanza.family == "inet" && stanza.method == "dhcp"
-        }
-    };
     // If the address was changed inside the container, the card's first IPv4 stanza takes the new one.
-    let mut needs_fallback =
-        !stanzas.iter().any(|(stanza, _)| is_ours(stanza)) && old.addresses != new.addresses;
+    let mut needs_fallback = !stanzas.iter().any(|(stanza, _)| is_ours(change, stanza))
+        && old.addresses != new.addresses;
 
     for (stanza, section) in &mut stanzas {
         let is_fallback =
             !stanza.is_alias && stanza.family == "inet" && std::mem::take(&mut needs_fallback);
-        if keeps_addresses || !(is_fallback || is_ours(stanza)) {
+        if keeps_addresses || !(is_fallback || is_ours(change, stanza)) {
             section.filter_map(|line| renumber_option(line, change));
             continue;
         }
@@ -227,6 +220,17 @@ fn renumber(mut stanzas: Vec<(Stanza, &mut Lines)>, change: &Renumbering<'_>) {
 
     if let Some((_, last)) = stanzas.last_mut() {
         last.0.extend(wanted.into_iter().flat_map(|(_, stanza)| stanza.0));
+    }
+}
+
+/// Returns whether the stanza was written for the card's former settings.
+fn is_ours(change: &Renumbering<'_>, stanza: &Stanza) -> bool {
+    match stanza.address {
+        Some(address) => change.had(address),
+        None => {
+            let uses_dhcp = change.old.addresses.is_empty() || change.new.addresses.is_empty();
+            uses_dhcp && stanza.family == "inet" && stanza.method == "dhcp"
+        }
     }
 }
 

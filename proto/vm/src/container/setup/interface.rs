@@ -24,9 +24,10 @@ pub(super) struct Interface {
 
 /// As in a VM, the first card has the fixed addresses, and all others use DHCP.
 pub(super) fn interfaces(spec: &ContainerSpec) -> Vec<Interface> {
-    let named = |name: &String| Interface { name: name.clone(), ..Interface::default() };
-    let mut interfaces: Vec<Interface> =
-        spec.cards.iter().map(|card| named(&card.interface)).collect();
+    let mut interfaces = Vec::new();
+    for card in &spec.cards {
+        interfaces.push(Interface { name: card.interface.clone(), ..Interface::default() });
+    }
     if let Some(first) = interfaces.first_mut() {
         let settings = spec.settings.to_details();
         first.addresses = settings.addresses.iter().flat_map(|address| address.parse()).collect();
@@ -44,15 +45,16 @@ pub(in crate::container) fn adds_addresses(old: &ContainerSpec, spec: &Container
 
 /// Describes the settings of all cards, such as `eth0 10.0.0.5/24 gateway=10.0.0.1, eth1 dhcp`.
 pub(in crate::container) fn describe_addresses(spec: &ContainerSpec) -> String {
-    let describe = |interface: Interface| {
-        let mut words = vec![interface.name];
-        words.extend(interface.addresses.iter().map(IpNet::to_string));
-        if interface.addresses.is_empty() {
-            words.push("dhcp".to_owned());
-        }
-        words.extend(interface.gateways.iter().map(|gateway| format!("gateway={gateway}")));
-        words.extend(interface.dns.iter().map(|server| format!("dns={server}")));
-        words.join(" ")
-    };
-    interfaces(spec).into_iter().map(describe).collect::<Vec<_>>().join(", ")
+    interfaces(spec).into_iter().map(describe_interface).collect::<Vec<_>>().join(", ")
+}
+
+fn describe_interface(interface: Interface) -> String {
+    let mut words = vec![interface.name];
+    words.extend(interface.addresses.iter().map(IpNet::to_string));
+    if interface.addresses.is_empty() {
+        words.push("dhcp".to_owned());
+    }
+    words.extend(interface.gateways.iter().map(|gateway| format!("gateway={gateway}")));
+    words.extend(interface.dns.iter().map(|server| format!("dns={server}")));
+    words.join(" ")
 }

@@ -107,10 +107,9 @@ impl<R: Read> TarReader<R> {
     }
 
     fn read_entry(&mut self, header: &Header, records: &Records) -> io::Result<Entry> {
-        let record = |key: &str| records.get(key.as_bytes()).cloned();
-        let path = record("GNU.sparse.name").or(record("path"));
+        let path = record(records, "GNU.sparse.name").or(record(records, "path"));
         let path = path.unwrap_or_else(|| header.path_bytes().into_owned());
-        let target = record("linkpath");
+        let target = record(records, "linkpath");
         let target = target.unwrap_or_else(|| header.link_name_bytes().unwrap_or_default().into());
         let is_whiteout = [header.device_major(), header.device_minor()]
             .iter()
@@ -130,12 +129,7 @@ impl<R: Read> TarReader<R> {
             _ => return Err(ArchiveError::Header.into()),
         };
 
-        let id = |key: &str, fallback: io::Result<u64>| -> io::Result<u32> {
-            let id = number(records, key)?.unwrap_or(fallback.unwrap_or_default());
-            // chown(2) takes the largest number for "unchanged".
-            u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(ArchiveError::Header.into())
-        };
-        let (modified_s, modified_ns) = match record("mtime") {
+        let (modified_s, modified_ns) = match record(records, "mtime") {
             Some(text) => parse_time(&String::from_utf8_lossy(&text)).unwrap_or_default(),
             None => (header.mtime().unwrap_or_default() as i64, 0),
         };
@@ -143,8 +137,8 @@ impl<R: Read> TarReader<R> {
             path,
             kind,
             mode: header.mode()? & 0o7777,
-            uid: id("uid", header.uid())?,
-            gid: id("gid", header.gid())?,
+            uid: owner_id(records, "uid", header.uid())?,
+            gid: owner_id(records, "gid", header.gid())?,
             modified_s,
             modified_ns,
             attributes: self.attributes(records)?,
@@ -256,6 +250,16 @@ impl<R: Read> TarReader<R> {
         }
         Ok(attributes.into_iter().collect())
     }
+}
+
+fn record(records: &Records, key: &str) -> Option<Vec<u8>> {
+    records.get(key.as_bytes()).cloned()
+}
+
+fn owner_id(records: &Records, key: &str, fallback: io::Result<u64>) -> io::Result<u32> {
+    let id = number(records, key)?.unwrap_or(fallback.unwrap_or_default());
+    // chown(2) takes the largest number for "unchanged".
+    u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(ArchiveError::Header.into())
 }
 
 impl<R: Read> Read for TarReader<R> {

@@ -22,11 +22,13 @@ impl<'a, 'x> Translation<'a, 'x> {
     pub(super) fn read_drives(&mut self) -> Result<BTreeMap<String, usize>> {
         // The first disk is on the kind of controller that the descriptor uses first.
         let listed = self.items_of(&[DISK]);
-        let kind_of = |disk| self.controller_of(disk).map(resource_type);
         let mut disks = listed.clone();
         disks.sort_by_cached_key(|disk| {
-            let kind = listed.iter().position(|other| kind_of(*other) == kind_of(*disk));
-            (kind, self.controller_number(*disk), child_text(*disk, "Parent"), unit_of(*disk))
+            let kind = self.controller_of(*disk).map(resource_type);
+            let rank = listed
+                .iter()
+                .position(|other| self.controller_of(*other).map(resource_type) == kind);
+            (rank, self.controller_number(*disk), child_text(*disk, "Parent"), unit_of(*disk))
         });
 
         let mut files = BTreeMap::new();
@@ -58,18 +60,13 @@ impl<'a, 'x> Translation<'a, 'x> {
 
     /// Returns the size of a disk, and the name of its file. A disk without one is empty.
     fn find_disk(&self, key: &str, item: Node<'_, '_>) -> Result<(ByteSize, Option<String>)> {
-        let find = |element, name, wanted| {
-            all(self.envelope, element).find(|node| attribute(*node, name) == Some(wanted))
-        };
         let id = child_text(item, "HostResource").and_then(|path| path.rsplit('/').next());
-        let disk = id.and_then(|id| find("Disk", "diskId", id));
+        let disk = id.and_then(|id| self.find_element("Disk", "diskId", id));
         let reference =
             disk.and_then(|disk| attribute(disk, "fileRef")).filter(|id| !id.is_empty());
-        let file = reference.and_then(|id| attribute(find("File", "id", id)?, "href"));
-        let is_whole = |disk: &Node<'_, '_>| {
-            attribute(*disk, "parentRef").is_none() && reference.is_some() == file.is_some()
-        };
-        let Some(disk) = disk.filter(is_whole) else {
+        let file = reference.and_then(|id| attribute(self.find_element("File", "id", id)?, "href"));
+        let standalone = disk.filter(|disk| attribute(*disk, "parentRef").is_none());
+        let Some(disk) = standalone.filter(|_| reference.is_some() == file.is_some()) else {
             fail!(
                 Invalid,
                 "the OVA does not have all of {key}: export the VM again, or add --drop {key}"
@@ -78,12 +75,23 @@ impl<'a, 'x> Translation<'a, 'x> {
 
         // The size of an empty disk can be a property, as in `${size}`.
         let mut capacity = attribute(disk, "capacity").unwrap_or_default();
-        if let Some(property) = find("Property", "key", capacity.trim_matches(['$', '{', '}'])) {
+        if let Some(property) =
+            self.find_element("Property", "key", capacity.trim_matches(['$', '{', '}']))
+        {
             capacity = attribute(property, "value").unwrap_or_default();
         }
         let size =
             to_bytes(capacity, attribute(disk, "capacityAllocationUnits").unwrap_or("byte"))?;
         Ok((ByteSize(size), file.map(|name| name.rsplit('/').next().unwrap_or(name).to_owned())))
+    }
+
+    fn find_element(
+        &self,
+        element: &'static str,
+        name: &str,
+        wanted: &str,
+    ) -> Option<Node<'a, 'x>> {
+        all(self.envelope, element).find(|node| attribute(*node, name) == Some(wanted))
     }
 
     fn controller_of(&self, drive: Node<'_, '_>) -> Option<Node<'a, 'x>> {
@@ -128,16 +136,18 @@ impl<'a, 'x> Translation<'a, 'x> {
 
     /// Returns a drive's former port, or else the next that is free. The plan refuses one too many.
     fn free_port(&self, bus: &DiskBus, item: Node<'_, '_>) -> u8 {
-        let is_free = |port: &u8| {
-            self.vm.disks.iter().all(|disk| disk.bus != *bus || disk.settings.port != Some(*port))
-                && self.vm.cds.iter().all(|cd| cd.port.port != *port)
-        };
         let former = match (bus, self.controller_number(item), unit_of(item)) {
             (DiskBus::Ide, channel @ 0..2, unit @ 0..2) => Some(2 * channel + unit),
             (DiskBus::Ide, ..) => None,
             (_, _, unit) => Some(unit).filter(|port| *port < 6),
         };
-        former.into_iter().chain(0..u8::MAX).find(is_free).unwrap_or(u8::MAX)
+        let mut candidates = former.into_iter().chain(0..u8::MAX);
+        candidates.find(|port| self.is_port_free(bus, *port)).unwrap_or(u8::MAX)
+    }
+
+    fn is_port_free(&self, bus: &DiskBus, port: u8) -> bool {
+        self.vm.disks.iter().all(|disk| disk.bus != *bus || disk.settings.port != Some(port))
+            && self.vm.cds.iter().all(|cd| cd.port.port != port)
     }
 
     fn read_cds(&mut self, bus: DiskBus) {

@@ -120,21 +120,22 @@ fn default_items<'a, 'x>(
         all(envelope, "Configuration").find(|node| attribute(*node, "default") == Some("true"));
     let default =
         marked.or(first(envelope, "Configuration")).and_then(|node| attribute(node, "id"));
-    let is_default = |item: &Node<'_, '_>| {
-        !resource_type(*item).is_empty()
-            && attribute(*item, "bound").is_none_or(|bound| bound == "normal")
-            && attribute(*item, "configuration")
-                .is_none_or(|ids| ids.split(' ').any(|id| Some(id) == default))
-    };
     let items: Vec<_> = first(system, "VirtualHardwareSection")
         .iter()
         .flat_map(Node::children)
-        .filter(is_default)
+        .filter(|item| is_in_configuration(default, item))
         .collect();
     if items.len() > ITEMS_MAX {
         fail!(Invalid, "the OVF descriptor has more than {ITEMS_MAX} devices");
     }
     Ok(items)
+}
+
+fn is_in_configuration(configuration: Option<&str>, item: &Node<'_, '_>) -> bool {
+    !resource_type(*item).is_empty()
+        && attribute(*item, "bound").is_none_or(|bound| bound == "normal")
+        && attribute(*item, "configuration")
+            .is_none_or(|ids| ids.split(' ').any(|id| Some(id) == configuration))
 }
 
 fn resource_type<'a>(item: Node<'a, '_>) -> &'a str {
@@ -166,13 +167,11 @@ impl<'a, 'x> Translation<'a, 'x> {
     }
 
     fn read_platform(&mut self) -> Result<()> {
-        let number =
-            |item, name| child_text(item, name)?.parse::<u32>().ok().filter(|count| *count > 0);
         if let Some(processor) = self.items_of(&[PROCESSOR]).pop() {
-            let cores = number(processor, "VirtualQuantity").unwrap_or(1);
+            let cores = positive_number(processor, "VirtualQuantity").unwrap_or(1);
             // VMware's default is a socket for each core, and VirtualBox has only one socket.
             let default = if first(self.system, "Machine").is_some() { cores } else { 1 };
-            let per_socket = number(processor, "CoresPerSocket").unwrap_or(default);
+            let per_socket = positive_number(processor, "CoresPerSocket").unwrap_or(default);
             self.vm.platform.cores = cores;
             self.vm.platform.settings.sockets =
                 if cores.is_multiple_of(per_socket) { cores / per_socket } else { 1 };
@@ -185,15 +184,14 @@ impl<'a, 'x> Translation<'a, 'x> {
             )?);
         }
 
-        let mut descriptions = all(self.system, "OperatingSystemSection").flat_map(|section| {
+        let descriptions = all(self.system, "OperatingSystemSection").flat_map(|section| {
             [
                 attribute(section, "osType"),
                 child_text(section, "OSType"),
                 child_text(section, "Description"),
             ]
         });
-        let is_windows = |text: &str| text.starts_with("win") || text.contains("Windows");
-        if descriptions.any(|text| text.is_some_and(is_windows)) {
+        if descriptions.flatten().any(|text| text.starts_with("win") || text.contains("Windows")) {
             self.vm.platform.os = OsType::Windows;
         }
         if self.virtualbox_setting("RTC", "localOrUTC") == Some("UTC") {
@@ -297,4 +295,8 @@ impl<'a, 'x> Translation<'a, 'x> {
             ));
         }
     }
+}
+
+fn positive_number(item: Node<'_, '_>, name: &str) -> Option<u32> {
+    child_text(item, name)?.parse::<u32>().ok().filter(|count| *count > 0)
 }

@@ -129,11 +129,12 @@ const PROPERTY_RULES: Rules = &[
 ];
 
 fn find_loss(rules: Rules, setting: &str) -> Loss {
-    let matches = |pattern: &&str| WildMatch::new(pattern).matches(setting);
-    match rules.iter().find(|(patterns, _)| patterns.iter().any(matches)) {
-        Some((_, loss)) => *loss,
-        None => Loss::Visible(NO_EQUIVALENT),
+    for (patterns, loss) in rules {
+        if patterns.iter().any(|pattern| WildMatch::new(pattern).matches(setting)) {
+            return *loss;
+        }
     }
+    Loss::Visible(NO_EQUIVALENT)
 }
 
 impl Translation {

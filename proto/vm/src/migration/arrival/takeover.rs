@@ -103,8 +103,9 @@ fn reset_missing_firmware(
     platform: &mut Platform,
     options: &TakeoverOptions,
 ) -> Result<Option<String>> {
-    let is_missing = |path: &&String| is_firmware_path(path) && !host.has_file(path);
-    let Some(path) = platform.firmware_paths().find(is_missing).cloned() else { return Ok(None) };
+    let missing =
+        platform.firmware_paths().find(|path| is_firmware_path(path) && !host.has_file(path));
+    let Some(path) = missing.cloned() else { return Ok(None) };
     if !options.skip_missing {
         fail_at!(
             "skip_missing",
