@@ -255,8 +255,8 @@ pub fn expired_files<'n>(
     keep: u32,
     age_min_s: u64,
 ) -> Vec<&'n str> {
-    let is_older = |name: &&str| *name < new && cluster_of_file(name) == cluster_of_file(new);
-    let mut older = Vec::from_iter(names.iter().map(String::as_str).filter(is_older));
+    let mut older = Vec::from_iter(names.iter().map(String::as_str));
+    older.retain(|name| *name < new && cluster_of_file(name) == cluster_of_file(new));
     older.sort_unstable();
     let Some(new_ms) = time_of_file_ms(new) else { return Vec::new() };
 
@@ -265,10 +265,17 @@ pub fn expired_files<'n>(
     let times_ms: Vec<u64> =
         older.iter().skip(1).filter_map(|name| time_of_file_ms(name)).chain([new_ms]).collect();
     let jump = if times_ms.len() > 2 { TimeJump::find(&times_ms) } else { None };
-    let is_old = |time_ms| age_without_jump_ms(time_ms, new_ms, jump) / 1000 >= age_min_s;
 
     let surplus = older.into_iter().rev().skip(keep.saturating_sub(1) as usize);
-    surplus.filter(|name| time_of_file_ms(name).is_some_and(is_old)).collect()
+    let mut expired = Vec::new();
+    for name in surplus {
+        if let Some(time_ms) = time_of_file_ms(name)
+            && age_without_jump_ms(time_ms, new_ms, jump) / 1000 >= age_min_s
+        {
+            expired.push(name);
+        }
+    }
+    expired
 }
 
 fn time_of_file_ms(name: &str) -> Option<u64> {
