@@ -124,11 +124,12 @@ impl LogPage {
             && lines.iter().all(|line| line.time_ms.is_none());
         lines.retain(|line| line.time_ms.is_none_or(|time_ms| time_ms >= query.since_ms));
         let mut bytes = 0;
-        let fits = |line: &&LogLine| {
+        let newest = lines.iter().rev().take(query.tail);
+        let fitting = newest.take_while(|line| {
             bytes += line.text.len() + LINE_OVERHEAD;
             bytes <= PAGE_BYTES_MAX
-        };
-        let kept = lines.iter().rev().take(query.tail).take_while(fits).count();
+        });
+        let kept = fitting.count();
         let note = if kept < lines.len().min(query.tail) || kept == LINES_MAX {
             Some("earlier lines are left out, because there are too many")
         } else {
@@ -148,25 +149,13 @@ impl LogPage {
         query: &LogQuery,
         time_of: impl Fn(&str) -> Option<u64>,
     ) -> Self {
-        let resume = |cursor: &String| {
-            let (position, context) = cursor.split_once('-')?;
-            let context = HEXLOWER.decode(context.as_bytes()).ok()?;
-            let is_end =
-                |at: &usize| bytes.get(..*at).is_some_and(|before| before.ends_with(&context));
-            // If the buffer has moved on, look for the context. If the file was replaced, start again.
-            let expected = position
-                .parse::<u64>()
-                .ok()?
-                .checked_sub(offset)
-                .and_then(|at| usize::try_from(at).ok());
-            expected.filter(is_end).or_else(|| (0..=bytes.len()).rfind(is_end))
-        };
         let first_whole = if offset == 0 {
             0
         } else {
             bytes.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1)
         };
-        let start = query.after.as_ref().and_then(resume).unwrap_or(first_whole);
+        let resumed = query.after.as_ref().and_then(|after| resume_position(bytes, offset, after));
+        let start = resumed.unwrap_or(first_whole);
         let mut time_ms = None;
         let mut budget = PageBudget::of(query);
         let mut bytes = bytes;
@@ -284,6 +273,18 @@ impl LogPage {
         }
         Self::new(lines, last.map(|cursor| cursor.to_string()), query)
     }
+}
+
+/// Returns where in `bytes`, which begin at `offset` of the log, the lines after `cursor` start.
+fn resume_position(bytes: &[u8], offset: u64, cursor: &str) -> Option<usize> {
+    let (position, context) = cursor.split_once('-')?;
+    let context = HEXLOWER.decode(context.as_bytes()).ok()?;
+    let position: u64 = position.parse().ok()?;
+    let expected = position.checked_sub(offset).and_then(|at| usize::try_from(at).ok());
+
+    // If the buffer has moved on, look for the context. If the file was replaced, start again.
+    let mut candidates = expected.into_iter().chain((0..=bytes.len()).rev());
+    candidates.find(|at| bytes.get(..*at).is_some_and(|before| before.ends_with(&context)))
 }
 
 /// A position in the log of a container.

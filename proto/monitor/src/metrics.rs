@@ -143,8 +143,9 @@ impl Target {
                     "text/plain; charset=utf-8",
                     influx_lines(report).collect(),
                 );
-                let header = |token| ("authorization".to_owned(), format!("Token {token}"));
-                request.headers.extend(token.iter().map(header));
+                if let Some(token) = token {
+                    request.headers.push(("authorization".to_owned(), format!("Token {token}")));
+                }
                 Payload::Request(WebRequest { is_verified: *verify_certificate, ..request })
             }
             Protocol::Opentelemetry {
@@ -169,57 +170,68 @@ impl Target {
 
 /// Renders `PREFIX.NODE.METRIC[.LABEL] VALUE SECONDS` lines.
 fn graphite_lines(report: &Report, prefix: &str) -> impl Iterator<Item = String> {
-    let plain = |part: &str| part.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
     report.samples.iter().map(move |Sample { name, label, value, .. }| {
         let parts = prefix.split('.').chain([&report.node, name.trim_start_matches("peerage_")]);
         let parts = parts.chain(label.iter().map(|(_, label)| label.as_str()));
-        let parts: Vec<_> = parts.filter(|part| !part.is_empty()).map(plain).collect();
+        let parts: Vec<_> = parts.filter(|part| !part.is_empty()).map(graphite_name).collect();
         format!("{} {value} {}\n", parts.join("."), report.at_ms / 1000)
     })
 }
 
+fn graphite_name(part: &str) -> String {
+    part.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_")
+}
+
 /// Renders `METRIC,TAGS value=VALUE NANOSECONDS` lines.
 fn influx_lines(report: &Report) -> impl Iterator<Item = String> {
-    let tag = |name: &str, value: &str| {
-        let value = value.replace(|c: char| c == '\\' || c.is_control(), "_");
-        format!(",{name}={}", value.replace(',', "\\,").replace('=', "\\=").replace(' ', "\\ "))
-    };
-    let tags = tag("datacenter", &report.datacenter) + &tag("node", &report.node);
+    let tags = influx_tag("datacenter", &report.datacenter) + &influx_tag("node", &report.node);
     report.samples.iter().map(move |Sample { name, label, value, .. }| {
-        let label = label.as_ref().map(|(name, value)| tag(name, value)).unwrap_or_default();
+        let label = label.as_ref().map(|(name, value)| influx_tag(name, value)).unwrap_or_default();
         format!("{name}{tags}{label} value={value} {}\n", format_ms_as_nanoseconds(report.at_ms))
     })
 }
 
+fn influx_tag(name: &str, value: &str) -> String {
+    let value = value.replace(|c: char| c == '\\' || c.is_control(), "_");
+    format!(",{name}={}", value.replace(',', "\\,").replace('=', "\\=").replace(' ', "\\ "))
+}
+
 fn otlp_body(report: &Report) -> Value {
-    let attribute = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
-    let point = |sample: &Sample| {
-        json!({
-            "attributes": Vec::from_iter(sample.label.iter().map(|(key, value)| attribute(key, value))),
-            "startTimeUnixNano": format_ms_as_nanoseconds(report.started_ms),
-            "timeUnixNano": format_ms_as_nanoseconds(report.at_ms),
-            "asDouble": sample.value,
-        })
-    };
-    let metric = |samples: &[Sample]| {
-        let name = samples[0].name;
-        let points = Vec::from_iter(samples.iter().map(point));
-        match samples[0].is_counter {
-            true => json!({"name": name, "sum": {
-                "dataPoints": points, "aggregationTemporality": CUMULATIVE, "isMonotonic": true,
-            }}),
-            false => json!({"name": name, "gauge": {"dataPoints": points}}),
-        }
-    };
-    let metrics = Vec::from_iter(report.samples.chunk_by(|a, b| a.name == b.name).map(metric));
+    let by_name = report.samples.chunk_by(|a, b| a.name == b.name);
+    let metrics = Vec::from_iter(by_name.map(|samples| otlp_metric(report, samples)));
     json!({"resourceMetrics": [{
         "resource": {"attributes": [
-            attribute("service.name", "peerage"),
-            attribute("service.namespace", &report.datacenter),
-            attribute("service.instance.id", &report.node),
+            otlp_attribute("service.name", "peerage"),
+            otlp_attribute("service.namespace", &report.datacenter),
+            otlp_attribute("service.instance.id", &report.node),
         ]},
         "scopeMetrics": [{"scope": {"name": "peerage"}, "metrics": metrics}],
     }]})
+}
+
+fn otlp_attribute(key: &str, value: &str) -> Value {
+    json!({"key": key, "value": {"stringValue": value}})
+}
+
+fn otlp_point(report: &Report, sample: &Sample) -> Value {
+    let attributes = sample.label.iter().map(|(key, value)| otlp_attribute(key, value));
+    json!({
+        "attributes": Vec::from_iter(attributes),
+        "startTimeUnixNano": format_ms_as_nanoseconds(report.started_ms),
+        "timeUnixNano": format_ms_as_nanoseconds(report.at_ms),
+        "asDouble": sample.value,
+    })
+}
+
+fn otlp_metric(report: &Report, samples: &[Sample]) -> Value {
+    let name = samples[0].name;
+    let points = Vec::from_iter(samples.iter().map(|sample| otlp_point(report, sample)));
+    match samples[0].is_counter {
+        true => json!({"name": name, "sum": {
+            "dataPoints": points, "aggregationTemporality": CUMULATIVE, "isMonotonic": true,
+        }}),
+        false => json!({"name": name, "gauge": {"dataPoints": points}}),
+    }
 }
 
 fn format_ms_as_nanoseconds(ms: u64) -> String {

@@ -143,12 +143,12 @@ impl NodeMeta {
     /// Returns whether anything other than load or memory usage differs from `before`. Load and
     /// memory change constantly on a busy host, so their changes are not gossiped immediately.
     pub fn is_urgent_after(&self, before: &Self) -> bool {
-        let steady = |meta: &Self| {
-            let load1 = meta.load1.map(|_| 0.0);
-            let mem_used_bytes = None;
-            Self { load1, mem_used_bytes, ..meta.clone() }.facts()
-        };
-        steady(self) != steady(before)
+        self.steady_facts() != before.steady_facts()
+    }
+
+    /// Returns the facts without the values of those that change all the time.
+    fn steady_facts(&self) -> BTreeMap<String, String> {
+        Self { load1: self.load1.map(|_| 0.0), mem_used_bytes: None, ..self.clone() }.facts()
     }
 
     /// Returns the topic of each notice.
@@ -159,9 +159,10 @@ impl NodeMeta {
 
     /// Encodes the metadata as key-value facts, omitting those longer than [`FACT_LEN_MAX`].
     pub fn facts(&self) -> BTreeMap<String, String> {
-        let steps = |bytes: u64| bytes / MEMORY_STEP_BYTES * MEMORY_STEP_BYTES;
-        let clock_steps = |ms: i64| ms / CLOCK_STEP_MS * CLOCK_STEP_MS;
-        let load = |load: f64| format!("{:.1}", (load / LOAD_STEP).round() * LOAD_STEP);
+        let memory_used = self.mem_used_bytes.map(|bytes| bytes - bytes % MEMORY_STEP_BYTES);
+        let clock_ahead_ms = self.clock_ahead_ms.map(|ms| ms - ms % CLOCK_STEP_MS);
+        let load = self.load1.filter(|load| load.is_finite());
+        let load = load.map(|load| format!("{:.1}", (load / LOAD_STEP).round() * LOAD_STEP));
         let addresses = (!self.addresses.is_empty()).then(|| self.addresses.join(" "));
         let objectors = self.objectors.iter().take(OBJECTORS_MAX).map(NodeId::to_string);
         let objectors = objectors.collect::<Vec<_>>().join(" ");
@@ -170,14 +171,14 @@ impl NodeMeta {
             (name::NAME, self.name.clone()),
             (name::BOOT, self.boot.map(|boot| boot.to_string())),
             (name::STARTED, self.started_ms.map(|ms| ms.to_string())),
-            (name::LOAD, self.load1.filter(|load| load.is_finite()).map(load)),
+            (name::LOAD, load),
             (name::CPUS, self.cpus.map(|cpus| cpus.to_string())),
             (name::MEMORY, self.mem_total_bytes.map(|bytes| bytes.to_string())),
-            (name::MEMORY_USED, self.mem_used_bytes.map(|bytes| steps(bytes).to_string())),
+            (name::MEMORY_USED, memory_used.map(|bytes| bytes.to_string())),
             (name::DIGEST, self.digest.as_ref().map(|digest| HEXLOWER.encode(digest))),
             (name::HELD, self.held.map(|held| format!("{} {}", held.cuts, held.changes))),
             (name::ADDRESSES, addresses),
-            (name::CLOCK, self.clock_ahead_ms.map(|ms| clock_steps(ms).to_string())),
+            (name::CLOCK, clock_ahead_ms.map(|ms| ms.to_string())),
             (name::NOTICES, SharedNotice::encode_list(&self.notices, FACT_LEN_MAX)),
             (name::OBJECTORS, Some(objectors).filter(|objectors| !objectors.is_empty())),
             (name::WEB_PORT, self.web_port.map(|port| port.to_string())),
@@ -203,10 +204,9 @@ impl NodeMeta {
     }
 
     fn apply_fact(&mut self, fact: &str, value: &str) {
-        let text = || (value.len() <= NAME_LEN_MAX).then(|| strip_control_chars(value));
         match fact {
-            name::VERSION => self.version = text(),
-            name::NAME => self.name = text(),
+            name::VERSION => self.version = parse_name(value),
+            name::NAME => self.name = parse_name(value),
             name::BOOT => self.boot = value.parse().ok(),
             name::STARTED => self.started_ms = value.parse().ok(),
             name::LOAD => {
@@ -240,6 +240,10 @@ impl NodeMeta {
             _ => {}
         }
     }
+}
+
+fn parse_name(value: &str) -> Option<String> {
+    (value.len() <= NAME_LEN_MAX).then(|| strip_control_chars(value))
 }
 
 /// Strips control characters, which could move a terminal's cursor.

@@ -223,18 +223,17 @@ impl NodeMetaTable {
         lacking.rotate_left(turn);
         lacking.sort_by_key(|(_, heard)| heard.is_some());
         let mut budget = MESSAGE_MAX - DIGEST_ENTRIES_MAX * size_of::<NodeIdPrefix>() * 2;
-        let fits = |(record, _): &(&SignedNodeMeta, Option<Duration>)| {
-            let left = budget.checked_sub(record.bytes.len() + WRAP_BYTES);
-            budget = left.unwrap_or(budget);
-            left.is_some()
-        };
-        let mut passed: Vec<_> = lacking.into_iter().take_while(fits).collect();
+        let mut passed = Vec::new();
+        for (record, heard) in lacking {
+            let Some(left) = budget.checked_sub(record.bytes.len() + WRAP_BYTES) else { break };
+            budget = left;
+            passed.push((record, heard));
+        }
         let last = passed.last().map(|(record, _)| record.node);
         passed.sort_by_key(|(record, _)| record.node);
-        let age_s = |heard| now.saturating_sub(heard).as_secs();
         let passed = passed.into_iter().map(|(record, heard)| ForwardedRecord {
             word: record.bytes.clone(),
-            age_s: heard.map_or(0, age_s),
+            age_s: heard.map_or(0, |heard| now.saturating_sub(heard).as_secs()),
         });
         let passed = passed.collect();
         self.last_sent = last;
@@ -293,17 +292,20 @@ impl NodeMetaTable {
         let records = self.select_records_to_send(now, |record| {
             theirs.get(&id_prefix(&record.node)).is_none_or(|at| *at < record.version)
         });
-        let is_later = |(node, at): (&NodeIdPrefix, &MetaVersion)| {
-            let here = match self.members.get(node) {
+
+        let mut wanted = Vec::new();
+        for (node, version) in theirs {
+            let here = match self.members.get(&node) {
                 Some(member) => self.stored.get(member).map(|known| known.record.version),
                 // Request our own record too if the peer has a newer version. That happens when
                 // this node's start counter was rolled back.
-                None if *node == id_prefix(&self.own.node) => Some(self.own.version),
-                None => return None,
+                None if node == id_prefix(&self.own.node) => Some(self.own.version),
+                None => continue,
             };
-            (here < Some(*at)).then_some(*node)
-        };
-        let wanted = theirs.iter().filter_map(is_later).collect();
+            if here < Some(version) {
+                wanted.push(node);
+            }
+        }
         Ok(codec::encode(&MetaMessage::Answer(records, wanted)))
     }
 
@@ -346,8 +348,9 @@ impl NodeMetaTable {
                 self.sign_own_record(record.version.next());
                 continue;
             }
-            let is_urgent = |known: &StoredMeta| record.meta.is_urgent_after(&known.record.meta);
-            self.has_urgent = self.has_urgent || self.stored.get(&node).is_none_or(is_urgent);
+            let known = self.stored.get(&node).map(|known| &known.record.meta);
+            self.has_urgent =
+                self.has_urgent || known.is_none_or(|known| record.meta.is_urgent_after(known));
             self.stored.insert(node, StoredMeta { record, last_seen: heard });
             news = true;
         }

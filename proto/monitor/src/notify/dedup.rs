@@ -63,18 +63,17 @@ impl Deduplicator {
 /// reported too.
 pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
     // A resource alert begins only once, so it would never be sent.
-    let is_harmless = || {
-        NoticeTopic::named(kind)
-            .is_some_and(|topic| !topic.is_critical() && topic != NoticeTopic::Resources)
-    };
+    let is_harmless = NoticeTopic::named(kind)
+        .is_some_and(|topic| !topic.is_critical() && topic != NoticeTopic::Resources);
     (matches!(kind, "down" | "stopped" | "path" | "guest") && data["overdue"] != true)
-        || (data["notice"] == "begins" && is_harmless())
+        || (data["notice"] == "begins" && is_harmless)
 }
 
 fn event_severity(kind: &str, data: &Value) -> Option<Severity> {
-    let is_grave = || NoticeTopic::named(kind).is_some_and(NoticeTopic::is_critical);
     Some(match (kind, data["notice"].as_str()) {
-        (_, Some("begins")) if is_grave() => Severity::Error,
+        (_, Some("begins")) if NoticeTopic::named(kind).is_some_and(NoticeTopic::is_critical) => {
+            Severity::Error
+        }
         (_, Some("begins")) => Severity::Warning,
         (_, Some(_)) => Severity::Notice,
         // Send nothing for these states. A suspected failure is resolved within seconds, and a

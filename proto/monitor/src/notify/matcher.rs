@@ -60,10 +60,10 @@ impl Matcher {
     pub fn matches(&self, notification: &Notification) -> bool {
         let severities = Some(&self.match_severity).filter(|named| !named.is_empty());
         let by_severity = severities.map(|named| named.contains(&notification.severity));
-        let holds = |condition: &Condition| {
+        let by_field = self.match_field.iter().map(|condition| {
             field_getter(&condition.field).is_some_and(|read| condition.matches(read(notification)))
-        };
-        let mut held = by_severity.into_iter().chain(self.match_field.iter().map(holds)).peekable();
+        });
+        let mut held = by_severity.into_iter().chain(by_field).peekable();
         let matches = match self.mode {
             Mode::All => held.all(|holds| holds),
             Mode::Any => held.peek().is_none() || held.any(|holds| holds),

@@ -141,9 +141,9 @@ impl EventId {
 
     /// Returns the range of ids that other nodes may have assigned to the same event.
     fn dedup_range(self) -> std::ops::RangeInclusive<Self> {
-        let at = |at_s| Self { at_s, ..self };
-        at(self.at_s.saturating_sub(Self::DEDUP_WINDOW_S))
-            ..=at(self.at_s.saturating_add(Self::DEDUP_WINDOW_S))
+        let first = Self { at_s: self.at_s.saturating_sub(Self::DEDUP_WINDOW_S), ..self };
+        let last = Self { at_s: self.at_s.saturating_add(Self::DEDUP_WINDOW_S), ..self };
+        first..=last
     }
 }
 

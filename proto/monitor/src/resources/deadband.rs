@@ -23,49 +23,55 @@ const BOOT_S: u32 = 10;
 
 /// Returns whether a record differs from an earlier one by more than the deadbands.
 pub fn has_record_changed(before: &Record, now: &Record) -> bool {
-    let spaces = |record: &Record| {
-        let disks = record.disks.iter().map(|disk| (disk.used, disk.total));
-        let shared = record.shared_storage.iter().map(|storage| (storage.used, storage.total));
-        Vec::from_iter(disks.chain(shared).chain([record.local_storage]))
-    };
     let old = spaces(before);
     let new = spaces(now);
-    let has_moved = |(old, new): (&(u64, u64), &(u64, u64))| {
-        old.0.abs_diff(new.0).max(old.1.abs_diff(new.1)) as f64 > SPACE * new.1 as f64
-    };
     before.boot_s.abs_diff(now.boot_s) > BOOT_S
         || have_figures_changed(&before.figures, &now.figures)
         || old.len() != new.len()
-        || old.iter().zip(&new).any(has_moved)
+        || old.iter().zip(&new).any(|(old, new)| {
+            old.0.abs_diff(new.0).max(old.1.abs_diff(new.1)) as f64 > SPACE * new.1 as f64
+        })
+}
+
+/// Returns the used and the total bytes of each file system and storage.
+fn spaces(record: &Record) -> Vec<(u64, u64)> {
+    let disks = record.disks.iter().map(|disk| (disk.used, disk.total));
+    let shared = record.shared_storage.iter().map(|storage| (storage.used, storage.total));
+    Vec::from_iter(disks.chain(shared).chain([record.local_storage]))
 }
 
 /// Returns the same for the load and the memory in a node's metadata.
 pub fn has_usage_changed(before: &NodeMeta, now: &NodeMeta) -> bool {
-    let figures = |meta: &NodeMeta| {
-        let mut figures = Figures::default();
-        figures[Figure::Load] = meta.load1;
-        figures[Figure::Cpus] = meta.cpus.map(f64::from);
-        figures[Figure::MemoryUsed] = meta.mem_used_bytes.map(|bytes| bytes as f64);
-        figures[Figure::MemoryTotal] = meta.mem_total_bytes.map(|bytes| bytes as f64);
-        figures
-    };
-    have_figures_changed(&figures(before), &figures(now))
+    have_figures_changed(&usage_figures(before), &usage_figures(now))
+}
+
+fn usage_figures(meta: &NodeMeta) -> Figures {
+    let mut figures = Figures::default();
+    figures[Figure::Load] = meta.load1;
+    figures[Figure::Cpus] = meta.cpus.map(f64::from);
+    figures[Figure::MemoryUsed] = meta.mem_used_bytes.map(|bytes| bytes as f64);
+    figures[Figure::MemoryTotal] = meta.mem_total_bytes.map(|bytes| bytes as f64);
+    figures
 }
 
 fn have_figures_changed(before: &Figures, now: &Figures) -> bool {
-    use Figure::{Cpus, DiskRead, DiskWrite, Load, MemoryTotal, NetIn, NetOut};
-    let value = |figure| now[figure].unwrap_or_default();
-    let deadband = |figure: Figure| match figure {
-        Cpus => 0.0,
-        Load => (LOAD_PER_CPU * value(Cpus)).max(1.0),
-        NetIn | NetOut | DiskRead | DiskWrite => (RATE * value(figure)).max(RATE_MIN),
-        _ if figure.is_share() => SHARE,
-        _ => SPACE * value(MemoryTotal),
-    };
     Figure::ALL.iter().any(|&figure| match (before[figure], now[figure]) {
-        (Some(old), Some(new)) => (old - new).abs() > deadband(figure),
+        (Some(old), Some(new)) => (old - new).abs() > deadband(now, figure),
         (old, new) => old.is_some() != new.is_some(),
     })
+}
+
+fn deadband(now: &Figures, figure: Figure) -> f64 {
+    use Figure::{Cpus, DiskRead, DiskWrite, Load, MemoryTotal, NetIn, NetOut};
+    match figure {
+        Cpus => 0.0,
+        Load => (LOAD_PER_CPU * now[Cpus].unwrap_or_default()).max(1.0),
+        NetIn | NetOut | DiskRead | DiskWrite => {
+            (RATE * now[figure].unwrap_or_default()).max(RATE_MIN)
+        }
+        _ if figure.is_share() => SHARE,
+        _ => SPACE * now[MemoryTotal].unwrap_or_default(),
+    }
 }
 
 #[cfg(test)]

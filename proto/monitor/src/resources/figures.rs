@@ -122,11 +122,11 @@ impl Figures {
     pub fn total<'f>(nodes: impl Iterator<Item = &'f Self> + Clone) -> Self {
         let mut total = Self::default();
         for &figure in Figure::ALL {
-            let weight = |node: &Self| {
-                if figure.is_share() { node[Figure::Cpus].unwrap_or(1.0).max(1.0) } else { 1.0 }
-            };
-            let weighted =
-                nodes.clone().filter_map(|node| Some((node[figure]? * weight(node), weight(node))));
+            let weighted = nodes.clone().filter_map(|node| {
+                let cpus = node[Figure::Cpus].unwrap_or(1.0).max(1.0);
+                let weight = if figure.is_share() { cpus } else { 1.0 };
+                Some((node[figure]? * weight, weight))
+            });
             let sums = weighted.reduce(|a, b| (a.0 + b.0, a.1 + b.1));
             total[figure] =
                 sums.map(|(sum, weights)| if figure.is_share() { sum / weights } else { sum });

@@ -143,12 +143,11 @@ impl RecordTable {
         self.entries.retain(|_, entry| members.contains(&entry.node));
         let has_dropped = self.entries.len() < before;
         for node in members {
-            let entry = || Entry {
+            self.entries.entry(node_prefix(&node)).or_insert_with(|| Entry {
                 node,
                 record: None,
                 messages: TokenBucket::full(MESSAGE_RATE_LIMIT, now),
-            };
-            self.entries.entry(node_prefix(&node)).or_insert_with(entry);
+            });
         }
         has_dropped
     }

@@ -116,12 +116,15 @@ impl Series {
     /// Returns the averages of one value, oldest first. A slot without samples is `None`.
     pub fn averages(&self, column: usize, range: Range, now_s: u64) -> Vec<Option<f64>> {
         let first = (range.start_s(now_s) / range.step_s()) as u32;
-        let average = |slot: u32| {
-            let at = range.position(slot);
-            self.rows.get(at).filter(|row| row.0 == slot && row.1 > 0 && column < self.width)?;
-            Some(f64::from(self.values[at * self.width + column])).filter(|value| value.is_finite())
-        };
-        (0..range.points() as u32).map(|offset| average(first.wrapping_add(offset))).collect()
+        (0..range.points() as u32)
+            .map(|offset| self.average(column, range, first.wrapping_add(offset)))
+            .collect()
+    }
+
+    fn average(&self, column: usize, range: Range, slot: u32) -> Option<f64> {
+        let at = range.position(slot);
+        self.rows.get(at).filter(|row| row.0 == slot && row.1 > 0 && column < self.width)?;
+        Some(f64::from(self.values[at * self.width + column])).filter(|value| value.is_finite())
     }
 
     fn last_sample_s(&self) -> u64 {
@@ -212,30 +215,30 @@ impl History {
     /// # Errors
     /// It is not a complete history of this format.
     pub fn decode(bytes: &[u8]) -> Result<Self, HistoryFileError> {
-        let read = || {
-            let mut reader = Reader(bytes.strip_prefix(MAGIC)?);
-            let length = reader.u32()?;
-            let digest = reader.array::<32>()?;
-            let mut reader = Reader(
-                reader.take(length as usize).filter(|body| Sha256::digest(body)[..] == digest)?,
-            );
-            let mut all = BTreeMap::new();
-            while !reader.0.is_empty() && all.len() < SUBJECTS_MAX {
-                let length = reader.u8()?;
-                let name = str::from_utf8(reader.take(length.into())?).ok()?.to_owned();
-                let mut series = Series::new(reader.u8()?.into(), Range::Year);
-                for _ in 0..reader.u16()? {
-                    let at = usize::from(reader.u16()?);
-                    *series.rows.get_mut(at)? = (reader.u32()?, reader.u16()?);
-                    for value in &mut series.values[at * series.width..][..series.width] {
-                        *value = f32::from_le_bytes(reader.array()?);
-                    }
+        Self::try_decode(bytes).ok_or(HistoryFileError)
+    }
+
+    fn try_decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader(bytes.strip_prefix(MAGIC)?);
+        let length = reader.u32()?;
+        let digest = reader.array::<32>()?;
+        let mut reader =
+            Reader(reader.take(length as usize).filter(|body| Sha256::digest(body)[..] == digest)?);
+        let mut all = BTreeMap::new();
+        while !reader.0.is_empty() && all.len() < SUBJECTS_MAX {
+            let length = reader.u8()?;
+            let name = str::from_utf8(reader.take(length.into())?).ok()?.to_owned();
+            let mut series = Series::new(reader.u8()?.into(), Range::Year);
+            for _ in 0..reader.u16()? {
+                let at = usize::from(reader.u16()?);
+                *series.rows.get_mut(at)? = (reader.u32()?, reader.u16()?);
+                for value in &mut series.values[at * series.width..][..series.width] {
+                    *value = f32::from_le_bytes(reader.array()?);
                 }
-                all.insert(name, series);
             }
-            Some(Self(all))
-        };
-        read().ok_or(HistoryFileError)
+            all.insert(name, series);
+        }
+        Some(Self(all))
     }
 }
 

@@ -5,12 +5,12 @@ use super::disks::{Counters, Health, Pool};
 /// Parses `/proc/mdstat`.
 pub fn parse_mdstat(text: &str) -> Vec<(Pool, Counters)> {
     let lines = Vec::from_iter(text.lines());
-    let array = |(at, line): (usize, &&str)| {
+    let arrays = lines.iter().enumerate().filter_map(|(at, line)| {
         let (name, rest) = line.split_once(" : ").filter(|(name, _)| name.starts_with("md"))?;
         let details = lines.get(at + 1).filter(|line| line.starts_with(' ')).unwrap_or(&"");
         parse_array(name, &Vec::from_iter(rest.split(' ').chain(details.split(' '))))
-    };
-    lines.iter().enumerate().filter_map(array).collect()
+    });
+    arrays.collect()
 }
 
 fn parse_array(name: &str, words: &[&str]) -> Option<(Pool, Counters)> {

@@ -73,21 +73,12 @@ impl Reading {
         let disk_io = files.diskstats.lines().filter_map(|line| {
             let words = Vec::from_iter(line.split_ascii_whitespace());
             let name = words.get(2).filter(|name| disks.iter().any(|disk| disk == *name))?;
-            let bytes = |at: usize| words.get(at)?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES);
-            Some(((*name).to_owned(), [bytes(5)?, bytes(9)?]))
+            Some(((*name).to_owned(), [sectors_as_bytes(&words, 5)?, sectors_as_bytes(&words, 9)?]))
         });
-        let stall = |text: &String| {
-            text.lines()
-                .find(|line| line.starts_with("some "))?
-                .rsplit_once("total=")?
-                .1
-                .parse()
-                .ok()
-        };
         Self {
             gauges,
             ticks,
-            stalls: files.pressure.each_ref().map(stall),
+            stalls: files.pressure.each_ref().map(|text| parse_stall(text)),
             traffic: traffic.collect(),
             disk_io: disk_io.collect(),
             boot_s: numbers_after(&files.stat, "btime ")
@@ -106,10 +97,11 @@ impl Reading {
             self.ticks.zip(earlier.ticks).filter(|(now, before)| now[2] > before[2])
         {
             // The kernel's count of IO wait can decrease.
-            let share = |at: usize| {
-                (now[at].saturating_sub(before[at]) as f64 / (now[2] - before[2]) as f64).min(1.0)
-            };
-            (figures[Figure::Cpu], figures[Figure::IoWait]) = (Some(share(0)), Some(share(1)));
+            let total = (now[2] - before[2]) as f64;
+            for (at, figure) in [Figure::Cpu, Figure::IoWait].into_iter().enumerate() {
+                figures[figure] =
+                    Some((now[at].saturating_sub(before[at]) as f64 / total).min(1.0));
+            }
         }
         for (at, figure) in [Figure::CpuPressure, Figure::MemoryPressure, Figure::IoPressure]
             .into_iter()
@@ -120,37 +112,55 @@ impl Reading {
                 .map(|(now, before)| now.saturating_sub(before));
             figures[figure] = stalled.map(|micros| (micros as f64 / 1e6 / seconds).min(1.0));
         }
-        // A device that is new, or whose counters were reset, adds nothing.
-        let rate = |now: &BTreeMap<String, [u64; 2]>,
-                    before: &BTreeMap<String, [u64; 2]>,
-                    at: usize| {
-            let bytes = now
-                .iter()
-                .filter_map(|(name, counters)| counters[at].checked_sub(before.get(name)?[at]));
-            (!now.is_empty()).then(|| bytes.fold(0.0, |sum, count| sum + count as f64) / seconds)
-        };
         [figures[Figure::NetIn], figures[Figure::NetOut]] =
-            [0, 1].map(|at| rate(&self.traffic, &earlier.traffic, at));
+            [0, 1].map(|at| rate(&self.traffic, &earlier.traffic, at, seconds));
         [figures[Figure::DiskRead], figures[Figure::DiskWrite]] =
-            [0, 1].map(|at| rate(&self.disk_io, &earlier.disk_io, at));
+            [0, 1].map(|at| rate(&self.disk_io, &earlier.disk_io, at, seconds));
         figures
     }
+}
+
+/// A device that is new, or whose counters were reset, adds nothing.
+fn rate(
+    now: &BTreeMap<String, [u64; 2]>,
+    before: &BTreeMap<String, [u64; 2]>,
+    at: usize,
+    seconds: f64,
+) -> Option<f64> {
+    let bytes =
+        now.iter().filter_map(|(name, counters)| counters[at].checked_sub(before.get(name)?[at]));
+    (!now.is_empty()).then(|| bytes.fold(0.0, |sum, count| sum + count as f64) / seconds)
+}
+
+/// Returns the microseconds during which some task was stalled.
+fn parse_stall(text: &str) -> Option<u64> {
+    text.lines().find(|line| line.starts_with("some "))?.rsplit_once("total=")?.1.parse().ok()
+}
+
+fn sectors_as_bytes(words: &[&str], at: usize) -> Option<u64> {
+    words.get(at)?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES)
 }
 
 /// Returns the figures of memory and swap. The kernel does not count the ZFS ARC as available,
 /// although it shrinks on demand, so it is subtracted from the memory in use.
 pub fn parse_memory(meminfo: &str, arcstats: &str) -> Figures {
-    let bytes = |key: &str| Some(*numbers_after(meminfo, key)?.first()? as f64 * 1024.0);
-    let used = |total: &str, free: &str| Some((bytes(total)? - bytes(free)?).max(0.0));
     let mut figures = Figures::default();
     figures[Figure::Arc] =
         numbers_after(arcstats, "size ").and_then(|numbers| Some(*numbers.get(1)? as f64));
-    figures[Figure::MemoryUsed] = used("MemTotal:", "MemAvailable:")
+    figures[Figure::MemoryUsed] = used_bytes(meminfo, "MemTotal:", "MemAvailable:")
         .map(|bytes| (bytes - figures[Figure::Arc].unwrap_or(0.0)).max(0.0));
-    figures[Figure::MemoryTotal] = bytes("MemTotal:");
-    (figures[Figure::SwapUsed], figures[Figure::SwapTotal]) =
-        (used("SwapTotal:", "SwapFree:"), bytes("SwapTotal:"));
+    figures[Figure::MemoryTotal] = meminfo_bytes(meminfo, "MemTotal:");
+    figures[Figure::SwapUsed] = used_bytes(meminfo, "SwapTotal:", "SwapFree:");
+    figures[Figure::SwapTotal] = meminfo_bytes(meminfo, "SwapTotal:");
     figures
+}
+
+fn used_bytes(meminfo: &str, total: &str, free: &str) -> Option<f64> {
+    Some((meminfo_bytes(meminfo, total)? - meminfo_bytes(meminfo, free)?).max(0.0))
+}
+
+fn meminfo_bytes(meminfo: &str, key: &str) -> Option<f64> {
+    Some(*numbers_after(meminfo, key)?.first()? as f64 * 1024.0)
 }
 
 fn numbers(text: &str) -> Vec<u64> {

@@ -119,9 +119,6 @@ impl Record {
     }
 
     fn write(&self, bytes: &mut Vec<u8>) {
-        let amounts = |bytes: &mut Vec<u8>, amounts: &[u64]| {
-            bytes.extend(amounts.iter().flat_map(|amount| (*amount as f32).to_le_bytes()))
-        };
         bytes.extend([self.time_s, self.boot_s].iter().flat_map(|seconds| seconds.to_le_bytes()));
         bytes.push(Figure::ALL.len() as u8);
         bytes.extend(
@@ -130,17 +127,17 @@ impl Record {
                 .iter()
                 .flat_map(|figure| figure.map_or(f32::NAN, |value| value as f32).to_le_bytes()),
         );
-        amounts(bytes, &[self.local_storage.0, self.local_storage.1]);
+        write_amounts(bytes, &[self.local_storage.0, self.local_storage.1]);
         bytes.push(self.shared_storage.len() as u8);
         for storage in &self.shared_storage {
             bytes.extend(storage.id_hash.to_le_bytes());
-            amounts(bytes, &[storage.used, storage.total]);
+            write_amounts(bytes, &[storage.used, storage.total]);
         }
         bytes.push(self.disks.len() as u8);
         for disk in &self.disks {
             bytes.push(disk.mount.len() as u8);
             bytes.extend(disk.mount.as_bytes());
-            amounts(bytes, &[disk.used, disk.total, disk.available]);
+            write_amounts(bytes, &[disk.used, disk.total, disk.available]);
         }
     }
 
@@ -178,6 +175,10 @@ impl Record {
         }
         Some(record)
     }
+}
+
+fn write_amounts(bytes: &mut Vec<u8>, amounts: &[u64]) {
+    bytes.extend(amounts.iter().flat_map(|amount| (*amount as f32).to_le_bytes()))
 }
 
 /// A record with its signature. It keeps the signed bytes, so that it can be passed on unchanged.

@@ -96,33 +96,38 @@ fn items(array: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn bad_sectors(output: &Value) -> Counters {
-    let count = |attribute: &Value| {
-        attribute["id"].as_u64().filter(|id| BAD_SECTOR_IDS.contains(id))?;
-        let name = attribute["name"].as_str().filter(|name| BAD_SECTOR_NAMES.contains(name))?;
-        // The raw value can pack several numbers. The string shows them like `0 (2000 0)`.
-        let shown = attribute["raw"]["string"].as_str().unwrap_or_default();
-        let first = shown.split([' ', '/']).next()?.parse().ok();
-        Some((name.to_owned(), first.or(attribute["raw"]["value"].as_u64())?))
-    };
     let defects = output["scsi_grown_defect_list"].as_u64();
     let defects = defects.map(|count| ("grown_defects".to_owned(), count));
-    items(&output["ata_smart_attributes"]["table"]).filter_map(count).chain(defects).collect()
+    items(&output["ata_smart_attributes"]["table"])
+        .filter_map(bad_sector_count)
+        .chain(defects)
+        .collect()
+}
+
+fn bad_sector_count(attribute: &Value) -> Option<(String, u64)> {
+    attribute["id"].as_u64().filter(|id| BAD_SECTOR_IDS.contains(id))?;
+    let name = attribute["name"].as_str().filter(|name| BAD_SECTOR_NAMES.contains(name))?;
+    // The raw value can pack several numbers. The string shows them like `0 (2000 0)`.
+    let shown = attribute["raw"]["string"].as_str().unwrap_or_default();
+    let first = shown.split([' ', '/']).next()?.parse().ok();
+    Some((name.to_owned(), first.or(attribute["raw"]["value"].as_u64())?))
 }
 
 fn wear_percent(output: &Value) -> Option<u64> {
-    let used_according_to = |name: &&str| {
-        let mut attributes = items(&output["ata_smart_attributes"]["table"]);
-        let attribute = attributes
-            .find(|attribute| attribute["name"] == *name && attribute["id"] != RISING_WEAR_ID)?;
-        100u64.checked_sub(attribute["value"].as_u64()?).filter(|_| output["rotation_rate"] == 0)
-    };
     let reported = [
         &output["endurance_used"]["current_percent"],
         &output["nvme_smart_health_information_log"]["percentage_used"],
         &output["scsi_percentage_used_endurance_indicator"],
     ];
     let reported = reported.into_iter().find_map(Value::as_u64);
-    reported.or_else(|| LIFE_LEFT_NAMES.iter().find_map(used_according_to))
+    reported.or_else(|| LIFE_LEFT_NAMES.iter().find_map(|name| wear_of_attribute(output, name)))
+}
+
+fn wear_of_attribute(output: &Value, name: &str) -> Option<u64> {
+    let mut attributes = items(&output["ata_smart_attributes"]["table"]);
+    let attribute = attributes
+        .find(|attribute| attribute["name"] == name && attribute["id"] != RISING_WEAR_ID)?;
+    100u64.checked_sub(attribute["value"].as_u64()?).filter(|_| output["rotation_rate"] == 0)
 }
 
 #[cfg(test)]

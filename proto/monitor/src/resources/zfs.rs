@@ -33,10 +33,10 @@ pub fn pool_in_state(name: &str, state: &str) -> Pool {
 
 /// Parses the output of `zpool list -H -p -o name,allocated,size,health` into names and states.
 pub fn parse_zpool_list(text: &str) -> Vec<(String, String)> {
-    let pool = |line: &str| {
+    let pools = text.lines().filter_map(|line| {
         Some((line.split_once('\t')?.0.to_owned(), line.rsplit_once('\t')?.1.to_owned()))
-    };
-    text.lines().filter_map(pool).collect()
+    });
+    pools.collect()
 }
 
 /// Parses the output of `zfs list -H -p -d 0 -o name,used,available` into the used and total bytes.

@@ -168,16 +168,15 @@ pub struct TaskFilter {
 impl TaskFilter {
     /// Returns whether a task is selected.
     pub fn matches(&self, task: &TaskRecord) -> bool {
-        let is_below = |subject: &String| {
-            task.subject
-                .strip_prefix(subject)
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
         self.user.as_ref().is_none_or(|user| *user == task.user)
             && self.action.as_ref().is_none_or(|action| {
                 *action == task.action || task.action.split('.').any(|part| part == action)
             })
-            && self.subject.as_ref().is_none_or(is_below)
+            && self.subject.as_ref().is_none_or(|subject| {
+                task.subject
+                    .strip_prefix(subject)
+                    .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            })
             && self.status.is_none_or(|status| status == task.status)
             && self.before.as_ref().is_none_or(|before| task.id < *before)
             && task.time_ms() >= self.since_ms

@@ -104,8 +104,9 @@ struct Problem {
 
 impl Problem {
     fn has_grown_since(&self, earlier: &Self) -> bool {
-        let was = |name| earlier.counters.get(name).copied().unwrap_or_default();
-        self.counters.iter().any(|(name, count)| *count > was(name))
+        self.counters
+            .iter()
+            .any(|(name, count)| *count > earlier.counters.get(name).copied().unwrap_or_default())
     }
 }
 
@@ -188,18 +189,17 @@ impl Alerts {
     /// Evaluates an observation at the monotonic time `now`. Returns the messages to announce: of
     /// new alerts, and of those that have got worse.
     pub fn update(&mut self, observation: &Observation<'_>, now: Duration) -> Vec<String> {
-        let id_of = |kind: AlertKind, identity: &str| format!("{}:{identity}", kind.as_str());
         let checks = observation.checks().into_iter();
         let mut checks =
-            BTreeMap::from_iter(checks.map(|check| (id_of(check.kind, &check.identity), check)));
+            BTreeMap::from_iter(checks.map(|check| (alert_id(check.kind, &check.identity), check)));
         checks.retain(|_, check| !observation.is_off(check.kind, &check.name));
         self.subjects.retain(|_, subject| !observation.is_off(subject.kind, &subject.name));
 
         let mut present = BTreeSet::new();
         let mut removable = BTreeSet::new();
         for device in observation.devices {
-            removable.extend(device.is_removable.then(|| id_of(device.kind, &device.identity)));
-            present.insert(id_of(device.kind, &device.identity));
+            removable.extend(device.is_removable.then(|| alert_id(device.kind, &device.identity)));
+            present.insert(alert_id(device.kind, &device.identity));
         }
         let mut announced = Vec::new();
         for (id, subject) in self.subjects.iter_mut().filter(|(id, _)| !checks.contains_key(*id)) {
@@ -244,9 +244,10 @@ impl Alerts {
 
     /// Returns all alerts, the most serious first.
     pub fn list(&self) -> Vec<Alert> {
-        let alert = |(id, subject): (&String, &Subject)| {
-            let Raised { problem, state, is_observed, .. } = subject.alert.as_ref()?;
-            Some(Alert {
+        let mut alerts = Vec::new();
+        for (id, subject) in &self.subjects {
+            let Some(Raised { problem, state, is_observed, .. }) = &subject.alert else { continue };
+            alerts.push(Alert {
                 id: id.clone(),
                 kind: subject.kind,
                 name: subject.name.clone(),
@@ -254,9 +255,8 @@ impl Alerts {
                 state: *state,
                 message: problem.message.clone(),
                 observed: *is_observed,
-            })
-        };
-        let mut alerts = Vec::from_iter(self.subjects.iter().filter_map(alert));
+            });
+        }
         alerts.sort_by_key(|alert| std::cmp::Reverse(alert.level));
         alerts
     }
@@ -276,6 +276,10 @@ impl Alerts {
     fn raised(&mut self, id: &str) -> Option<&mut Raised> {
         self.subjects.get_mut(id)?.alert.as_mut()
     }
+}
+
+fn alert_id(kind: AlertKind, identity: &str) -> String {
+    format!("{}:{identity}", kind.as_str())
 }
 
 impl Subject {

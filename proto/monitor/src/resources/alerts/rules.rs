@@ -177,12 +177,11 @@ impl Observation<'_> {
         let mut checks = self.usage_checks();
         checks.extend(self.file_system_checks());
         checks.extend(self.devices.iter().filter_map(|device| self.device_check(device)));
-        let failed = |why| warning(format!("the disk check has failed: {why}"));
         let verdict = match self.disk_check {
             CheckOutcome::Pending | CheckOutcome::NotAllowed => None,
-            CheckOutcome::NoHelper(why) => Some(Verdict::Lost(failed(why))),
+            CheckOutcome::NoHelper(why) => Some(Verdict::Lost(disk_check_problem(why))),
             CheckOutcome::Failed(why) | CheckOutcome::Partial(_, why) => {
-                Some(Verdict::Bad(failed(why)))
+                Some(Verdict::Bad(disk_check_problem(why)))
             }
             CheckOutcome::Complete => Some(Verdict::WellAndExpected),
         };
@@ -233,7 +232,6 @@ impl Observation<'_> {
     }
 
     fn usage_checks(&self) -> Vec<Check> {
-        let ratio = |used: u64, total: u64| (total > 0).then(|| used as f64 / total as f64);
         let memory = self.figures[Figure::MemoryUsed].zip(self.figures[Figure::MemoryTotal]);
         let mut shares = vec![
             (AlertKind::Memory, "memory", memory.map(|(used, total)| used / total.max(1.0))),
@@ -250,63 +248,79 @@ impl Observation<'_> {
                 (AlertKind::Storage, &*storage.id, ratio(storage.used, storage.total))
             }),
         );
-        let check = |(kind, name, share): (AlertKind, &str, Option<f64>)| {
-            let percent = share? * 100.0;
-            let threshold = self.threshold(kind)?;
-            let verdict = match percent {
-                _ if percent > threshold.above => {
-                    Verdict::Bad(usage_problem(kind, name, percent, threshold.above))
-                }
-                _ if percent >= threshold.clear => Verdict::Recovering,
-                _ => Verdict::Well,
-            };
-            let is_delegated = kind == AlertKind::Storage && self.reported_elsewhere.contains(name);
-            let delay = if is_delegated { Duration::MAX } else { threshold.duration };
-            Some(Check { delay, ..Check::new(kind, name, verdict) })
+        shares
+            .into_iter()
+            .filter_map(|(kind, name, share)| self.usage_check(kind, name, share))
+            .collect()
+    }
+
+    fn usage_check(&self, kind: AlertKind, name: &str, share: Option<f64>) -> Option<Check> {
+        let percent = share? * 100.0;
+        let threshold = self.threshold(kind)?;
+        let verdict = match percent {
+            _ if percent > threshold.above => {
+                Verdict::Bad(usage_problem(kind, name, percent, threshold.above))
+            }
+            _ if percent >= threshold.clear => Verdict::Recovering,
+            _ => Verdict::Well,
         };
-        shares.into_iter().filter_map(check).collect()
+        let is_delegated = kind == AlertKind::Storage && self.reported_elsewhere.contains(name);
+        let delay = if is_delegated { Duration::MAX } else { threshold.duration };
+        Some(Check { delay, ..Check::new(kind, name, verdict) })
     }
 
     fn file_system_checks(&self) -> Vec<Check> {
-        let check = |kind, mount: &str, verdict| Check {
-            delay: FILE_SYSTEM_GRACE,
-            ..Check::new(kind, mount, verdict)
-        };
         let mut checks = Vec::new();
         for FileSystem { mount, .. } in self.file_systems {
-            checks.push(check(AlertKind::Unresponsive, mount, Verdict::Well));
+            checks.push(file_system_check(AlertKind::Unresponsive, mount, Verdict::Well));
             let verdict = match self.read_only.contains(mount) {
                 true => {
                     Verdict::Lost(warning(format!("the file system {mount} has become read-only")))
                 }
                 false => Verdict::WellAndExpected,
             };
-            checks.push(check(AlertKind::ReadOnly, mount, verdict));
+            checks.push(file_system_check(AlertKind::ReadOnly, mount, verdict));
         }
         for mount in self.unresponsive {
             let problem =
                 warning(format!("the file system {mount} does not respond, or has failed"));
-            checks.push(check(AlertKind::Unresponsive, mount, Verdict::Bad(problem)));
+            checks.push(file_system_check(AlertKind::Unresponsive, mount, Verdict::Bad(problem)));
         }
         checks
     }
 
     fn device_check(&self, device: &Device) -> Option<Check> {
         let Device { kind, name, .. } = device;
-        let problem = |level| Problem {
-            level,
-            message: format!("{name} needs attention: {}", device.problems.join(", ")),
-            counters: device.counters.clone(),
-        };
         let verdict = match device.health {
             Health::Ok => Verdict::WellAndExpected,
-            Health::Warning => Verdict::Bad(problem(AlertLevel::Warning)),
-            Health::Failed => Verdict::Bad(problem(AlertLevel::Failure)),
+            Health::Warning => Verdict::Bad(device_problem(device, AlertLevel::Warning)),
+            Health::Failed => Verdict::Bad(device_problem(device, AlertLevel::Failure)),
             _ if device.is_asleep || !self.disk_check.covers(*kind) => return None,
             _ => Verdict::Lost(warning(format!("{name} no longer answers its health check"))),
         };
         Some(Check { identity: device.identity.clone(), ..Check::new(*kind, name, verdict) })
     }
+}
+
+fn device_problem(device: &Device, level: AlertLevel) -> Problem {
+    let name = &device.name;
+    Problem {
+        level,
+        message: format!("{name} needs attention: {}", device.problems.join(", ")),
+        counters: device.counters.clone(),
+    }
+}
+
+fn file_system_check(kind: AlertKind, mount: &str, verdict: Verdict) -> Check {
+    Check { delay: FILE_SYSTEM_GRACE, ..Check::new(kind, mount, verdict) }
+}
+
+fn ratio(used: u64, total: u64) -> Option<f64> {
+    (total > 0).then(|| used as f64 / total as f64)
+}
+
+fn disk_check_problem(why: &str) -> Problem {
+    warning(format!("the disk check has failed: {why}"))
 }
 
 fn usage_problem(kind: AlertKind, name: &str, percent: f64, limit: f64) -> Problem {
