@@ -127,11 +127,9 @@ impl RolloutRecords {
         let Rollout { plan, control, cancelled_by, .. } = self.latest.as_ref()?;
         // The rollout never goes back, even if the record of an earlier step is lost.
         let last_begun = plan.nodes.iter().rposition(|node| self.step(node).is_some());
-        let done = |node: &NodeId| self.step(node).filter(|step| step.phase == StepPhase::Done);
-        let is_open = |node: &&NodeId| {
-            done(node).is_none() && !control.skipped.contains(node) && is_member(node)
-        };
-        let current = plan.nodes[last_begun.unwrap_or(0)..].iter().find(is_open).copied();
+        let current = plan.nodes[last_begun.unwrap_or(0)..].iter().copied().find(|node| {
+            self.finished_step(node).is_none() && !control.skipped.contains(node) && is_member(node)
+        });
         let mut progress =
             Progress { state: RolloutState::Failed, current, failure: None, turn_since_ms: None };
         let Some(node) = current else {
@@ -141,10 +139,12 @@ impl RolloutRecords {
         if step.is_some_and(|step| self.holds_lease(step, now_ms)) {
             return Some(Progress { state: RolloutState::Running, ..progress });
         }
-        let ends = plan.nodes.iter().filter_map(done).map(|step| step.since_ms);
+        let ends =
+            plan.nodes.iter().filter_map(|node| self.finished_step(node)).map(|step| step.since_ms);
         // A time from a clock that was ahead would postpone the turn, even after a continuation.
-        let is_plausible = |time_ms: &u64| *time_ms <= now_ms.saturating_add(MISSED_TURN_MS);
-        let since_ms = ends.chain([control.since_ms]).filter(is_plausible).max().unwrap_or(0);
+        let limit_ms = now_ms.saturating_add(MISSED_TURN_MS);
+        let since_ms =
+            ends.chain([control.since_ms]).filter(|ms| *ms <= limit_ms).max().unwrap_or(0);
         match step.filter(|step| step.attempt >= control.attempt) {
             Some(step) => progress.failure = Some(step.failure()),
             None if cancelled_by.is_some() => {}
@@ -153,13 +153,18 @@ impl RolloutRecords {
                 progress.failure = Some("the node did not start its step in time".to_owned());
             }
             None => {
-                (progress.state, progress.turn_since_ms) = (RolloutState::Running, Some(since_ms))
+                progress.state = RolloutState::Running;
+                progress.turn_since_ms = Some(since_ms);
             }
         }
         if cancelled_by.is_some() {
             progress.state = RolloutState::Cancelled;
         }
         Some(progress)
+    }
+
+    fn finished_step(&self, node: &NodeId) -> Option<&Step> {
+        self.step(node).filter(|step| step.phase == StepPhase::Done)
     }
 
     /// Returns whether `node` is to begin its step now.
@@ -197,9 +202,11 @@ impl RolloutRecords {
         alive: &BTreeSet<NodeId>,
         now_ms: u64,
     ) -> BTreeSet<NodeId> {
-        let is_leaving = |step: &Step| step.is_powering_off(now_ms);
         members
-            .filter(|node| !alive.contains(node) || self.last_step(node).is_some_and(is_leaving))
+            .filter(|node| {
+                !alive.contains(node)
+                    || self.last_step(node).is_some_and(|step| step.is_powering_off(now_ms))
+            })
             .collect()
     }
 

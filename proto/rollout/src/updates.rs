@@ -100,28 +100,30 @@ pub fn removals_error(removals: &[PackageRemoval]) -> String {
 
 /// Parses the output of `apt-get --simulate`.
 pub fn parse_apt_simulation(output: &str) -> Transaction {
-    let parse = |line: &str| {
-        let (package, candidate) = line.strip_prefix("Inst ")?.split_once(" (")?;
-        let (name, installed) = package.split_once(' ').unzip();
-        let (available, origin) = candidate.rsplit_once(')')?.0.split_once(' ')?;
-        Some(PackageUpdate {
-            name: name.unwrap_or(package).to_owned(),
-            installed: installed.map(|version| version.trim_matches(['[', ']']).to_owned()),
-            available: available.to_owned(),
-            origin: origin.rsplit_once('[').map_or(origin, |parts| parts.0).trim().to_owned(),
-        })
-    };
-    let parse_removal = |line: &str| {
-        let mut words = line.strip_prefix("Remv ").or(line.strip_prefix("Purg "))?.split(' ');
-        let name = words.next()?.to_owned();
-        let version = words.next().and_then(|word| word.strip_prefix('[')?.strip_suffix(']'));
-        let installed = version.filter(|version| !version.is_empty()).map(str::to_owned);
-        Some(PackageRemoval { name, installed, replaced_by: None })
-    };
     Transaction {
-        packages: output.lines().filter_map(parse).take(PACKAGES_MAX).collect(),
+        packages: output.lines().filter_map(parse_installation).take(PACKAGES_MAX).collect(),
         removals: output.lines().filter_map(parse_removal).take(PACKAGES_MAX).collect(),
     }
+}
+
+fn parse_installation(line: &str) -> Option<PackageUpdate> {
+    let (package, candidate) = line.strip_prefix("Inst ")?.split_once(" (")?;
+    let (name, installed) = package.split_once(' ').unzip();
+    let (available, origin) = candidate.rsplit_once(')')?.0.split_once(' ')?;
+    Some(PackageUpdate {
+        name: name.unwrap_or(package).to_owned(),
+        installed: installed.map(|version| version.trim_matches(['[', ']']).to_owned()),
+        available: available.to_owned(),
+        origin: origin.rsplit_once('[').map_or(origin, |parts| parts.0).trim().to_owned(),
+    })
+}
+
+fn parse_removal(line: &str) -> Option<PackageRemoval> {
+    let mut words = line.strip_prefix("Remv ").or(line.strip_prefix("Purg "))?.split(' ');
+    let name = words.next()?.to_owned();
+    let version = words.next().and_then(|word| word.strip_prefix('[')?.strip_suffix(']'));
+    let installed = version.filter(|version| !version.is_empty()).map(str::to_owned);
+    Some(PackageRemoval { name, installed, replaced_by: None })
 }
 
 /// Parses the output of `dnf --quiet check-update`. Older versions wrap a row after a long name.
