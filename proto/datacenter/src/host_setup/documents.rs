@@ -64,16 +64,22 @@ pub(super) fn nat_vnet(name: &str) -> (Path, Edit) {
 /// Returns a subnet whose addresses below .50 are left for VMs with a fixed address.
 pub(super) fn nat_subnet(name: &str, network: Ipv4Addr) -> (Path, Edit) {
     let [_, _, path] = nat_paths(name);
-    let address = |host: u32| Ipv4Addr::from_bits(network.to_bits() | host).to_string();
     let fields = [
         ("type", json!("subnet")),
         ("vnet", json!(name)),
         ("cidr", json!(format!("{network}/24"))),
-        ("gateway", json!(address(1))),
+        ("gateway", json!(host_address(network, 1))),
         ("snat", json!(true)),
-        ("dhcp-range", json!([{"start": address(50), "end": address(254)}])),
+        (
+            "dhcp-range",
+            json!([{"start": host_address(network, 50), "end": host_address(network, 254)}]),
+        ),
     ];
     (path, creating_edit(fields))
+}
+
+fn host_address(network: Ipv4Addr, host: u32) -> String {
+    Ipv4Addr::from_bits(network.to_bits() | host).to_string()
 }
 
 fn creating_edit(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Edit {
@@ -116,11 +122,12 @@ pub(super) fn is_routed(subnet: &Cidr, routes: &[Cidr]) -> bool {
 /// Parses the destinations in `/proc/net/route`, which has them as hexadecimal numbers whose bytes
 /// in memory are the address.
 pub fn parse_routes(table: &str) -> Vec<Cidr> {
-    let parse = |line: &str| {
-        let columns = Vec::from_iter(line.split_whitespace());
-        let destination = u32::from_str_radix(columns.get(1)?, 16).ok()?;
-        let mask = u32::from_str_radix(columns.get(7)?, 16).ok()?;
-        Cidr::new(Ipv4Addr::from(destination.to_ne_bytes()).into(), mask.count_ones() as u8)
-    };
-    table.lines().filter_map(parse).collect()
+    table.lines().filter_map(parse_route).collect()
+}
+
+fn parse_route(line: &str) -> Option<Cidr> {
+    let columns = Vec::from_iter(line.split_whitespace());
+    let destination = u32::from_str_radix(columns.get(1)?, 16).ok()?;
+    let mask = u32::from_str_radix(columns.get(7)?, 16).ok()?;
+    Cidr::new(Ipv4Addr::from(destination.to_ne_bytes()).into(), mask.count_ones() as u8)
 }

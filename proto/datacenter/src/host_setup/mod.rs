@@ -11,7 +11,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use peerage_cluster::roster::Roster;
-use peerage_crdt::{Actor, Conflict, ConflictSide, Document, Edit, Path, Replica};
+use peerage_crdt::{Actor, Conflict, Document, Edit, Path, Replica};
 use peerage_network::Cidr;
 use peerage_settings::{TYPE, effective_fields_for_node, system_record};
 use peerage_types::id::NodeId;
@@ -142,8 +142,9 @@ impl Registrant<'_> {
             return Ok(Registration { name, action: Action::UseExisting, location, edits });
         }
 
-        let free_name = || part.names().into_iter().find(|name| self.is_free(part, name));
-        let Some(name) = own_name.or_else(free_name) else {
+        let name =
+            own_name.or_else(|| part.names().into_iter().find(|name| self.is_free(part, name)));
+        let Some(name) = name else {
             return Err(match part {
                 Part::Storage => RegistrationError::StorageNamesTaken,
                 Part::Nat => RegistrationError::NatNamesTaken,
@@ -308,9 +309,8 @@ fn is_own(document: &Document) -> bool {
 fn registration_conflict(document: &Document) -> Option<Conflict> {
     let mut conflicts = document.conflicts().into_iter();
     let conflict = conflicts.find(|conflict| conflict.field.as_str() == NODES)?;
-    let is_registration = |side: &ConflictSide| *side.change.actor == actor();
-    let is_by_registrations =
-        is_registration(&conflict.winner) && conflict.losers.iter().all(is_registration);
+    let sides = conflict.losers.iter().chain([&conflict.winner]);
+    let is_by_registrations = sides.map(|side| &side.change).all(|change| *change.actor == actor());
     is_by_registrations.then_some(conflict)
 }
 
@@ -322,11 +322,12 @@ fn merged_nodes(document: &Document, roster: &Roster) -> BTreeSet<String> {
         lists.extend(conflict.losers.into_iter().filter_map(|side| side.value));
     }
 
-    // An ID that the roster lacks can be a new member whose admission has not arrived yet.
-    let has_left = |id: &str| {
-        id.parse().is_ok_and(|id| roster.member(&id).is_some() && !roster.is_current(&id))
-    };
-    lists.iter().flat_map(node_ids).filter(|id| !has_left(id)).map(str::to_owned).collect()
+    lists.iter().flat_map(node_ids).filter(|id| !has_left(roster, id)).map(str::to_owned).collect()
+}
+
+/// An ID that the roster lacks can be a new member whose admission has not arrived yet.
+fn has_left(roster: &Roster, id: &str) -> bool {
+    id.parse().is_ok_and(|id| roster.member(&id).is_some() && !roster.is_current(&id))
 }
 
 fn node_ids(nodes: &Value) -> impl Iterator<Item = &str> {
