@@ -68,7 +68,9 @@ impl ConsumerKind {
         } else if path.as_str() == NETWORK {
             Ok(Self::Network(Box::default()))
         } else if path.begins_with(metrics::SECTION) {
-            Ok(Self::Metrics(deserialize_document(path.as_str(), fields.clone())?))
+            deserialize_document(path.as_str(), fields.clone())
+                .map(Self::Metrics)
+                .map_err(|problem| problem.message.into())
         } else if path.begins_with(HOOKS) {
             Deserialize::deserialize(Value::from_iter(fields.clone()))
                 .map(Hook::new)

@@ -162,7 +162,9 @@ impl TargetSender {
             let request = match (ChatTarget::deserialize(&fields), Target::deserialize(&fields)) {
                 (Ok(chat), _) => chat.request(&message),
                 (_, Ok(Target::Gotify(gotify))) => gotify.request(&message),
-                (_, Ok(Target::Webhook(webhook))) => webhook.request(&message)?,
+                (_, Ok(Target::Webhook(webhook))) => {
+                    webhook.request(&message).map_err(|error| error.to_string())?
+                }
                 (_, Ok(Target::Smtp(smtp))) => {
                     self.egress.connect_tcp(&smtp.server, smtp.port()).await?;
                     return Ok(());
@@ -240,7 +242,13 @@ impl TargetSender {
                     .await;
             }
             Target::Webhook(to) => {
-                return self.send_as_http_requests(messages, |one| to.request(one), result).await;
+                return self
+                    .send_as_http_requests(
+                        messages,
+                        |one| to.request(one).map_err(|error| error.to_string()),
+                        result,
+                    )
+                    .await;
             }
             Target::Smtp(to) => {
                 let mail = compose(&self.with_default_sender(to.mail.clone()).await, messages)?;

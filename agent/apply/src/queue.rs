@@ -90,5 +90,5 @@ pub(super) async fn read_decrypted<T: DeserializeOwned>(
     .await;
     let snapshot = snapshot.ok_or(DocumentError::Stopping)??.ok_or(DocumentError::Missing)?;
     deserialize_document(path.as_str(), snapshot.decrypted_fields.unwrap_or(snapshot.public_fields))
-        .map_err(DocumentError::Malformed)
+        .map_err(|problem| DocumentError::Malformed(problem.message))
 }

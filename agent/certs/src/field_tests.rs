@@ -113,18 +113,17 @@ fn apply(section: &str, path: &str, fields: &Fields) -> Result<(), String> {
         };
     let field = |name: &str| fields.get(name).unwrap_or(&Value::Null);
     match section {
-        "storage" if Storage::TYPES.contains(&type_name) => {
-            deserialize_document::<Storage>(path, fields.clone())?
-                .layout("nas1", Path::new("/c"))
-                .map(drop)
-        }
+        "storage" if Storage::TYPES.contains(&type_name) => parse::<Storage>(path, fields)?
+            .layout("nas1", Path::new("/c"))
+            .map(drop)
+            .map_err(|problem| problem.message),
         "notify" if type_name == "matcher" => {
-            deserialize_document::<Matcher>(path, fields.clone())?.checked().map(drop)
+            parse::<Matcher>(path, fields)?.checked().map(drop).map_err(|problem| problem.message)
         }
-        "notify" if ChatTarget::TYPES.contains(&type_name) => build_request(
-            &deserialize_document::<ChatTarget>(path, fields.clone())?.request(&message()),
-        ),
-        "notify" => prepare_notification(deserialize_document(path, fields.clone())?),
+        "notify" if ChatTarget::TYPES.contains(&type_name) => {
+            build_request(&parse::<ChatTarget>(path, fields)?.request(&message()))
+        }
+        "notify" => prepare_notification(parse(path, fields)?),
         "metrics" => {
             let report = Report {
                 datacenter: "dc".into(),
@@ -133,7 +132,7 @@ fn apply(section: &str, path: &str, fields: &Fields) -> Result<(), String> {
                 at_ms: 0,
                 samples: Vec::new(),
             };
-            match deserialize_document::<metrics::Target>(path, fields.clone())?.payload(&report) {
+            match parse::<metrics::Target>(path, fields)?.payload(&report) {
                 Payload::Request(request) => build_request(&request),
                 _ => Ok(()),
             }
@@ -162,15 +161,19 @@ fn apply(section: &str, path: &str, fields: &Fields) -> Result<(), String> {
                 .map_err(|error| error.to_string())
         }
         "certs" if !fields.contains_key("nodes") => {
-            let mode = deserialize_document::<Spec>(path, fields.clone())?.files.mode;
+            let mode = parse::<Spec>(path, fields)?.files.mode;
             let is_private = u32::from_str_radix(&mode, 8).is_ok_and(|mode| mode & !0o770 == 0);
             if is_private { Ok(()) } else { Err(format!("the helper rejects the mode {mode}")) }
         }
         "acme/plugins" if !fields.contains_key("nodes") => {
-            deserialize_document::<peerage_certs_proto::Plugin>(path, fields.clone()).map(drop)
+            parse::<peerage_certs_proto::Plugin>(path, fields).map(drop)
         }
         _ => Ok(()),
     }
+}
+
+fn parse<T: serde::de::DeserializeOwned>(path: &str, fields: &Fields) -> Result<T, String> {
+    deserialize_document(path, fields.clone()).map_err(|problem| problem.message)
 }
 
 fn message() -> NotificationMessage {
@@ -196,7 +199,9 @@ fn prepare_notification(target: Target) -> Result<(), String> {
         Target::Sendmail(mail) => compose(&mail, &[message]).map(drop).map_err(|error| error.why),
         Target::Smtp(smtp) => compose(&smtp.mail, &[message]).map(drop).map_err(|error| error.why),
         Target::Gotify(gotify) => build_request(&gotify.request(&message)),
-        Target::Webhook(webhook) => build_request(&webhook.request(&message)?),
+        Target::Webhook(webhook) => {
+            build_request(&webhook.request(&message).map_err(|error| error.to_string())?)
+        }
     }
 }
 

@@ -154,20 +154,14 @@ impl BackupSchedule {
     }
 
     /// Returns the storage, unless it was changed or cannot take backups.
-    ///
-    /// # Errors
-    /// A message for the administrator.
     pub fn pinned_storage(
         &self,
         replica: &Replica,
         roster: &Roster,
-    ) -> Result<BackupStorage, String> {
+    ) -> Result<BackupStorage, StorageError> {
         let storage = BackupStorage::find(&self.storage, replica, roster)?;
         if storage.location != self.location {
-            return Err(format!(
-                "storage/{} was changed after the backups were scheduled; `peerage backup-schedule set` accepts the change",
-                self.storage
-            ));
+            return Err(StorageError::Changed { id: self.storage.clone() });
         }
         Ok(storage)
     }
@@ -189,30 +183,54 @@ impl LastBackup {
     }
 }
 
+/// Why a storage cannot take backups.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum StorageError {
+    #[error("there is no storage/{id:.80}")]
+    Missing { id: String },
+    #[error("{path} is of type {type_name}, which holds no files")]
+    NoFiles { path: Path, type_name: String },
+    #[error("{path} does not have the content type backup")]
+    NotForBackups { path: Path },
+    #[error("{path} is disabled")]
+    Disabled { path: Path },
+    #[error("none of the nodes of {path} is a member of the cluster")]
+    NoMember { path: Path },
+    #[error(
+        "storage/{} was changed after the backups were scheduled; `peerage backup-schedule set` \
+         accepts the change",
+        .id
+    )]
+    Changed { id: String },
+}
+
 impl BackupStorage {
     /// Looks a storage up by its name.
     ///
     /// # Errors
     /// If there is none, or it cannot take backups.
-    pub fn find(id: &str, replica: &Replica, roster: &Roster) -> Result<Self, String> {
-        let missing = || format!("there is no storage/{id:.80}");
-        let path = Path::setting(&format!("storage/{id}")).map_err(|_| missing())?;
-        let document =
-            replica.document(&path).filter(|document| document.exists()).ok_or_else(missing)?;
+    pub fn find(id: &str, replica: &Replica, roster: &Roster) -> Result<Self, StorageError> {
+        let Ok(path) = Path::setting(&format!("storage/{id}")) else {
+            return Err(StorageError::Missing { id: id.to_owned() });
+        };
+        let Some(document) = replica.document(&path).filter(|document| document.exists()) else {
+            return Err(StorageError::Missing { id: id.to_owned() });
+        };
         let fields = effective_fields(&path, document, roster);
         let type_name = fields.get(TYPE).and_then(Value::as_str).unwrap_or_default();
         if Volume::TYPES.contains(&type_name) {
-            return Err(format!("{path} is of type {type_name}, which holds no files"));
+            return Err(StorageError::NoFiles { path, type_name: type_name.to_owned() });
         }
         let content = fields.get("content").and_then(Value::as_array);
         if !content.is_some_and(|kinds| kinds.iter().any(|kind| kind == "backup")) {
-            return Err(format!("{path} does not have the content type backup"));
+            return Err(StorageError::NotForBackups { path });
         }
         if fields.get("disable").is_some_and(|value| value == true) {
-            return Err(format!("{path} is disabled"));
+            return Err(StorageError::Disabled { path });
         }
         if !roster.current().any(|member| applies_to_node(&fields, roster, &member.id)) {
-            return Err(format!("none of the nodes of {path} is a member of the cluster"));
+            return Err(StorageError::NoMember { path });
         }
         let mut hasher = Sha256::new();
         // Stored fields only: the defaults may differ between versions.

@@ -236,7 +236,7 @@ fn parse_setting<T: DeserializeOwned>(path: &Path, document: &Document) -> Optio
         true => Err(format!(
             "it does not match the schema of its section: see `peerage settings get {path}`"
         )),
-        false => deserialize_document(path.as_str(), fields),
+        false => deserialize_document(path.as_str(), fields).map_err(|problem| problem.message),
     };
     let stamp = document.stamp()?;
     Some(Arc::new(Setting { value, changed_ms: stamp.at.wall_ms(), writer: stamp.dot.writer.node }))

@@ -86,9 +86,9 @@ fn check_storage(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
             "blocksize must be a power of two from 512 to 1m, such as 16k",
         ));
     }
-    parse::<Volume>(path, fields).map_or(Ok(()), |volume| volume.check_fields())?;
+    parse::<Volume>(path, fields).map_or(Ok(()), |volume| volume.check())?;
     let Some(storage) = parse::<Storage>(path, fields) else { return Ok(()) };
-    storage.checked_layout("storage", Path::new("/credentials")).map(drop)
+    storage.layout("storage", Path::new("/credentials")).map(drop)
 }
 
 fn check_template(fields: &Fields) -> Result<(), FieldProblem> {
@@ -105,23 +105,20 @@ fn check_template(fields: &Fields) -> Result<(), FieldProblem> {
 }
 
 fn check_matcher(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
-    parse::<Matcher>(path, fields)
-        .map(Matcher::checked)
-        .transpose()
-        .map_err(|why| FieldProblem::at("match-field", why))?;
-    let kinds = || EVENT_KINDS.iter().copied().chain(NoticeTopic::kinds());
+    parse::<Matcher>(path, fields).map(Matcher::checked).transpose()?;
+
+    let kinds = Vec::from_iter(EVENT_KINDS.iter().copied().chain(NoticeTopic::kinds()));
     for condition in items(fields, "match-field").filter_map(Value::as_str) {
         let unknown = match condition.strip_prefix("exact:kind=") {
-            Some(named) => {
-                named.split(',').map(str::trim).find(|name| kinds().all(|kind| kind != *name))
-            }
+            Some(named) => named.split(',').map(str::trim).find(|name| !kinds.contains(name)),
             None => condition.strip_prefix("regex:kind=").filter(|_| {
                 Condition::try_from(condition.to_owned())
-                    .is_ok_and(|condition| !kinds().any(|kind| condition.matches(kind)))
+                    .is_ok_and(|condition| !kinds.iter().any(|kind| condition.matches(kind)))
             }),
         };
         if let Some(unknown) = unknown {
-            let closest = kinds().min_by_key(|kind| strsim::damerau_levenshtein(kind, unknown));
+            let closest =
+                kinds.into_iter().min_by_key(|kind| strsim::damerau_levenshtein(kind, unknown));
             return Err(FieldProblem::at(
                 "match-field",
                 format!(
@@ -163,20 +160,18 @@ fn check_options(fields: &Fields) -> Result<(), FieldProblem> {
             _ => {}
         }
     }
-    let bound = |name: &str, default| {
-        fields.get("next-id").and_then(|range| range[name].as_i64()).unwrap_or(default)
-    };
-    match bound("lower", 100) < bound("upper", 1_000_000) {
-        true => Ok(()),
-        false => Err(FieldProblem::at("next-id", "next-id.lower must be less than next-id.upper")),
+
+    let range = fields.get("next-id").copied().unwrap_or(&Value::Null);
+    if range["lower"].as_i64().unwrap_or(100) >= range["upper"].as_i64().unwrap_or(1_000_000) {
+        return Err(FieldProblem::at("next-id", "next-id.lower must be less than next-id.upper"));
     }
+    Ok(())
 }
 
 fn check_subnet(fields: &Fields) -> Result<(), FieldProblem> {
-    let ip = |value: &Value| value.as_str()?.parse::<IpAddr>().ok();
     let Some(cidr) = text(fields, "cidr") else { return Ok(()) };
     // An IPv6 gateway is often link-local.
-    let gateway = fields.get("gateway").and_then(|value| ip(value));
+    let gateway = fields.get("gateway").and_then(|value| parse_ip(value));
     let gateway = gateway.filter(
         |gateway| !matches!(gateway, IpAddr::V6(ip) if ip.is_unicast_link_local() && cidr.contains(':')),
     );
@@ -184,8 +179,8 @@ fn check_subnet(fields: &Fields) -> Result<(), FieldProblem> {
     let gateway =
         gateway.filter(|gateway| !cidr.ends_with(if gateway.is_ipv4() { "/32" } else { "/128" }));
     let mut addresses = Vec::from_iter(gateway.map(|gateway| ("gateway", gateway)));
-    for (start, end) in
-        items(fields, "dhcp-range").filter_map(|range| ip(&range["start"]).zip(ip(&range["end"])))
+    for (start, end) in items(fields, "dhcp-range")
+        .filter_map(|range| parse_ip(&range["start"]).zip(parse_ip(&range["end"])))
     {
         if start > end {
             return Err(FieldProblem::at(
@@ -202,6 +197,10 @@ fn check_subnet(fields: &Fields) -> Result<(), FieldProblem> {
         }
         None => Ok(()),
     }
+}
+
+fn parse_ip(value: &Value) -> Option<IpAddr> {
+    value.as_str()?.parse::<IpAddr>().ok()
 }
 
 fn network_contains(cidr: &str, address: IpAddr) -> Option<bool> {

@@ -62,15 +62,23 @@ impl Engine {
     }
 }
 
-impl FromStr for Engine {
-    type Err = String;
+/// The text names no [`Engine`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "unknown engine \"{text:.40}\"; valid engines: {all}",
+    all = Engine::ALL.map(Engine::as_str).join(", ")
+)]
+pub struct ParseEngineError {
+    text: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Engine {
+    type Err = ParseEngineError;
+
+    fn from_str(text: &str) -> Result<Self, ParseEngineError> {
         let word = if text == "lxd" { "incus" } else { text };
-        Self::ALL.into_iter().find(|engine| engine.as_str() == word).ok_or_else(|| {
-            let all = Self::ALL.map(Self::as_str).join(", ");
-            format!("unknown engine \"{text:.40}\"; valid engines: {all}")
-        })
+        let engine = Self::ALL.into_iter().find(|engine| engine.as_str() == word);
+        engine.ok_or_else(|| ParseEngineError { text: text.to_owned() })
     }
 }
 

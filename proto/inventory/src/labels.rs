@@ -21,6 +21,7 @@ use super::pve_origins::{PveOrigin, VMID_TAG_PREFIX};
 /// Maximum number of tags on a node or guest.
 pub const TAGS_MAX: usize = 32;
 
+/// The path prefix of the tag records.
 pub const TAGS: &str = "@tags/";
 const MAINTENANCE: &str = "@maintenance/";
 const STATE: &str = "state";
@@ -101,6 +102,19 @@ pub struct DrainedGuest {
     pub user: Option<u32>,
 }
 
+/// Why tags cannot be set.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum TagError {
+    #[error(
+        "\"{tag:.80}\" is not a valid tag: use at most {TAG_BYTES_MAX} lowercase letters, digits \
+         and _ - + ."
+    )]
+    Invalid { tag: String },
+    #[error("a node or a guest has at most {TAGS_MAX} tags")]
+    TooMany,
+}
+
 impl Labels {
     /// Returns whether the view depends on the document at `path`.
     pub fn reads(path: &Path) -> bool {
@@ -163,7 +177,7 @@ impl Labels {
         node: &NodeId,
         guest: Option<&GuestKey>,
         (add, remove): (&[String], &[String]),
-    ) -> Result<Option<(Path, Edit)>, String> {
+    ) -> Result<Option<(Path, Edit)>, TagError> {
         let (path, has) = match guest {
             Some(GuestKey { engine, key }) => {
                 let path = format!("{TAGS}{node}/{:016x}", guest_hash(*engine, key));
@@ -173,12 +187,10 @@ impl Labels {
         };
         let mut edit = Edit::default();
         for tag in add.iter().chain(remove) {
-            let field = Field::named(tag).ok().filter(|_| is_valid_tag(tag)).ok_or_else(|| {
-                format!(
-                    "\"{tag:.80}\" is not a valid tag: use at most {TAG_BYTES_MAX} lowercase \
-                     letters, digits and _ - + ."
-                )
-            })?;
+            let field = Field::named(tag)
+                .ok()
+                .filter(|_| is_valid_tag(tag))
+                .ok_or_else(|| TagError::Invalid { tag: tag.clone() })?;
             match (has.contains(tag), remove.contains(tag)) {
                 (false, false) => drop(edit.set.insert(field, json!(true))),
                 (true, true) => drop(edit.unset.insert(field)),
@@ -186,7 +198,7 @@ impl Labels {
             }
         }
         if has.len() + edit.set.len() - edit.unset.len() > TAGS_MAX {
-            return Err(format!("a node or a guest has at most {TAGS_MAX} tags"));
+            return Err(TagError::TooMany);
         }
         Ok((edit != Edit::default()).then(|| (parse_record_path(&path), edit)))
     }

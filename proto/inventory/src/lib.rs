@@ -34,13 +34,13 @@ pub use collector::{GuestCollector, Network, Report};
 pub use container_id::is_uuid;
 pub use container_id::{container_uuid_bits, is_container_uuid};
 pub use drain::{ASLEEP, IN_DOUBT_STATUS, MIGRATING_STATUS, Plan, UNFINISHED_MIGRATION, plan};
-pub use engine::{Engine, Health, Source, SourceStatus};
+pub use engine::{Engine, Health, ParseEngineError, Source, SourceStatus};
 pub use exchange::{
     Detail, GuestRpcRequest, GuestRpcResponse, HISTORY_MAX, Load, Moment, SAMPLES_MAX, Update,
 };
 pub use guest::{Guest, GuestKey, Kind, Manager, ManagerKind, State, mac, machine_id_hash};
 pub use inventory::{Delta, GUESTS_MAX, Inventory, SignedInventory, Summary};
-pub use labels::{DrainedGuest, Labels, Maintenance, Phase, TAGS_MAX, TagRules};
+pub use labels::{DrainedGuest, Labels, Maintenance, Phase, TAGS_MAX, TagError, TagRules};
 pub use labels::{TAGS as TAG_RECORDS, guest_hash};
 pub use moved::MovedGuest;
 pub use nesting::hosts;

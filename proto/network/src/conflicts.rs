@@ -50,7 +50,7 @@ pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
     for (id, document) in all {
         let checked = document
             .as_ref()
-            .map_err(FieldProblem::general)
+            .map_err(FieldProblem::clone)
             .and_then(|document| check(id, document, all));
         found.extend(checked.err().map(|problem| Conflict {
             document: (*id).to_owned(),

@@ -16,7 +16,7 @@ pub const SECTION: &str = "network/";
 pub type Documents = BTreeMap<String, BTreeMap<String, Value>>;
 
 /// The documents that are enabled and not stored only, by ID, or why one cannot be read.
-pub(super) type Parsed<'d> = BTreeMap<&'d str, Result<Document, String>>;
+pub(super) type Parsed<'d> = BTreeMap<&'d str, Result<Document, peerage_settings::FieldProblem>>;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Document {

@@ -368,19 +368,19 @@ impl LinkName {
 }
 
 impl TryFrom<String> for LinkName {
-    type Error = String;
+    type Error = peerage_settings::FieldProblem;
 
-    fn try_from(name: String) -> Result<Self, String> {
+    fn try_from(name: String) -> Result<Self, Self::Error> {
         let is_valid = name.len() <= 15
             && name.starts_with(|c: char| c.is_ascii_alphabetic())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
             && !["all", "default", "lo"].contains(&name.as_str());
         match is_valid {
             true => Ok(Self(name)),
-            false => Err(format!(
+            false => Err(Self::Error::general(format!(
                 "{name:.80?} is not a valid device name: use at most 15 letters, digits and . _ \
                  -; all, default and lo are reserved"
-            )),
+            ))),
         }
     }
 }

@@ -47,9 +47,10 @@ impl Condition {
 }
 
 impl TryFrom<String> for Condition {
-    type Error = String;
+    type Error = crate::FieldProblem;
 
-    fn try_from(text: String) -> Result<Self, String> {
-        Self::parse(&text).ok_or_else(|| format!("{text:.80} is not a valid condition"))
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        Self::parse(&text)
+            .ok_or_else(|| Self::Error::general(format!("{text:.80} is not a valid condition")))
     }
 }

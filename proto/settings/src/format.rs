@@ -18,7 +18,7 @@ pub struct Form {
     /// Rewrites other spellings to one that [`fits`](Self::fits).
     pub(super) normalize: fn(&str) -> String,
     /// A stricter check for new writes. Returns what is wrong, as a clause without a subject.
-    pub(super) check_usable: fn(&str) -> Result<(), String>,
+    pub(super) check_usable: fn(&str) -> usable::Verdict,
     /// Splits a list that was typed as one string into its items.
     pub(super) split: fn(&str) -> Vec<&str>,
 }
@@ -43,7 +43,7 @@ impl Form {
         Self { normalize, ..self }
     }
 
-    const fn usable_if(self, check_usable: fn(&str) -> Result<(), String>) -> Self {
+    const fn usable_if(self, check_usable: fn(&str) -> usable::Verdict) -> Self {
         Self { check_usable, ..self }
     }
 

@@ -3,7 +3,7 @@
 use peerage_types::text::strip_bom;
 use x509_parser::parse_x509_certificate;
 
-use super::usable::require;
+use super::usable::{UnusableError, Verdict};
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
@@ -29,17 +29,13 @@ pub(super) fn extract_certificates(text: &str) -> String {
 }
 
 /// Checks that each block holds a whole certificate.
-pub(super) fn check_certificates(text: &str) -> Result<(), String> {
+pub(super) fn check_certificates(text: &str) -> Verdict {
     // The parser would take a blank line inside a block for the end of its headers.
     let text = extract_certificates(text);
     for (index, (start, _)) in text.match_indices(BEGIN).enumerate() {
-        require(
-            starts_with_certificate(&text[start..]),
-            &format!(
-                "has a truncated or damaged certificate (number {}): copy it again",
-                index + 1
-            ),
-        )?;
+        if !starts_with_certificate(&text[start..]) {
+            return Err(UnusableError::DamagedCertificate { index });
+        }
     }
     Ok(())
 }

@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{
-    Kind, SCHEMA, Section, TYPE, Violation, custom_violations, map_node_refs, schemas_above,
-    section_violations,
+    FieldProblem, Kind, SCHEMA, Section, TYPE, Violation, custom_violations, map_node_refs,
+    schemas_above, section_violations,
 };
 
 /// Returns a field's value for display, with node ids replaced by current node names.
@@ -144,11 +144,11 @@ pub fn applies_to_node(fields: &BTreeMap<String, Value>, roster: &Roster, node: 
 /// Deserializes a document's fields into `T`, filling in the section's defaults for missing fields.
 ///
 /// # Errors
-/// A message if the fields do not match `T`.
+/// The fields do not match `T`.
 pub fn deserialize_document<T: DeserializeOwned>(
     path: &str,
     mut fields: BTreeMap<String, Value>,
-) -> Result<T, String> {
+) -> Result<T, FieldProblem> {
     if let Some(section) = Section::of(path) {
         let of_type = fields.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
         for rule in section.rules(of_type) {
@@ -161,6 +161,7 @@ pub fn deserialize_document<T: DeserializeOwned>(
             }
         }
     }
-    serde_json::from_value(Value::Object(fields.into_iter().collect()))
-        .map_err(|error| format!("its document is invalid for its section: {error}"))
+    serde_json::from_value(Value::Object(fields.into_iter().collect())).map_err(|error| {
+        FieldProblem::general(format!("its document is invalid for its section: {error}"))
+    })
 }

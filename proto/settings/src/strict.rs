@@ -52,7 +52,7 @@ pub fn unusable_values(section: &Section, fields: &Fields) -> Vec<FieldProblem> 
 }
 
 /// Checks a key of a field that is a map.
-fn check_key(rule: &Rule, key: &str) -> Result<(), String> {
+fn check_key(rule: &Rule, key: &str) -> usable::Verdict {
     match rule.name {
         "entries" => usable::host_name(key),
         "header" | "otel-headers" => usable::header_name(key),

@@ -11,10 +11,24 @@ use peerage_types::address::HostName;
 use crate::format::consists_of;
 use crate::zone::Zone;
 
-type Verdict = Result<(), String>;
+pub(super) type Verdict = Result<(), UnusableError>;
 
-pub(super) fn require(holds: bool, otherwise: &str) -> Verdict {
-    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnusableError {
+    #[error("{0}")]
+    Requirement(&'static str),
+    #[error("is not in the IANA time zone database; did you mean {}?", .closest)]
+    UnknownTimeZone { closest: String },
+    #[error(
+        "gives other users more access than the owner: write{meant} \"0{text}\" if you mean it"
+    )]
+    DecimalMode { meant: String, text: String },
+    #[error("has a truncated or damaged certificate (number {}): copy it again", .index + 1)]
+    DamagedCertificate { index: usize },
+}
+
+pub(super) fn require(holds: bool, otherwise: &'static str) -> Verdict {
+    if holds { Ok(()) } else { Err(UnusableError::Requirement(otherwise)) }
 }
 
 pub(super) fn one_line(text: &str) -> Verdict {
@@ -75,7 +89,8 @@ pub(super) fn vlan_ranges(text: &str) -> Verdict {
 
 fn is_vlan_range(range: &str) -> bool {
     let (first, last) = range.split_once('-').unwrap_or((range, range));
-    matches!((first.parse::<u16>(), last.parse::<u16>()), (Ok(first @ 1..), Ok(last @ ..=4094)) if first <= last)
+    let (Ok(first), Ok(last)) = (first.parse::<u16>(), last.parse()) else { return false };
+    1 <= first && first <= last && last <= 4094
 }
 
 pub(super) fn time_zone(text: &str) -> Verdict {
@@ -87,10 +102,7 @@ pub(super) fn time_zone(text: &str) -> Verdict {
             let city = zone.rsplit('/').next().unwrap_or_default();
             strsim::levenshtein(text, zone).min(strsim::levenshtein(text, city))
         });
-    Err(format!(
-        "is not in the IANA time zone database; did you mean {}?",
-        closest.as_deref().unwrap_or("UTC")
-    ))
+    Err(UnusableError::UnknownTimeZone { closest: closest.unwrap_or_else(|| "UTC".to_owned()) })
 }
 
 /// Rejects three digits that give others more than the owner. That is how a mode looks after some
@@ -105,9 +117,7 @@ pub(super) fn mode(text: &str) -> Verdict {
     let meant = octal
         .map(|octal| format!(" \"{octal:04o}\" if it was converted to decimal, or"))
         .unwrap_or_default();
-    Err(format!(
-        "gives other users more access than the owner: write{meant} \"0{text}\" if you mean it"
-    ))
+    Err(UnusableError::DecimalMode { meant, text: text.to_owned() })
 }
 
 pub(super) fn private_mode(text: &str) -> Verdict {
@@ -167,6 +177,6 @@ fn authority_of(url: &str) -> &str {
 mod tests {
     #[test]
     fn city_leads_to_its_time_zone() {
-        assert!(super::time_zone("Berlin").unwrap_err().contains("Europe/Berlin"));
+        assert!(super::time_zone("Berlin").unwrap_err().to_string().contains("Europe/Berlin"));
     }
 }

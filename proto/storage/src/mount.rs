@@ -248,25 +248,19 @@ impl Storage {
     ///
     /// # Errors
     /// If `content-dirs` names an invalid one.
-    pub fn backup_directory(&self) -> Result<&str, String> {
+    pub fn backup_directory(&self) -> Result<&str, FieldProblem> {
         validate_path(
             "content-dirs",
             self.content_dirs.get("backup").map_or(BACKUP_DIR, String::as_str),
         )
-        .map_err(|problem| problem.message)
     }
 
     /// Returns the host layout of the storage `id`. `credentials` is the path of its credentials
     /// file.
     ///
     /// # Errors
-    /// A message that names the invalid field and its allowed values. It never quotes a password.
-    pub fn layout(&self, id: &str, credentials: &Path) -> Result<Layout, String> {
-        self.checked_layout(id, credentials).map_err(|problem| problem.message)
-    }
-
-    /// Like [`Self::layout`], with the field of the problem.
-    pub fn checked_layout(&self, id: &str, credentials: &Path) -> Result<Layout, FieldProblem> {
+    /// The invalid field and its allowed values. The message never quotes a password.
+    pub fn layout(&self, id: &str, credentials: &Path) -> Result<Layout, FieldProblem> {
         if !is_plain_name(id) {
             return Err(FieldProblem::at("name", format!("{id:?} is not a valid storage name")));
         }
@@ -554,7 +548,7 @@ mod tests {
         assert!(cifs_layout_with(json!({"type": "cephfs", "username": "a,suid"})).is_err());
     }
 
-    fn cifs_layout_with(extra_fields: Value) -> Result<Layout, String> {
+    fn cifs_layout_with(extra_fields: Value) -> Result<Layout, FieldProblem> {
         cifs_storage_with(extra_fields).layout("nas1", Path::new("/c"))
     }
 

@@ -112,13 +112,8 @@ impl Volume {
     /// root runs with it.
     ///
     /// # Errors
-    /// A message that names the field.
-    pub fn check(&self) -> Result<(), String> {
-        self.check_fields().map_err(|problem| problem.message)
-    }
-
-    /// Like [`Self::check`], with the field of the problem.
-    pub fn check_fields(&self) -> Result<(), FieldProblem> {
+    /// The first field that could.
+    pub fn check(&self) -> Result<(), FieldProblem> {
         match self {
             Self::Lvm { vgname, .. } => check_word("vgname", vgname, "+"),
             Self::Lvmthin { vgname, thinpool } => {

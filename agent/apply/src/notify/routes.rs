@@ -43,7 +43,7 @@ impl Routes {
                 )),
                 Some(name) if name == "matcher" => deserialize_document(path.as_str(), fields)
                     .and_then(Matcher::checked)
-                    .map_or_else(Route::Refused, Route::Matcher),
+                    .map_or_else(|problem| Route::Refused(problem.message), Route::Matcher),
                 _ => match approval::check(replica, path) {
                     Ok(()) => Route::Target(fields),
                     Err(error) => Route::Withheld(fields, error),

@@ -50,8 +50,8 @@ const CATCH_UP_DELAY: Duration = Duration::from_secs(5);
 /// Why a scheduled backup has failed.
 #[derive(Debug, thiserror::Error)]
 enum BackupError {
-    #[error("{0}")]
-    StorageUnusable(String),
+    #[error(transparent)]
+    StorageUnusable(peerage_backups::schedule::StorageError),
     #[error("{path} is not active on this node")]
     StorageInactive { path: String },
     #[error("this node cannot decrypt the passphrase or the storage's password")]

@@ -36,7 +36,7 @@ pub(crate) async fn store(
     }
 
     let Layout { path, mount_point, .. } = layout;
-    let below = upload.storage.backup_directory().map_err(StorageError::Invalid)?.to_owned();
+    let below = upload.storage.backup_directory()?.to_owned();
     let type_name = upload.storage.type_name().to_owned();
 
     // The probe fails if the storage is not mounted or hangs.

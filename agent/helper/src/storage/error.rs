@@ -4,6 +4,8 @@ use std::io;
 
 use peerage_helper_proto::CommandError;
 
+use peerage_settings::field_problem::FieldProblem;
+
 use crate::allowlist::AllowlistError;
 use crate::program::ProgramError;
 
@@ -40,4 +42,10 @@ pub enum StorageError {
     /// A file cannot be read or written.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl From<FieldProblem> for StorageError {
+    fn from(problem: FieldProblem) -> Self {
+        Self::Invalid(problem.message)
+    }
 }

@@ -83,7 +83,7 @@ impl AllowedStorage {
     ) -> Result<Layout, StorageError> {
         let layout = storage
             .layout(id, &state_file_path(&storage.path, "credentials"))
-            .map_err(StorageError::Invalid)?;
+            ?;
         self.check_location(Path::new(&layout.path))?;
         // systemd refuses a mount point with a symlink in its path.
         let mut storage = storage.clone();
@@ -95,7 +95,7 @@ impl AllowedStorage {
         }
         storage
             .layout(id, &state_file_path(&storage.path, "credentials"))
-            .map_err(StorageError::Invalid)
+            .map_err(StorageError::from)
     }
 
     /// Checks that a storage may have this directory.

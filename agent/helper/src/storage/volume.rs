@@ -29,7 +29,7 @@ const SECTOR_BYTES: u64 = 512;
 
 /// Finds a storage and returns its status. Unless it `is_active`, its volumes are activated.
 pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, StorageError> {
-    volume.check().map_err(StorageError::Invalid)?;
+    volume.check()?;
     let status = match volume {
         Volume::Lvm { vgname, shared } => {
             let report = volume_group_report(vgname)?;

@@ -108,7 +108,7 @@ impl BackupJob {
                  `peerage guest backup-job set {id}` accepts the change",
                 self.storage
             )),
-            Err(why) => Some(why),
+            Err(error) => Some(error.to_string()),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Matchers: which notifications go to which targets.
 
-use peerage_settings::Condition;
+use peerage_settings::{Condition, FieldProblem};
 use serde::Deserialize;
 
 use super::{Notification, Severity};
@@ -42,15 +42,17 @@ impl Matcher {
     ///
     /// # Errors
     /// It has too many conditions, or one refers to a field that notifications do not have.
-    pub fn checked(self) -> Result<Self, String> {
+    pub fn checked(self) -> Result<Self, FieldProblem> {
         if self.match_field.len() > CONDITIONS_MAX {
-            return Err(format!("a matcher has at most {CONDITIONS_MAX} conditions"));
+            let message = format!("a matcher has at most {CONDITIONS_MAX} conditions");
+            return Err(FieldProblem::at("match-field", message));
         }
         match self.match_field.iter().find(|one| field_getter(&one.field).is_none()) {
             None => Ok(self),
             Some(Condition { field, .. }) => {
                 let known = FIELDS.map(|(name, _)| name).join(", ");
-                Err(format!("notifications have no field {field}; valid fields: {known}"))
+                let message = format!("notifications have no field {field}; valid fields: {known}");
+                Err(FieldProblem::at("match-field", message))
             }
         }
     }

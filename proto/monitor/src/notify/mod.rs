@@ -21,7 +21,9 @@ pub use chat::ChatTarget;
 pub use dedup::{Deduplicator, is_expected_in_maintenance};
 pub use matcher::Matcher;
 pub use outbox::{Outbox, Step, rank_senders};
-pub use target::{Gotify, Mail, NotificationMessage, Security, Smtp, Target, Webhook};
+pub use target::{
+    Gotify, Mail, NotificationMessage, Security, Smtp, Target, TemplateError, Webhook,
+};
 
 /// The section of the settings that holds targets and matchers.
 pub const SECTION: &str = "notify/";

@@ -125,6 +125,20 @@ pub struct Webhook {
     secret: BTreeMap<String, String>,
 }
 
+/// Why a webhook's template cannot be expanded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum TemplateError {
+    #[error("{}", "a {{ has no matching }}")]
+    Unclosed,
+    #[error("unknown value {name:.40}; valid values: {known}, and secrets.NAME")]
+    UnknownValue { name: String, known: String },
+    #[error("unknown filter {other:.40}: use tojson or urlencode")]
+    UnknownFilter { other: String },
+    #[error("the request is longer than {EXPANDED_BYTES_MAX} bytes")]
+    TooLong,
+}
+
 impl Webhook {
     /// Builds the HTTP request that delivers a message. Without a `body` template, all its values
     /// are sent as JSON.
@@ -132,7 +146,7 @@ impl Webhook {
     /// # Errors
     /// A placeholder is invalid, or the request exceeds the size limit. The error never quotes a
     /// secret.
-    pub fn request(&self, message: &NotificationMessage) -> Result<WebRequest, String> {
+    pub fn request(&self, message: &NotificationMessage) -> Result<WebRequest, TemplateError> {
         let values = message.template_values();
         let mut budget = EXPANDED_BYTES_MAX;
         let mut filled =
@@ -187,10 +201,10 @@ impl Webhook {
         mut syntax: Syntax,
         values: &Values,
         budget: &mut usize,
-    ) -> Result<String, String> {
+    ) -> Result<String, TemplateError> {
         let mut filled = String::new();
         while let Some((before, rest)) = text.split_once("{{") {
-            let (inner, rest) = rest.split_once("}}").ok_or("a {{ has no matching }}")?;
+            let (inner, rest) = rest.split_once("}}").ok_or(TemplateError::Unclosed)?;
             let (name, filter) = inner.split_once('|').unwrap_or((inner, ""));
             let name = name.trim();
             let value = match name.strip_prefix("secrets.") {
@@ -199,7 +213,7 @@ impl Webhook {
             };
             let value = value.ok_or_else(|| {
                 let known = Vec::from_iter(values.keys().copied()).join(", ");
-                format!("unknown value {name:.40}; valid values: {known}, and secrets.NAME")
+                TemplateError::UnknownValue { name: name.to_owned(), known }
             })?;
             syntax = syntax.after(before);
             let value = match filter.trim() {
@@ -210,13 +224,10 @@ impl Webhook {
                 }
                 "tojson" => json!(value).to_string(),
                 "urlencode" => url_encoded(value, false),
-                other => {
-                    return Err(format!("unknown filter {other:.40}: use tojson or urlencode"));
-                }
+                other => return Err(TemplateError::UnknownFilter { other: other.to_owned() }),
             };
             let left = budget.checked_sub(before.len() + value.len());
-            *budget = left
-                .ok_or_else(|| format!("the request is longer than {EXPANDED_BYTES_MAX} bytes"))?;
+            *budget = left.ok_or(TemplateError::TooLong)?;
             filled.extend([before, &value]);
             text = rest;
         }

@@ -220,7 +220,12 @@ fn matcher_filters_by_severity_and_fields() {
         let found = matcher(fields.clone()).unwrap().matches(&event("down", "pve-2"));
         assert_eq!(found, matches, "{fields}");
     }
-    assert!(matcher(json!({"match-field": ["exact:host=a"]})).unwrap_err().contains("kind, node"));
+    assert!(
+        matcher(json!({"match-field": ["exact:host=a"]}))
+            .unwrap_err()
+            .message
+            .contains("kind, node")
+    );
 }
 
 #[test]
@@ -240,7 +245,7 @@ fn webhook_expands_placeholders_once_and_reports_errors() {
     for (body, why) in
         [("{{ x }}", "unknown value x"), ("{{ node|up }}", "filter"), (&long, "longer")]
     {
-        assert!(request(body).unwrap_err().contains(why), "{why}");
+        assert!(request(body).unwrap_err().to_string().contains(why), "{why}");
     }
 }
 

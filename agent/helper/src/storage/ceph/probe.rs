@@ -20,7 +20,7 @@ pub(crate) fn probe(
     volume: &Volume,
     data_pool: Option<&str>,
 ) -> Result<PoolStatus, StorageError> {
-    volume.check().map_err(StorageError::Invalid)?;
+    volume.check()?;
     Urgency::Check.apply();
     let Volume::Rbd { pool, monhost, username, keyring } = volume else {
         return Err(StorageError::Invalid("the helper does not support this storage type".into()));

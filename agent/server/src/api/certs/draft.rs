@@ -80,7 +80,8 @@ impl Draft {
         if !faults.is_empty() {
             return Err(validation::validation_error(&path, &faults));
         }
-        let spec = deserialize_document(path.as_str(), after).map_err(bad_request)?;
+        let spec = deserialize_document(path.as_str(), after)
+            .map_err(|problem| bad_request(problem.message))?;
         let draft = Self { edit: (path, edit), spec };
         if purpose == Purpose::Write {
             draft.validate_spec(fleet, name).map_err(|FieldProblem { field, message: why }| {

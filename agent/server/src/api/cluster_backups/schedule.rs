@@ -121,7 +121,7 @@ fn describe_schedule(replica: &Replica, roster: &Roster, now_ms: u64) -> Option<
             node: roster.name_of(&backup.node),
             file: backup.file,
         }),
-        problem: schedule.pinned_storage(replica, roster).err(),
+        problem: schedule.pinned_storage(replica, roster).err().map(|why| why.to_string()),
         storage: schedule.storage,
     })
 }

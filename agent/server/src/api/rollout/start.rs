@@ -201,7 +201,7 @@ fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> 
     Ok(members)
 }
 
-fn selection_error(why: String) -> ApiError {
+fn selection_error(why: impl ToString) -> ApiError {
     bad_request(why).hint("use node names, or a filter such as tag:web or name:pve-*")
 }
 
