@@ -3,7 +3,6 @@
 use std::io;
 
 use peerage_helper_proto::CommandError;
-
 use peerage_settings::field_problem::FieldProblem;
 
 use crate::allowlist::AllowlistError;

@@ -81,9 +81,7 @@ impl AllowedStorage {
         id: &str,
         storage: &Storage,
     ) -> Result<Layout, StorageError> {
-        let layout = storage
-            .layout(id, &state_file_path(&storage.path, "credentials"))
-            ?;
+        let layout = storage.layout(id, &state_file_path(&storage.path, "credentials"))?;
         self.check_location(Path::new(&layout.path))?;
         // systemd refuses a mount point with a symlink in its path.
         let mut storage = storage.clone();
