@@ -4,7 +4,7 @@ use peerage_certs_proto::CatalogError;
 use peerage_node::replica::WriteFailure;
 use peerage_settings::FieldProblem;
 
-use crate::acme::AcmeError;
+use crate::acme_error::AcmeError;
 
 /// Why an operation on a certificate, an account or a challenge has failed. A variant with a string
 /// has the whole message.

@@ -6,6 +6,7 @@
 
 mod accounts;
 pub mod acme;
+mod acme_error;
 mod actions;
 mod approval;
 pub mod ca;

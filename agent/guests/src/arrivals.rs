@@ -22,6 +22,7 @@ pub struct Arrival {
     pub started_ms: u64,
     /// When the migration began and ended.
     pub begun_ms: u64,
+    /// When the migration ended, in milliseconds since the Unix epoch.
     pub ended_ms: u64,
 }
 

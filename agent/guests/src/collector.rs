@@ -69,6 +69,7 @@ pub(super) enum CollectorRequest {
 pub struct MigrationSummary {
     /// The status words that replace libvirt's, by UUID.
     pub statuses: BTreeMap<String, &'static str>,
+    /// Whether a migration waits to learn which node owns its guest.
     pub is_in_doubt: bool,
 }
 

@@ -22,7 +22,9 @@ const EVENT_RATE_LIMIT: RateLimit = RateLimit { per_second: 0.1, burst: 100.0 };
 /// Why a running job makes a VM appear or disappear.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ChangeCause {
+    /// It is recovered from another node.
     Recovery,
+    /// It is removed.
     Removal,
 }
 

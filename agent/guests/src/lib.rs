@@ -227,6 +227,7 @@ impl Guests {
         &self.power.helper
     }
 
+    /// Returns the files in which this node keeps what it knows of guests.
     pub fn cache(&self) -> &FileCache {
         &self.cache
     }
@@ -236,6 +237,7 @@ impl Guests {
         self.history.expect_change(guest, cause)
     }
 
+    /// Forgets the events of a guest that has left this node.
     pub fn remove_history(&self, guest: &GuestKey) {
         self.history.remove_guest(guest);
     }
@@ -254,6 +256,7 @@ impl Guests {
             .for_each(|event| self.history.push(guest.clone(), event));
     }
 
+    /// Adds an event to the history of a guest.
     pub fn add_history(&self, guest: &GuestKey, message: String) {
         self.history.push(guest.clone(), Moment { at_ms: self.node.now().wall_ms, message });
     }

@@ -25,7 +25,8 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use self::error::HelperError;
-use super::allowlist::{FILE, TIMEOUT_SECONDS_MAX};
+use super::allowlist::TIMEOUT_SECONDS_MAX;
+use crate::FILE;
 
 /// Timeout for a response. Commands have their own, shorter timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);

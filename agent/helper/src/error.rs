@@ -5,7 +5,7 @@ use std::io;
 use peerage_engines::EngineError;
 use peerage_helper_proto::{CertRequestError, CommandError};
 
-use crate::allowlist::AllowlistError;
+use crate::allowlist_error::AllowlistError;
 use crate::network::NetworkError;
 use crate::program::ProgramError;
 use crate::storage::StorageError;

@@ -22,10 +22,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
-use super::allowlist::FILE;
 use super::exec::{Command, LINE_MAX, command_runner};
 use super::unconfined::is_confined;
 use super::updates::{DefaultCommand, PackageJob, RunFailure, UpdateError};
+use crate::FILE;
 
 /// The first argument that selects the job's process. The second is the state directory.
 pub const JOB: &str = "@job";

@@ -9,6 +9,7 @@
 //! lists package updates, runs the commands of rollouts, writes scheduled backups, and opens consoles.
 
 mod allowlist;
+mod allowlist_error;
 mod certs;
 mod client;
 mod console;
@@ -33,7 +34,6 @@ pub mod units;
 mod updates;
 pub mod vms;
 
-pub use allowlist::{AllowlistError, FILE};
 pub use client::error::HelperError;
 pub use client::vm_worker::{VmEvents, VmInput};
 pub use client::{EngineReports, HelperClient};
@@ -43,9 +43,13 @@ pub use job::{JOB, job_main};
 pub use server::{Options, serve};
 pub use unconfined::{HOST_TASK, RESTORE_NETWORK, host_task_main, restore_network_main};
 
+pub use self::allowlist_error::AllowlistError;
 pub use self::editor::AllowlistEditor;
 pub use self::editor::capability::{Capability, CapabilityStatus};
 pub use self::storage::probe::{PROBE, probe_main};
 pub use self::units::boot_volumes::{
     RESTORE_STORAGE, recorded_volume_groups, restore_storage_main,
 };
+
+/// Default path of the allowlist.
+pub const FILE: &str = "/etc/peerage/helper.toml";

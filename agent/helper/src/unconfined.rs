@@ -21,11 +21,11 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
-use super::allowlist::{Allowlist, FILE};
+use super::allowlist::Allowlist;
 use super::network;
-use crate::storage::libvirt_pool::Pool;
-
+use crate::FILE;
 use crate::error::RequestError;
+use crate::storage::libvirt_pool::Pool;
 use crate::storage::{ceph, disks, libvirt_pool, volume};
 
 /// The first argument that selects the subprocess.

@@ -68,11 +68,11 @@ pub use self::credentials::totp::{
     RECOVERY_BYTES, RECOVERY_CODES, TOTP_KEY_BYTES, TotpKey, TotpState, VerifiedCode,
     is_recovery_code, recovery_code,
 };
+pub use self::rules::decision::refusal::Refusal;
 pub use self::rules::decision::{AllowReason, Decision, decide, is_allowed_everywhere};
 pub use self::rules::inheritance::inherited_grants;
 pub use self::rules::policy::{Host, Policy};
 pub use self::rules::pool_membership::{GuestPools, PoolChange};
-pub use self::rules::refusal::Refusal;
 pub use self::rules::ticket::{
     Bearer, COOKIE_NAME, IDLE_MAX, InactiveAccountError, SESSION_LIFETIME_MAX, Ticket, TicketError,
     Times,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::format::consists_of;
+use crate::usable::consists_of;
 
 /// An optional variable that every provider accepts. It overrides the base URL of the API.
 pub const API_URL: &str = "API_URL";

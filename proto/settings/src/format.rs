@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use peerage_crdt::Path;
 use peerage_types::address::{Address, HostName};
 
+use super::usable::consists_of;
 use super::{Condition, pem, spelling, usable};
 
 /// A string format, like `format` in JSON Schema.
@@ -413,11 +414,6 @@ static ALL: [&Form; 46] = [
     MATCH,
     SECRET,
 ];
-
-/// Returns whether `text` has only ASCII letters, digits and the characters in `extra`.
-pub(super) fn consists_of(text: &str, extra: &str) -> bool {
-    text.chars().all(|c| c.is_ascii_alphanumeric() || extra.contains(c))
-}
 
 fn is_hex(text: &str, digits: usize) -> bool {
     text.len() == digits && text.chars().all(|c| c.is_ascii_hexdigit())

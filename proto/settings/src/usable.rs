@@ -8,7 +8,6 @@ use data_encoding::BASE64;
 use jiff::tz::TimeZoneDatabase;
 use peerage_types::address::HostName;
 
-use crate::format::consists_of;
 use crate::zone::Zone;
 
 pub(super) type Verdict = Result<(), UnusableError>;
@@ -171,6 +170,11 @@ pub(super) fn request_url(text: &str) -> Verdict {
 fn authority_of(url: &str) -> &str {
     let (_, rest) = url.split_once("://").unwrap_or_default();
     rest.split(['/', '?', '#']).next().unwrap_or_default()
+}
+
+/// Returns whether `text` has only ASCII letters, digits and the characters in `extra`.
+pub(super) fn consists_of(text: &str, extra: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_alphanumeric() || extra.contains(c))
 }
 
 #[cfg(test)]

@@ -89,10 +89,11 @@ fn decisions_read_neither_messages_nor_versions() {
         // These read the messages of other programs.
         "agent/engines/src/libvirt.rs",
         "agent/helper/src/storage/mount_errors.rs",
+        "agent/helper/src/storage/probe.rs",
         "agent/apply/src/storage.rs",
         "agent/certs/src/dns_providers/porkbun.rs",
-        "agent/worker/src/container/engine.rs",
         "agent/worker/src/failover/guard.rs",
+        "agent/worker/src/system/incus.rs",
         "agent/worker/src/storage/rbd/location.rs",
         "agent/worker/src/storage/zfs.rs",
         // These compare two messages, so as not to repeat one.

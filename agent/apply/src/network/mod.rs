@@ -33,8 +33,11 @@ const DRIFT_INTERVAL: Duration = Duration::from_secs(2);
 /// Whether a network document is in effect on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkState {
+    /// It is applied.
     Active,
+    /// It has yet to be applied.
     Pending,
+    /// It cannot be applied, for this reason.
     Failed(String),
 }
 

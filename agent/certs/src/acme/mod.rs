@@ -6,12 +6,12 @@
 
 mod accounts;
 mod client;
-mod error;
 mod key;
 mod orders;
 
 pub use accounts::ExternalAccountBinding;
 pub use client::{Client, Directory, Meta};
-pub use error::{AcmeError, Problem};
 pub use key::AccountKey;
 pub use orders::{Authorization, OfferedChallenge, Order, Status};
+
+pub use crate::acme_error::{AcmeError, Problem};

@@ -74,6 +74,7 @@ impl Drains {
         }
     }
 
+    /// Sets what moves guests away in a drain.
     pub fn set_migrator(&self, migrator: Box<dyn Migrator>) {
         let _ = self.migrator.set(migrator);
     }

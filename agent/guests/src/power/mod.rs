@@ -178,6 +178,7 @@ impl Power {
         }
     }
 
+    /// Watches the guests that someone has asked to stop.
     pub fn watch_stop_requests(&self) -> watch::Receiver<BTreeSet<GuestKey>> {
         self.stop_requests.subscribe()
     }
@@ -192,6 +193,7 @@ impl Power {
         taken
     }
 
+    /// Sets the VMs that are frozen, because another node has taken them over.
     pub fn set_frozen(&self, guests: BTreeSet<GuestKey>) {
         let has_changed = *self.frozen.borrow() != guests;
         if has_changed {
@@ -199,10 +201,12 @@ impl Power {
         }
     }
 
+    /// Returns whether a VM is frozen after a takeover.
     pub fn is_frozen(&self, guest: &GuestKey) -> bool {
         self.frozen.borrow().contains(guest)
     }
 
+    /// Watches the VMs that are frozen after a takeover.
     pub fn watch_frozen(&self) -> watch::Receiver<BTreeSet<GuestKey>> {
         self.frozen.subscribe()
     }

@@ -136,6 +136,7 @@ impl Restarts {
 }
 
 impl Power {
+    /// Sets what finds the pending changes that a restart applies.
     pub fn set_pending_check(&self, check: Box<dyn PendingCheck>) {
         // There is only one service for VMs, so this is the first call.
         let _ = self.restarts.check.set(check);

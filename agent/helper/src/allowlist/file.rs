@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::AllowlistError;
+use crate::allowlist_error::AllowlistError;
 use crate::files::nofollow::is_trusted_uid;
 
 /// Reads a file that only root can write. A missing file counts as empty.

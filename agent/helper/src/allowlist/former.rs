@@ -12,8 +12,8 @@ use peerage_types::text::strip_bom;
 use toml::{Table, Value};
 use tracing::{debug, info};
 
-use super::AllowlistError;
 use super::file::read_root_owned_file;
+use crate::allowlist_error::AllowlistError;
 
 const CURRENT: &str = "helper.toml";
 const FORMER: &str = "hands.toml";

@@ -14,7 +14,7 @@ use tokio::net::unix::WriteHalf;
 use tokio::sync::mpsc;
 use tracing::info;
 
-use super::AllowlistError;
+use crate::allowlist_error::AllowlistError;
 
 /// The `[guests]` table of the allowlist.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]

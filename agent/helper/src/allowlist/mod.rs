@@ -1,6 +1,5 @@
 //! The allowlist: the operations that root permits the agent to request on this host.
 
-mod error;
 mod file;
 pub(crate) mod former;
 pub(crate) mod guests;
@@ -19,19 +18,16 @@ use peerage_inventory::{Engine, Kind, Source};
 use peerage_storage::Storage;
 use serde::Deserialize;
 
-pub use self::error::AllowlistError;
 use self::former::read_converted;
 use self::guests::{AllowedEngines, EngineAccess, EngineList};
 use self::vm_policy::{AllowedBackups, AllowedContainers, AllowedFailover, AllowedVms, VmPolicy};
 use super::exec::Command;
 use super::host_config::SectionTarget;
+use crate::allowlist_error::AllowlistError;
 use crate::certs::dns::DnsHook;
 use crate::certs::listen::Http01Port;
 use crate::certs::webroot::Webroots;
 use crate::storage::mount::AllowedStorage;
-
-/// Default path of the allowlist.
-pub const FILE: &str = "/etc/peerage/helper.toml";
 
 /// Maximum command timeout that the allowlist may set, in seconds.
 pub(super) const TIMEOUT_SECONDS_MAX: u64 = 3600;

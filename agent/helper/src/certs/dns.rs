@@ -10,7 +10,7 @@ use peerage_types::redact::SecretMask;
 use serde::Deserialize;
 use tracing::info;
 
-use crate::allowlist::AllowlistError;
+use crate::allowlist_error::AllowlistError;
 use crate::error::RequestError;
 use crate::exec::{Command, RunOptions, run_command};
 

@@ -19,9 +19,10 @@ use toml::{Table, Value};
 use wildmatch::WildMatch;
 
 use self::capability::{Capability, CapabilityStatus};
-use super::allowlist::{Allowlist, AllowlistError};
+use super::allowlist::Allowlist;
 use super::host_config::install_if_changed;
 use crate::allowlist::former::{check_converted, current_path, read_converted};
+use crate::allowlist_error::AllowlistError;
 use crate::files::nofollow::resolve_configured_path;
 use crate::files::write::FileDraft;
 

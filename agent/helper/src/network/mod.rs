@@ -30,7 +30,7 @@ use peerage_network::{NetworkAction, NetworkReport, NetworkRequest, Plan};
 
 pub(crate) use self::error::NetworkError;
 use self::pass::{Mode, Pass};
-use super::allowlist::FILE;
+use crate::FILE;
 use crate::files::error_at;
 
 /// Directory for the saved plan and the DHCP leases. `peerage-network.service` names it too.

@@ -16,8 +16,9 @@ use tracing::{info, warn};
 
 use super::pool_records::reconcile_pool;
 use super::{HelperServer, has_hung_up, respond};
+use crate::allowlist::Allowlist;
 use crate::allowlist::guests::EngineAccess;
-use crate::allowlist::{Allowlist, AllowlistError};
+use crate::allowlist_error::AllowlistError;
 use crate::error::RequestError;
 use crate::paused_vms::has_unsavable_vm;
 use crate::storage::libvirt_pool::Pool;

@@ -36,12 +36,13 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use self::pool_records::remove_pools_except;
-use super::allowlist::{Allowlist, AllowlistError};
+use super::allowlist::Allowlist;
 use super::exec::{RunOptions, run_command};
 use super::install::{self, check_path_characters};
 use super::job;
 use crate::allowlist::guests;
 use crate::allowlist::guests::EngineAccess;
+use crate::allowlist_error::AllowlistError;
 use crate::certs::{deploy, webroot};
 use crate::error::RequestError;
 use crate::files::run_blocking;

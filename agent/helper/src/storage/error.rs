@@ -5,7 +5,7 @@ use std::io;
 use peerage_helper_proto::CommandError;
 use peerage_settings::field_problem::FieldProblem;
 
-use crate::allowlist::AllowlistError;
+use crate::allowlist_error::AllowlistError;
 use crate::program::ProgramError;
 
 /// Why a storage cannot be set up or used.

@@ -12,7 +12,6 @@ use std::{fs, io};
 
 use nix::unistd::User;
 use peerage_base::blocking::run_isolated;
-
 use peerage_helper_proto::{CommandError, HostResponse, NewFile};
 use peerage_storage::{Layout, MOUNT_SECONDS, MountMatch, MountUnit, Storage};
 use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
@@ -26,7 +25,7 @@ use super::mount_errors::{with_remedy, without_systemctl_output};
 use super::probe::{
     ProbeReport, StorageProbe, is_mounted, probe_storage, resolve_parent, resolve_storage_dir,
 };
-use crate::allowlist::AllowlistError;
+use crate::allowlist_error::AllowlistError;
 use crate::exec::{Command, RunOptions, run_command};
 use crate::files::write::FileDraft;
 use crate::files::{nofollow, run_blocking};

@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use super::{TestHelper, assert_refused};
-use crate::allowlist::{Allowlist, AllowlistError};
+use crate::allowlist::Allowlist;
+use crate::allowlist_error::AllowlistError;
 use crate::editor::AllowlistEditor;
 use crate::editor::capability::Capability;
 

@@ -13,7 +13,9 @@ use peerage_base::transient_unit::installed_binary;
 use peerage_storage::{GUEST_UNITS, Volume};
 use tokio::sync::Mutex;
 
-use crate::allowlist::{Allowlist, AllowlistError, FILE};
+use crate::FILE;
+use crate::allowlist::Allowlist;
+use crate::allowlist_error::AllowlistError;
 use crate::storage::mount::{STATE_DIR, UNIT_DIR, recorded_ids, run_systemctl, write_or_remove};
 use crate::storage::{StorageError, volume};
 

@@ -10,7 +10,7 @@ use peerage_base::transient_unit::installed_binary;
 use super::boot_volumes::is_supported;
 use super::shutdown::{systemctl, write_and_enable};
 use super::{shutdown, watchdog};
-use crate::allowlist::FILE;
+use crate::FILE;
 use crate::program::{require_installed, run_with};
 use crate::storage::mount::UNIT_DIR;
 use crate::vms::{FAILOVER_MARKER, create_state_dir, state_dir};

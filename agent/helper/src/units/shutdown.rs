@@ -12,7 +12,7 @@ use peerage_base::atomic_file::Replacement;
 use peerage_base::transient_unit::installed_binary;
 
 use super::boot_volumes::is_supported;
-use crate::allowlist::FILE;
+use crate::FILE;
 use crate::program::run_with;
 use crate::storage::mount::UNIT_DIR;
 use crate::vms::{CONTAINER_EXTENSION, RECORD_EXTENSION, state_dir};

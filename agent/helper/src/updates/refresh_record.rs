@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use peerage_base::atomic_file::Replacement;
 use serde::{Deserialize, Serialize};
 
-use crate::allowlist::FILE;
+use crate::FILE;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

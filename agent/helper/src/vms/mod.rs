@@ -15,10 +15,12 @@ use peerage_guest::vm::{MigrationState, VmContext, VmId, VmRequest};
 use peerage_inventory::{Source, is_container_uuid};
 use serde::{Deserialize, Serialize};
 
-use super::allowlist::{Allowlist, AllowlistError, FILE};
+use super::allowlist::Allowlist;
+use crate::FILE;
 pub use crate::allowlist::vm_policy::{
     AllowedBackups, AllowedContainers, AllowedFailover, AllowedVms, VmPolicy,
 };
+use crate::allowlist_error::AllowlistError;
 
 /// The first argument that selects a worker.
 pub const WORKER: &str = "@vm-worker";

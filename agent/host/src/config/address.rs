@@ -5,10 +5,7 @@ use std::str::FromStr;
 
 use peerage_types::links::{LinkError, is_reserved};
 
-use super::ValueError;
-
-/// The UDP port of the mesh.
-pub(super) const PORT: u16 = 4747;
+use super::{PORT, ValueError};
 
 /// Where the agent listens for other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

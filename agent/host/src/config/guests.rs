@@ -6,10 +6,7 @@ use std::path::PathBuf;
 use figment::value::Value;
 use peerage_inventory::Engine;
 
-use super::ValueError;
-
-/// The value that disables one engine or all engines.
-pub(super) const OFF: &str = "off";
+use super::{OFF, ValueError};
 
 /// Parses the socket path of each listed engine. `None` means that the engine is disabled.
 pub(super) fn parse_engine_sockets(

@@ -33,6 +33,12 @@ use serde::Deserialize;
 use tower_http::csrf::CsrfLayer;
 pub use value_error::ValueError;
 
+/// The UDP port of the mesh.
+const PORT: u16 = 4747;
+
+/// The value that disables one engine or all engines.
+const OFF: &str = "off";
+
 /// The default configuration file, which need not exist.
 pub const FILE: &str = "/etc/peerage/peerage.toml";
 

@@ -3,8 +3,7 @@
 use peerage_swim::overlay::{ACTIVE_VIEW_MAX, ACTIVE_VIEW_MIN};
 use peerage_types::links::LinkError;
 
-use super::address::PORT;
-use super::guests::OFF;
+use super::{OFF, PORT};
 
 /// Why the value of a key is invalid. [`super::ConfigError`] adds the key and its layer.
 #[derive(Debug, thiserror::Error)]

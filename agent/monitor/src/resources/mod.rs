@@ -268,22 +268,27 @@ impl Resources {
         UsageHistory { partial: true, ..history }
     }
 
+    /// Encodes the graphs of a guest, for the node that it migrates to.
     pub fn export_guest_history(&self, guest: &GuestKey) -> Option<Vec<u8>> {
         self.state().history.export(&Subject::Guest(guest).name())
     }
 
+    /// Stores the graphs that have come with a guest.
     pub fn import_guest_history(&self, guest: &GuestKey, bytes: &[u8]) {
         self.state().history.import(&Subject::Guest(guest).name(), bytes, GUEST_COLUMNS.len());
     }
 
+    /// Encodes the statistics of a VM, for the node that it migrates to.
     pub fn export_vm_history(&self, vm: &GuestKey) -> Option<Vec<u8>> {
         self.state().vm_history.export(&Subject::Guest(vm).name())
     }
 
+    /// Stores the statistics that have come with a VM.
     pub fn import_vm_history(&self, vm: &GuestKey, bytes: &[u8]) {
         self.state().vm_history.import(&Subject::Guest(vm).name(), bytes, VM_COLUMNS.len());
     }
 
+    /// Deletes the graphs and the statistics of a guest.
     pub fn remove_guest_history(&self, guest: &GuestKey) {
         let name = Subject::Guest(guest).name();
         let mut state = self.state();

@@ -21,7 +21,6 @@ use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::state::migration_duplicates;
 use crate::view::View;
-use crate::widgets::input::bad_request;
 use crate::widgets::setup::{Need, Survey};
 
 /// Number of guests per page.

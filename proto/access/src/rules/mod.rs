@@ -5,7 +5,6 @@ pub(crate) mod inheritance;
 mod narrowing;
 pub(crate) mod policy;
 pub(crate) mod pool_membership;
-pub(crate) mod refusal;
 pub(crate) mod ticket;
 pub(crate) mod unmatched;
 pub(crate) mod vmid_reuse;

@@ -360,7 +360,7 @@ impl Refusal {
                     .into()
             }
             Self::Unreachable { member, addresses, .. } => {
-let mut names: Vec<_> = addresses.iter().map(String::as_str).collect();
+                let mut names: Vec<_> = addresses.iter().map(String::as_str).collect();
                 names.retain(|address| matches!(address.parse(), Ok(Address::Name { .. })));
                 let resolve = match names.is_empty() {
                     true => String::new(),

@@ -19,7 +19,6 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::api::calls::Target as Where;
-use crate::api::failure::bad_request;
 use crate::api::{Agent, ItemStream, Lazy, List, Serve, StreamLimits, StreamStep, members};
 
 /// Estimated size of one guest in a response, in bytes.

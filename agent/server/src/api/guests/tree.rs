@@ -15,7 +15,6 @@ use peerage_inventory as rules;
 use peerage_inventory::{GuestKey, Health, Labels, Load, SourceStatus, State, hosts};
 use peerage_types::id::NodeId;
 
-use crate::api::failure::bad_request;
 use crate::api::{Agent, members};
 
 const AUDIT: Privilege = Privilege::GuestAudit;

@@ -12,15 +12,17 @@
 //! Where concurrent writes disagree on a group or pool membership, the decision fails closed: a deny
 //! rule applies if any of them says so, and a grant only if all do. `refusal` explains a denial.
 
+pub(crate) mod refusal;
+
 use std::fmt;
 use std::sync::Arc;
 
 use peerage_crdt::to_nfc;
 use peerage_types::id::{NodeId, TokenId, UserId};
 
+use self::refusal::{DenyReason, Refusal};
 use super::policy::Policy;
 use super::pool_membership::Reading;
-use super::refusal::{DenyReason, Refusal};
 use crate::account::Account;
 use crate::caller::{AuthMethod, Caller, Forwarded, OriginalCaller, Rank};
 use crate::grant::{Grant, Grantee};

@@ -4,8 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::decision::decide;
-use super::policy::Policy;
+use super::decide;
 use crate::account::Account;
 use crate::caller::{Caller, Forwarded, OriginalCaller, Process, forwarded_label};
 use crate::grant::{Grant, Grantee};
@@ -13,6 +12,7 @@ use crate::privilege::{Privilege, PrivilegeArea};
 use crate::resource::Resource;
 use crate::resource_path::{ResolvedResource, ResourcePath};
 use crate::role::{BuiltInRole, RoleRef};
+use crate::rules::policy::Policy;
 use crate::token::Token;
 
 /// Maximum number of users named in a denial as able to grant the missing right.
@@ -20,7 +20,7 @@ const GRANTORS_LISTED_MAX: usize = 3;
 
 /// Why a caller does not have a right.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum DenyReason<'a> {
+pub(crate) enum DenyReason<'a> {
     /// No grant gives the caller the right.
     Missing,
     /// This deny rule applies.
@@ -43,11 +43,11 @@ pub(super) enum DenyReason<'a> {
 /// A denied request. Its `Display` text names the missing right.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Refusal<'a> {
-    pub(super) policy: &'a Policy,
-    pub(super) caller: &'a Caller,
-    pub(super) privilege: Privilege,
-    pub(super) on: Resource<'a>,
-    pub(super) cause: DenyReason<'a>,
+    pub(crate) policy: &'a Policy,
+    pub(crate) caller: &'a Caller,
+    pub(crate) privilege: Privilege,
+    pub(crate) on: Resource<'a>,
+    pub(crate) cause: DenyReason<'a>,
 }
 
 impl Refusal<'_> {
