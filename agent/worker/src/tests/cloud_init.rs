@@ -397,3 +397,22 @@ fn network_files_are_kept_until_the_network_settings_change() {
     guest.boot(&host, &id);
     assert!(guest.read("etc/resolv.conf").contains("192.0.2.54"));
 }
+
+#[test]
+fn password_stays_after_a_recovery_without_the_secrets() {
+    let host = TestHost::new();
+    let id = create(&host);
+    host.request(&set(&id, &json!({"password": "y"}))).unwrap();
+    let guest = FakeGuest::new();
+    guest.boot(&host, &id);
+    let hash = json!(host.spec("web").cloud_init)["password_hash"].take();
+    guest.write("etc/shadow", &format!("debian:{}:1::\n", hash.as_str().unwrap()));
+    guest.write("usermod.log", "");
+
+    let mut record = host.worker.state.read(&id).unwrap().unwrap();
+    record.spec = Some(host.spec("web").without_secrets());
+    host.worker.state.write(&id, &record).unwrap();
+    host.request(&set(&id, &json!({"hostname": "shop"}))).unwrap();
+    guest.boot(&host, &id);
+    assert_eq!(guest.read("usermod.log"), "");
+}

@@ -25,8 +25,12 @@ impl CloudInit {
             Some(true) => "yes",
             _ => "no",
         };
-        // Otherwise the user-data does not name the password that is valid in the guest.
-        let manages_password = history.password > 0 || (!self.is_restored && self.has_login());
+        // Otherwise the user-data does not name the password that is valid in the guest. A recovery
+        // without the secrets has lost the hash, but has not revoked it.
+        let knows_password =
+            self.password_hash.is_some() || self.user_data.is_some() || history.is_password_cleared;
+        let manages_password =
+            knows_password && (history.password > 0 || (!self.is_restored && self.has_login()));
         let variables = [
             // A prefix for all paths, which only tests set.
             ("root", String::new()),
