@@ -26,7 +26,7 @@ use super::{Containers, pool_image};
 use crate::error::AtPath as _;
 use crate::state::LockMode;
 use crate::storage::files::{self, IfMissing};
-use crate::storage::{locations, space};
+use crate::storage::{locations, lvm, space};
 
 const PROJECT_LOCK: &str = "container-project";
 /// A rollback holds this lock, shared, while it needs fewer restrictions.
@@ -157,6 +157,9 @@ impl Containers<'_> {
         }
         if let Some(dir) = disk.location.dir() {
             check_only_root_writes(dir)?;
+        }
+        if let Location::Lvm { group, .. } = &disk.location {
+            lvm::claim_group(group)?;
         }
         let Some(name) = self.find_pool(&disk.location)? else { return self.create_pool(disk) };
         drop(lock);

@@ -88,7 +88,7 @@ pub(crate) fn extent_bytes(group: &str) -> Result<u64> {
 }
 
 /// Claims a group for this host. Fails if another host has claimed it, also at the same time.
-fn claim_group(group: &str) -> Result<()> {
+pub(crate) fn claim_group(group: &str) -> Result<()> {
     let claim = GroupClaim::of_this_host();
     let mut tags = group_tags(group)?;
     claim.check(group, &tags)?;
