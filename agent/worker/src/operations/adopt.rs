@@ -93,6 +93,11 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         worker.state.write_file(id, ORIGINAL_XML, state.xml.as_bytes())?;
     }
 
+    // This precedes the commit, because a recovery would not set it.
+    if old.is_none() {
+        set_stores_secrets(&worker.state, id, true)?;
+    }
+
     // Another host may own the disks, as after `virsh migrate`. It must keep them if libvirt refuses
     // the definition. Until the owner record is written, the override stands in for it.
     worker.state.write_file(id, OVERRIDE, &[]).map_err(interrupted)?;
@@ -191,9 +196,6 @@ fn restore_record(worker: &Worker, id: &VmId, old_record: Option<&Record>) -> Re
 
 /// Removes what the storages have recorded about the VM's past, and ends the transaction.
 fn clean_up(worker: &Worker, spec: &VmSpec, old: Option<&VmSpec>) -> Result<()> {
-    if old.is_none() {
-        set_stores_secrets(&worker.state, &spec.id, true)?;
-    }
     ownership::acquire(worker, spec, Authority::Operator)?;
     worker.state.remove_file(&spec.id, OVERRIDE)?;
     if let Some(old) = old {
