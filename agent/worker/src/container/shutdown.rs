@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
+use peerage_helper::vms::CONTAINER_EXTENSION;
 use peerage_vm::Result;
 use peerage_vm::container::ContainerSpec;
 use tracing::{info, warn};
 
 use super::engine::{Engine, Power};
-use super::record::read_all;
+use super::record::Record;
 use crate::error::run;
 use crate::state::StateDir;
 use crate::system::LocalSystem;
@@ -23,8 +24,14 @@ const IS_ENGINE_ACTIVE: &[&str] =
 /// Shuts each container down within its `down`, or else within `default_timeout`.
 pub(crate) fn shut_down_all(state: &StateDir, default_timeout: Duration) -> Result<()> {
     let mut groups = BTreeMap::<u64, Vec<ContainerSpec>>::new();
-    for record in read_all(state)? {
-        groups.entry(record.spec.startup.rank()).or_default().push(record.spec);
+    for id in state.list(CONTAINER_EXTENSION)? {
+        match Record::read(state, &id) {
+            Ok(Some(Record { spec, .. })) => {
+                groups.entry(spec.startup.rank()).or_default().push(spec)
+            }
+            Ok(None) => {}
+            Err(error) => warn!(container = %id, %error, "cannot read the record"),
+        }
     }
     // An engine that does not run cannot be activated during a shutdown, and its socket would hang.
     if groups.is_empty() || run(IS_ENGINE_ACTIVE).is_err() {

@@ -116,6 +116,9 @@ fn container_that_is_slow_to_stop_is_not_killed_with_its_host(engine: Engine) {
     let slow_stop = "echo \"::shutdown:/bin/sleep 40\" >>/etc/inittab
         echo \"::shutdown:/bin/touch /flushed\" >>/etc/inittab; kill -HUP 1";
     run(host, &inside("db", slow_stop));
+    // Another container's damaged record must not cost it that time.
+    run(host, &format!("peerage guest create damaged {TINY}"));
+    run(host, "truncate -s 9 $(grep -l '\"damaged\"' /var/lib/peerage-vms/*.container)");
 
     site[0].reboot();
     site[0].wait_booted();
