@@ -114,7 +114,7 @@ pub(super) async fn start(
     }
     process.arg(JOB).arg(state_dir).stdin(Stdio::null()).process_group(0);
     let mut child = process.spawn()?;
-    info!("started the job {id:?} of a rollout");
+    info!("starting the job {id:?} of a rollout");
     let started = async {
         while last_job(state_dir).is_none_or(|last| last.id != id) {
             if let Some(status) = child.try_wait()?.filter(|status| !status.success()) {

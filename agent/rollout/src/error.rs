@@ -54,7 +54,7 @@ pub(crate) enum StepError {
     FrozenVm,
     #[error(
         "a paused VM would lose its memory: resume or stop the VMs that `peerage guest \
-         list state:paused` shows on this node"
+         list state:paused` shows on this node, or if /var/lib/libvirt/qemu/save is full, free space"
     )]
     PausedVm,
     #[error("nothing was done, because the node cannot be drained: {why}")]
