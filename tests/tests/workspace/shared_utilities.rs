@@ -84,6 +84,7 @@ fn decisions_read_neither_messages_nor_versions() {
         "why.ends_with(",
         ".check==",
         "version.starts_with(",
+        ".to_string().contains(",
     ];
     let allowed = [
         // These read the messages of other programs.
@@ -91,7 +92,9 @@ fn decisions_read_neither_messages_nor_versions() {
         "agent/helper/src/storage/mount_errors.rs",
         "agent/helper/src/storage/probe.rs",
         "agent/apply/src/storage.rs",
+        "agent/certs/src/acme/accounts.rs",
         "agent/certs/src/dns_providers/porkbun.rs",
+        "agent/worker/src/container/engine.rs",
         "agent/worker/src/failover/guard.rs",
         "agent/worker/src/system/incus.rs",
         "agent/worker/src/storage/rbd/location.rs",
