@@ -1,5 +1,5 @@
 //! The destination fields of each section: those that decide where its secrets go, or who can read
-//! them on the way. [`peerage_access_proto::approval`] binds each stored secret to their values.
+//! them on the way. `approval` in `proto/access` binds each stored secret to their values.
 //!
 //! Stored approvals are digests over these fields. A new field may join a list at any time, but
 //! adding or removing one that documents already have voids their approvals.
