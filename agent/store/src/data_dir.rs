@@ -24,7 +24,8 @@ use super::journal::{self, Journal};
 use super::key::{self, KeyFile, NewKey};
 use super::node_info::{self, NodeInfoFile, NodeInfoState};
 use super::owner::{self, RecoveredCluster};
-use super::{Backup, Folder, RecoveredState, Store, StoreError, archive, backup, files, format_0};
+use super::{Backup, Folder, RecoveredState, Store, StoreError, backup, files, format_0};
+use crate::backup::archive;
 
 /// An opened data directory with a matching key and journal.
 #[derive(Debug)]

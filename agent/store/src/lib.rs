@@ -11,7 +11,6 @@
 //! failure tears the last batch within a large value. An agent that holds everything in memory
 //! needs only an ordered log on disk, not an index.
 
-mod archive;
 mod backup;
 mod data_dir;
 mod error;
@@ -31,19 +30,13 @@ mod scan;
 mod snapshot;
 mod writer;
 
-#[cfg(test)]
-mod crash;
-#[cfg(test)]
-mod suite;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
+#[cfg(test)]
+mod tests;
 
 use std::path::Path;
 
-use peerage_crdt::StoreOp;
-use peerage_types::id::NodeId;
-
-pub use archive::BACKUPS_MAX;
 pub use backup::{
     Backup, BackupReadError, Upload, backup_upload_dir, forget_received, keep_received, receive,
 };
@@ -55,9 +48,13 @@ pub use key::NewKey;
 pub use memory::MemoryDisk;
 pub use node_info::{Label, NodeInfoFile};
 pub use owner::RecoveredCluster;
+use peerage_crdt::StoreOp;
+use peerage_types::id::NodeId;
 pub use record::{META_NAME_BYTES_MAX, VALUE_BYTES_MAX};
 pub use snapshot::{Damage, RecoveredState, Report};
 pub use writer::{DiskOwner, GROUP_BYTES_MAX, Health, Store};
+
+pub use self::backup::archive::BACKUPS_MAX;
 
 /// One write operation within a commit.
 #[derive(Debug, Clone)]

@@ -16,10 +16,9 @@ use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
-use super::archive::archive_replica;
-use super::backup;
 use super::record::{self, VALUE_BYTES_MAX};
-use super::{Disk, Label, RecoveredState, Report, StoreError, Write};
+use super::{Disk, Label, RecoveredState, Report, StoreError, Write, backup};
+use crate::backup::archive::archive_replica;
 
 /// The metadata name under which [`Store::probe_write`] writes its probe values.
 const PROBE_NAME: &str = "tried";

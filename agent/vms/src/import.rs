@@ -10,7 +10,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::Actor;
 use peerage_guest::vm::import::{ImportOrder, ImportRequest};
 use peerage_guest::vm::{VmContext, VmDetails, VmId, VmOutcome, VmRequest, VmResult};
-use peerage_inventory::import_reservations::ImportReservation;
+use peerage_inventory::imports::reservations::ImportReservation;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_monitor_proto::tasks::{TaskRecord, warning_line};
 use peerage_types::id::{GrantId, NodeId, PoolId};

@@ -2,7 +2,7 @@
 
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Actor, Replica};
-use peerage_inventory::import_reservations::ImportReservation;
+use peerage_inventory::imports::reservations::ImportReservation;
 use peerage_node::replica::TransactionError;
 use tracing::warn;
 

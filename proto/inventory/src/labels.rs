@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::engine::Engine;
 use super::guest::{GuestKey, sanitize_text};
 use super::hash::stable_hash;
-use super::pve_origins::{PveOrigin, VMID_TAG_PREFIX};
+use crate::imports::pve_origins::{PveOrigin, VMID_TAG_PREFIX};
 
 /// Maximum number of tags on a node or guest.
 pub const TAGS_MAX: usize = 32;

@@ -14,16 +14,14 @@ mod exchange;
 pub mod failover;
 mod guest;
 mod hash;
-pub mod import_reservations;
+pub mod imports;
 mod inventory;
 mod labels;
-mod moved;
 mod nesting;
 mod placement;
 mod power;
 mod pve;
 mod pve_details;
-pub mod pve_origins;
 pub mod record_keys;
 #[cfg(test)]
 mod tests;
@@ -31,8 +29,7 @@ mod vm_hosts;
 pub mod vm_index;
 
 pub use collector::{GuestCollector, Network, Report};
-pub use container_id::is_uuid;
-pub use container_id::{container_uuid_bits, is_container_uuid};
+pub use container_id::{container_uuid_bits, is_container_uuid, is_uuid};
 pub use drain::{ASLEEP, IN_DOUBT_STATUS, MIGRATING_STATUS, Plan, UNFINISHED_MIGRATION, plan};
 pub use engine::{Engine, Health, ParseEngineError, Source, SourceStatus};
 pub use exchange::{
@@ -40,9 +37,10 @@ pub use exchange::{
 };
 pub use guest::{Guest, GuestKey, Kind, Manager, ManagerKind, State, mac, machine_id_hash};
 pub use inventory::{Delta, GUESTS_MAX, Inventory, SignedInventory, Summary};
-pub use labels::{DrainedGuest, Labels, Maintenance, Phase, TAGS_MAX, TagError, TagRules};
-pub use labels::{TAGS as TAG_RECORDS, guest_hash};
-pub use moved::MovedGuest;
+pub use labels::{
+    DrainedGuest, Labels, Maintenance, Phase, TAGS as TAG_RECORDS, TAGS_MAX, TagError, TagRules,
+    guest_hash,
+};
 pub use nesting::hosts;
 pub use placement::{
     HeldInventory, InventoryPlacement, Offer, QUERY_FANOUT, REPLICA_COUNT, first_wait,
@@ -53,8 +51,9 @@ pub use power::{
 };
 pub use pve::PveHosts;
 pub use pve_details::PveDetails;
-pub use vm_hosts::ROOT as VM_HOST_RECORDS;
-pub use vm_hosts::VmHosts;
+pub use vm_hosts::{ROOT as VM_HOST_RECORDS, VmHosts};
+
+pub use self::drain::moved::MovedGuest;
 
 /// Maximum timeout for a power action.
 pub const DEADLINE_MAX: std::time::Duration = std::time::Duration::from_secs(3600);

@@ -7,7 +7,6 @@
 
 mod check;
 mod condition;
-mod custom_schema;
 mod destinations;
 pub mod dns_provider;
 pub mod field_problem;
@@ -15,7 +14,6 @@ mod format;
 pub mod former_nodes;
 mod normalize;
 mod pem;
-mod plugin_spelling;
 mod presentation;
 pub mod references;
 mod schema;
@@ -31,14 +29,9 @@ pub mod zone;
 
 pub use check::{Fields, TYPE, new_violations, section_violations};
 pub use condition::Condition;
-pub use custom_schema::{
-    SCHEMA, custom_violations, is_violation_list_complete, may_hold_schema, schema_violations,
-    schemas_above,
-};
 pub use format::Form;
 pub use former_nodes::{documents_with_nodes, former_nodes};
 pub use normalize::normalize_fields;
-pub use plugin_spelling::is_provider_variable;
 pub use presentation::{FieldGroup, Widget};
 pub use references::{Reference, map_node_refs, nodes, references};
 pub use schema::json_schema;
@@ -51,6 +44,11 @@ pub use stored::{
 pub use strict::unusable_values;
 pub use violation::{Violation, ViolationKind, describe_place};
 
+pub use self::dns_provider::plugin_spelling::is_provider_variable;
+pub use self::schema::custom::{
+    SCHEMA, custom_violations, is_violation_list_complete, may_hold_schema, schema_violations,
+    schemas_above,
+};
 pub use crate::field_problem::FieldProblem;
 
 /// A help text in each language of the web UI.

@@ -12,7 +12,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::check::{Fields, TYPE};
-use super::{Kind, Rule, Section, plugin_spelling, spelling};
+use super::{Kind, Rule, Section, spelling};
+use crate::dns_provider::plugin_spelling;
 
 /// The integer fields that count seconds, and so accept a duration such as `90 days`.
 const SECONDS_FIELDS: [&str; 11] = [

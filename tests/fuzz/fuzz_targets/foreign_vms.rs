@@ -6,8 +6,8 @@
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::write_seed_corpus;
 use peerage_guest::vm::hardware::CpuFlags;
+use peerage_guest::vm::import::pve_config::PveConfig;
 use peerage_guest::vm::import::{ImportOptions, NetworkMapping};
-use peerage_guest::vm::pve_config::PveConfig;
 use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, VmId};
 use peerage_vm::Result;
 use peerage_vm::archive::samples::OVF;

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::http::Message;
-use crate::https::HttpsStream;
+use crate::clients::https::HttpsStream;
 use crate::netlab::Namespace;
 use crate::wait::LATER;
 

@@ -8,9 +8,9 @@ use std::process::Command;
 use std::time::Instant;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::quantile;
 use peerage_tests::hosts::{Host, HostKit, Site};
-use peerage_tests::stats::quantile;
 
 /// The engine's own client.
 const CLIENT: &str = "HOME=/root $(command -v incus || echo lxc) --quiet";

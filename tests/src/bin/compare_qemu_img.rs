@@ -6,9 +6,9 @@ use std::fs;
 use std::time::Instant;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::quantile;
 use peerage_tests::hosts::{Host, HostKit, Site, counter_guest_disk};
-use peerage_tests::stats::quantile;
 
 const SETUP: &str = "peerage helper allow storage vms backups --yes
     peerage storage add san type=dir path=/mnt/san content=images,backup; peerage image add san /srv/counter.raw";

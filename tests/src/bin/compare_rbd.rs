@@ -5,9 +5,9 @@ use std::fs;
 use std::time::Instant;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::quantile;
 use peerage_tests::hosts::{Host, HostKit, Site};
-use peerage_tests::stats::quantile;
 
 /// The VMs, and the MiB of data on their disks of 2 GiB.
 const VMS: [(&str, u32); 2] = [("small", 200), ("large", 2048)];

@@ -9,9 +9,9 @@ use std::process::Command;
 use std::time::Instant;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::sshd::{SshComparison, print_comparison};
+use peerage_tests::programs::sshd::{SshComparison, print_comparison};
 use peerage_tests::wait::{SOON, eventually};
 use peerage_tests::{Agent, ProcessOutput};
 use serde_json::json;

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use peerage_tests::Agent;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::quantile;
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::sshd::{SshComparison, print_comparison};
-use peerage_tests::stats::quantile;
-use peerage_tests::terminal::TerminalSession;
+use peerage_tests::programs::sshd::{SshComparison, print_comparison};
 
 const KEYSTROKES: usize = 200;
 

@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::Instant;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::quantile;
 use peerage_tests::hosts::{Host, HostKit, Site};
-use peerage_tests::stats::quantile;
 use peerage_vm::archive::samples;
 
 const SETUP: &str = "peerage helper allow storage vms --yes

@@ -7,11 +7,11 @@ use std::fs;
 use std::time::Instant;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::quantile;
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::{Host, HostKit, Site, counter_guest_disk};
 use peerage_tests::process::cpu_seconds;
-use peerage_tests::stats::quantile;
-use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{LATER, until};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 

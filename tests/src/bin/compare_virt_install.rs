@@ -6,9 +6,9 @@
 use std::time::Instant;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::quantile;
 use peerage_tests::hosts::{HostKit, Site};
-use peerage_tests::stats::quantile;
 
 const SETUP: &str = "set -e; peerage helper allow storage network vms --yes
     peerage storage add local type=dir path=/mnt/local content=images

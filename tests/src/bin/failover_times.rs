@@ -7,9 +7,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::quantile;
 use peerage_tests::hosts::{Host, HostKit, Site, Watchdog};
-use peerage_tests::stats::quantile;
 use peerage_tests::wait::until;
 
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use clap::Parser;
-use peerage_tests::dockerd::Dockerd;
+use peerage_tests::bench::stats::quantile;
 use peerage_tests::hosts::{ENGINES, Host, HostKit, Site};
 use peerage_tests::process::{cpu_seconds, rss_bytes};
+use peerage_tests::programs::dockerd::Dockerd;
 use peerage_tests::sim::inventory_replication::replication_cost;
-use peerage_tests::stats::quantile;
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Browser, Fleet};
 

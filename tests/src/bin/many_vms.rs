@@ -5,9 +5,9 @@
 use std::time::Instant;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::format_median_range;
 use peerage_tests::hosts::{Host, HostKit, Site};
-use peerage_tests::stats::format_median_range;
 
 const SETUP: &str = "set -e; peerage helper allow storage network vms backups guests --yes
     peerage storage add one type=dir path=/mnt/one content=images,backup

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use peerage_tests::agent::wait_with_timeout;
 use peerage_tests::command;
-use peerage_tests::dockerd::{Dockerd, engines_config};
+use peerage_tests::programs::dockerd::{Dockerd, engines_config};
 use peerage_tests::wait::{LATER, SOON, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;

@@ -2,7 +2,7 @@
 
 use peerage_tests::Fleet;
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use serde_json::json;
 
 #[test]

@@ -1,7 +1,7 @@
 //! Outbound requests through an HTTP proxy.
 
-use peerage_tests::https::request_with_token;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::clients::https::request_with_token;
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::json;
 

@@ -51,7 +51,7 @@ const CONSUMERS: &[(&str, &[&str])] = &[
         &[
             "proto/storage/src/mount.rs",
             "proto/storage/src/volume.rs",
-            "proto/guest/src/vm/storage.rs",
+            "proto/guest/src/vm/storage/mod.rs",
             APPLY,
         ],
     ),

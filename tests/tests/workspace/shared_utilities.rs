@@ -24,7 +24,7 @@ fn files_are_replaced_only_by_atomic_file() {
         // Moves a damaged file aside.
         "agent/monitor/src/resources/history_file.rs",
         // Moves several files into a backup, and syncs once.
-        "agent/store/src/archive.rs",
+        "agent/store/src/backup/archive.rs",
         // Turns the mark of an incomplete backup into its manifest and back. Neither is temporary.
         "agent/worker/src/backup/repository.rs",
     ];
@@ -105,7 +105,7 @@ fn decisions_read_neither_messages_nor_versions() {
         // It leaves out a hint that quotes a command.
         "agent/web/src/widgets/input.rs",
         // The assertions of a test suite.
-        "agent/store/src/suite.rs",
+        "agent/store/src/tests/suite.rs",
     ];
     assert_only_in(&allowed, &calls, "a typed error, a topic or a feature");
 }

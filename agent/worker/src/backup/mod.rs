@@ -48,21 +48,17 @@
 mod backend;
 mod bitmaps;
 mod catalog;
-mod checksum;
 mod container;
-mod container_restore;
 mod contents;
 mod copy;
 mod create;
 mod maintenance;
 mod nbd;
 mod origin;
-mod output;
 mod remote;
 pub(crate) mod repository;
 mod requests;
 mod restore;
-mod restore_disk;
 mod storage_thread;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 
 use peerage_vm::backup::CLUSTER_BYTES;
 
-use super::checksum::TailHasher;
+use super::copy::checksum::TailHasher;
 
 #[test]
 fn checksum_with_a_late_header_is_that_of_the_whole_file() {

@@ -3,8 +3,8 @@
 use std::io::{self, Cursor, Read};
 
 use data_encoding::HEXLOWER;
+use peerage_guest::vm::import::pve_config::CONFIG_BYTES_MAX;
 use peerage_guest::vm::import::{HEAD_BYTES, ImportOptions, ImportOrder};
-use peerage_guest::vm::pve_config::CONFIG_BYTES_MAX;
 use peerage_guest::vm::{VmDetails, VmErrorKind};
 use peerage_types::text::decode_text;
 use peerage_vm::archive::ArchiveError;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use peerage_guest::vm::hardware::FirmwareSize;
-use peerage_guest::vm::pve_config::{EFI_DISK, TPM_STATE};
+use peerage_guest::vm::import::pve_config::{EFI_DISK, TPM_STATE};
 use peerage_vm::archive::firmware::{
     LARGE_VARIABLES_BYTES, SMALL_VARIABLES_BYTES, move_variables, permanent_tpm_state, to_qcow2,
 };

@@ -78,8 +78,6 @@ mod settlement;
 mod side;
 mod snapshots;
 mod source;
-mod source_checks;
-mod source_transfer;
 mod target;
 mod target_host;
 mod target_transfer;

@@ -1,4 +1,4 @@
-//! Receives a VM's data on the target of a migration. `source_transfer` is the other end.
+//! Receives a VM's data on the target of a migration. `source::transfer` is the other end.
 //!
 //! Idle disks, which no QEMU has open, go first, from qemu-img to qemu-nbd. libvirt then migrates a
 //! running VM with its other disks, in the phases Begin (source), Prepare (target), Perform
@@ -18,7 +18,7 @@ use tracing::warn;
 use super::link::{Link, Message};
 use super::side::Side;
 use super::snapshots;
-use super::source_transfer::idle_disks;
+use super::source::transfer::idle_disks;
 use crate::export::sockets::Sockets;
 use crate::image_tool::{CacheMode, Layer};
 use crate::records::state_files::StateFiles;

@@ -2,14 +2,11 @@
 
 mod cloud_init;
 mod containers;
-mod driver_contract;
 mod fakes;
 mod fault_sweep;
 mod fixtures;
 mod formats;
-mod guide_table;
 mod host_kinds;
-mod image_privacy;
 mod imports;
 mod live_changes;
 mod observations;
@@ -20,12 +17,8 @@ mod paused_vms;
 mod record_secrets;
 mod record_sweep;
 mod recovery;
-mod relocation;
-mod shared_files;
-mod storage_snapshots;
-mod syncs;
+mod storage;
 mod takeover;
-mod volume_ids;
 
 pub(crate) use fakes::host::TestHost;
 pub(crate) use fakes::machine::{Fault, step};

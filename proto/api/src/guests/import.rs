@@ -1,11 +1,12 @@
 //! The API operations that import a VM of Proxmox VE, VMware or VirtualBox.
 
 use peerage_access_proto::{Privilege, Resource};
+pub use peerage_guest::vm::Difference;
 use peerage_guest::vm::VmId;
 pub use peerage_guest::vm::import::{
     ArchiveName, HEAD_BYTES, ImportOptions, LocalVm, NO_NETWORK, NetworkMapping, VMID_TAG_PREFIX,
+    pve_config,
 };
-pub use peerage_guest::vm::{Difference, pve_config};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

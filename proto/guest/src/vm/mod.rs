@@ -7,8 +7,6 @@
 pub mod addresses;
 mod backup;
 pub mod catalog;
-mod ceph;
-mod checksum;
 pub mod container;
 mod details;
 mod difference;
@@ -17,36 +15,29 @@ pub mod failover;
 pub mod fields;
 pub mod hardware;
 pub mod health;
-mod image_import;
 pub mod import;
 pub mod mac;
 mod migration;
 mod names;
 pub mod options;
-mod ownership;
 pub mod passthrough;
 mod protocol;
-pub mod pve_config;
 mod size;
 pub mod snapshot;
 pub mod ssh_keys;
 mod startup;
 mod storage;
-mod usage;
 
 pub use backup::{
     BackupOrder, BackupOrigin, BackupRef, BackupReport, BackupRequest, Consistency, DiskRestore,
     JobOrder, RestoreOptions, VmBackup,
 };
-pub use ceph::{CEPH_CONFIG_DIR, CephLogin, is_ceph_fsid};
-pub use checksum::{CHECKSUM_FILE_BYTES_MAX, Checksum, ChecksumError};
 pub use details::{
     CdDetails, CloudInitDetails, DiskDetails, Image, ImageFormat, NicDetails, PendingChange,
     TEMPLATE_STATUS, VmDetails, VmHost, VmResult,
 };
 pub use difference::{Difference, printable};
 pub use error::{VmError, VmErrorKind};
-pub use image_import::{FileName, ImageImport};
 pub use migration::{
     CheckKind, CheckResult, DataChannel, Departure, HandoverInput, MigrationCheck, MigrationChecks,
     MigrationId, MigrationInput, MigrationPhase, MigrationState, Resolution,
@@ -57,17 +48,20 @@ pub use names::{
 pub use options::{
     CloneOptions, CloudInitOptions, CloudInitSetting, Firmware, OsType, VmChanges, VmOptions,
 };
-pub use ownership::{
-    OwnerFinding, OwnerFindingKind, OwnerReport, OwnershipRequest, StoredVm, Takeover,
-    TakeoverOptions,
-};
 pub use protocol::{ExpectedImage, FRAME_BYTES_MAX, VmContext, VmEvent, VmOutcome, VmRequest};
 pub use size::{ByteSize, ParseSizeError};
 pub use startup::{ParseStartupError, Startup};
 pub use storage::{RbdBackend, StorageBackend, StorageUse, VmStorage};
-pub use usage::{BridgeUsage, RelocationStep, VmUsage, VolumeUsage};
 
+pub use self::catalog::checksum::{CHECKSUM_FILE_BYTES_MAX, Checksum, ChecksumError};
 pub use self::hardware::devices::{
     CdChange, CdOptions, DiskChange, DiskGrowth, DiskMove, DiskOptions, NicChange, NicOptions,
 };
 pub use self::hardware::item::HardwareItem;
+pub use self::protocol::image_import::{FileName, ImageImport};
+pub use self::protocol::ownership::{
+    OwnerFinding, OwnerFindingKind, OwnerReport, OwnershipRequest, StoredVm, Takeover,
+    TakeoverOptions,
+};
+pub use self::protocol::usage::{BridgeUsage, RelocationStep, VmUsage, VolumeUsage};
+pub use self::storage::ceph::{CEPH_CONFIG_DIR, CephLogin, is_ceph_fsid};

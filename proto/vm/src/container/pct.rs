@@ -4,8 +4,8 @@
 //! differences, so a setting that is unknown here cannot be lost silently.
 
 use peerage_guest::vm::container::{DEFAULT_DISK, DEFAULT_MEMORY};
+use peerage_guest::vm::import::pve_config::{Properties, PveConfig, parse_flag};
 use peerage_guest::vm::import::{ImportOptions, NO_NETWORK, SourceNic, SourceVm};
-use peerage_guest::vm::pve_config::{Properties, PveConfig, parse_flag};
 use peerage_guest::vm::{ByteSize, CloudInitOptions, Difference, NicOptions, VmId, printable};
 use peerage_inventory::mac as parse_mac;
 

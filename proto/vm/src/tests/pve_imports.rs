@@ -1,7 +1,7 @@
 //! Tests of the hardware that a VM of Proxmox VE gets.
 
 use peerage_guest::vm::import::ImportOptions;
-use peerage_guest::vm::pve_config::PveConfig;
+use peerage_guest::vm::import::pve_config::PveConfig;
 use peerage_guest::vm::{Firmware, VmId};
 use serde_json::{Value, json};
 

@@ -2,13 +2,12 @@
 //! each host. Measures how soon a write reaches the generated files on all hosts, and the
 //! consumers' idle cost.
 
-use std::fs;
 use std::path::PathBuf;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 

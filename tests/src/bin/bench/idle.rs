@@ -3,12 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::binary;
+use peerage_tests::bench::stats::{format_median_range, quantile};
 use peerage_tests::process::{
     anon_rss_bytes, cpu_seconds, rss_bytes, voluntary_context_switches, written_bytes,
 };
-use peerage_tests::stats::{format_median_range, quantile};
-use peerage_tests::{Agent, Fleet};
+use peerage_tests::{Agent, Fleet, binary};
 use serde_json::json;
 
 /// Time to wait before measuring an idle cluster. It exceeds the 20 s interval at which an agent

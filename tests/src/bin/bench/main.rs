@@ -21,9 +21,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
-use peerage_tests::stats::quantile;
-use peerage_tests::table::Table;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::quantile;
+use peerage_tests::bench::table::Table;
 use peerage_tests::{Agent, Fleet, binary};
 
 /// The benchmark groups that `--rows` can select, in the order in which they are run.

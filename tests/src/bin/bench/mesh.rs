@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use peerage_tests::bench::stats::format_median_range;
 use peerage_tests::fleet::sleep_until_gossip_settles;
-use peerage_tests::stats::format_median_range;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 

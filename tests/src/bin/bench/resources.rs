@@ -7,7 +7,7 @@ use std::time::Duration;
 use peerage_monitor::resources::Gossip;
 use peerage_monitor_proto::resources::gossip::{exchange_interval, record_interval};
 use peerage_monitor_proto::resources::{Figures, FileSystem, Record, StorageUsage, node_prefix};
-use peerage_tests::stats::quantile;
+use peerage_tests::bench::stats::quantile;
 use peerage_types::id::DataCenterId;
 use peerage_types::identity::Keypair;
 use tokio::sync::mpsc;

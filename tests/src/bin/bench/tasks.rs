@@ -5,7 +5,7 @@ use std::time::{Instant, UNIX_EPOCH};
 
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_tests::Fleet;
-use peerage_tests::stats::format_median_range;
+use peerage_tests::bench::stats::format_median_range;
 
 const TASKS: u64 = 10_000;
 const TASKS_PER_FILE: usize = 1_000;

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_tests::clients::unauthenticated::{Attack, MANY_SOURCES, RunningAttack};
 use peerage_tests::process::rss_bytes;
-use peerage_tests::unauthenticated::{Attack, MANY_SOURCES, RunningAttack};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 

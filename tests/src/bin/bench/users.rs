@@ -4,8 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::Agent;
+use peerage_tests::bench::stats::quantile;
 use peerage_tests::process::rss_bytes;
-use peerage_tests::stats::quantile;
 use peerage_tests::users::{User, has_unread_data};
 use serde_json::json;
 

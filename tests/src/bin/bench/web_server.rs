@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_tests::bench::stats::quantile;
 use peerage_tests::client::Connection;
-use peerage_tests::https::{connect_https, open_stream};
+use peerage_tests::clients::https::{connect_https, open_stream};
 use peerage_tests::process::rss_bytes;
-use peerage_tests::stats::quantile;
 use peerage_tests::{Agent, Fleet};
 
 use super::format_median_and_p99_ms;

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::https::{HttpsStream, connect_https, open_stream};
+use peerage_tests::clients::https::{HttpsStream, connect_https, open_stream};
 use peerage_tests::wait::{SOON, until};
 use peerage_tests::{Agent, Browser, Fleet};
 use serde_json::{Value, json};

@@ -5,8 +5,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_tests::bench::stats::{format_median_range, quantile};
 use peerage_tests::client::Connection;
-use peerage_tests::stats::{format_median_range, quantile};
 use peerage_tests::{Agent, Fleet, binary};
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use peerage_tests::comparison::{BenchResults, Unit};
+use peerage_tests::bench::comparison::{BenchResults, Unit};
 use peerage_tests::process::anon_rss_bytes;
 use tokio::task::JoinSet;
 

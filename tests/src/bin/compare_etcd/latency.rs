@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use peerage_tests::comparison::{BenchResults, Unit};
-use peerage_tests::stats::quantile;
+use peerage_tests::bench::comparison::{BenchResults, Unit};
+use peerage_tests::bench::stats::quantile;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

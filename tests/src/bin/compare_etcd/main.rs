@@ -17,13 +17,12 @@ use std::process::ExitCode;
 use std::thread;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
-use peerage_tests::comparison::{BenchResults, Comparison, OURS};
-use tokio::runtime;
-use tokio::task::LocalSet;
-
 use etcd::Etcd;
 use peerage::Peerage;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::comparison::{BenchResults, Comparison, OURS};
+use tokio::runtime;
+use tokio::task::LocalSet;
 
 /// The benchmark groups that `--rows` can select, in the order in which they are run.
 const ROWS: [&str; 3] = ["one", "sustained", "many"];

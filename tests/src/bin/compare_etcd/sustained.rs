@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use peerage_tests::comparison::{BenchResults, Unit};
+use peerage_tests::bench::comparison::{BenchResults, Unit};
 use tokio::task::JoinSet;
 
 use crate::side::{Client, StoreUnderTest, time_until_converged};

@@ -13,8 +13,8 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
-use peerage_tests::stats::format_median_range;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::stats::format_median_range;
 
 /// The benchmark groups that `--rows` can select.
 const ROWS: [&str; 4] = ["order", "mesh", "idle", "outage"];

@@ -4,12 +4,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::Lab;
+use peerage_tests::bench::comparison::{BenchResults, Unit};
 use peerage_tests::fleet::sleep_until_gossip_settles;
 
 use crate::side::{
     MembershipUnderTest, hosts_except, hosts_to_disrupt, time_until_member_count, wait_all_live,
 };
-use peerage_tests::comparison::{BenchResults, Unit};
 
 pub(crate) const KILL_ROW: &str = "Agent killed, until all detect it";
 pub(crate) const LINK_CUT_ROW: &str = "Link cut, until all detect it";

@@ -2,8 +2,9 @@
 
 use std::time::Instant;
 
+use peerage_tests::bench::comparison::{BenchResults, Unit};
+
 use crate::side::{MembershipUnderTest, time_until_member_count};
-use peerage_tests::comparison::{BenchResults, Unit};
 
 /// Forms the cluster and measures how long a join takes. In each run, the agent on the last host
 /// joins again as a new node.

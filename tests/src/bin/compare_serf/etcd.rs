@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use data_encoding::BASE64;
 use peerage_tests::Lab;
 use peerage_tests::agent::kill_on_parent_exit;
-use peerage_tests::comparison::{BenchResults, Unit};
+use peerage_tests::bench::comparison::{BenchResults, Unit};
 use peerage_tests::fleet::sleep_until_gossip_settles;
 use peerage_tests::netlab::Namespace;
 use peerage_tests::process::send_signal;

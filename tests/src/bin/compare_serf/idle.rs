@@ -3,12 +3,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_tests::bench::comparison::{BenchResults, Unit};
 use peerage_tests::process::{
     anon_rss_bytes, cpu_seconds, network_bytes, network_packets, rss_bytes,
 };
 
 use crate::side::{MembershipUnderTest, wait_all_live};
-use peerage_tests::comparison::{BenchResults, Unit};
 
 /// Time to wait for startup activity to end before measuring an idle cluster. The resource gossip
 /// keeps its short intervals while the records from the start spread.

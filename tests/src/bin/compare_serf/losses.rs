@@ -4,12 +4,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::Lab;
+use peerage_tests::bench::comparison::{BenchResults, Unit};
 use peerage_tests::netlab::NetworkFault;
 use peerage_tests::process::send_signal;
 use rustix::process::Signal;
 
 use crate::side::{MembershipUnderTest, hosts_to_disrupt, wait_all_live};
-use peerage_tests::comparison::{BenchResults, Unit};
 
 /// Time for which an agent is frozen with SIGSTOP.
 const FREEZE: Duration = Duration::from_secs(1);

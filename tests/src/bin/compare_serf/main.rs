@@ -24,12 +24,11 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use peerage_tests::arguments::min_integer_parser;
-use peerage_tests::comparison::{BenchResults, Comparison};
+use peerage::Peerage;
+use peerage_tests::bench::arguments::min_integer_parser;
+use peerage_tests::bench::comparison::{BenchResults, Comparison};
 use peerage_tests::netlab::Families;
 use peerage_tests::{Lab, Layout};
-
-use peerage::Peerage;
 use serf::Serf;
 use side::MembershipUnderTest;
 

@@ -4,10 +4,10 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::stats::quantile;
+use peerage_tests::bench::comparison::{BenchResults, Unit};
+use peerage_tests::bench::stats::quantile;
 
 use crate::side::{MembershipUnderTest, wait_all_live};
-use peerage_tests::comparison::{BenchResults, Unit};
 
 /// Number of messages to broadcast. They are sent one after another, from each host in turn.
 const MESSAGES: u64 = 100;

@@ -6,7 +6,7 @@
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::comparison::{BenchResults, Comparison, OURS};
+use peerage_tests::bench::comparison::{BenchResults, Comparison, OURS};
 use peerage_tests::netlab::{Families, LabError, SiteLink};
 use peerage_tests::skip::require_programs;
 use peerage_tests::{Lab, Layout};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use peerage_tests::benchmark_page::RatioGroup;
+use peerage_tests::bench::page::RatioGroup;
 
 /// The layout, in pixels.
 const WIDTH: f64 = 860.0;

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::{env, fs, io, thread};
 
 use clap::Parser;
-use peerage_tests::benchmark_page::{add_ratios, find_table};
+use peerage_tests::bench::page::{add_ratios, find_table};
 use peerage_tests::binary::workspace_root;
 
 /// A table of the page: its name, and the command that prints it.

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use peerage_tests::bench::stats::format_median_range;
 use peerage_tests::process::cpu_seconds;
-use peerage_tests::stats::format_median_range;
 use peerage_tests::{Agent, Fleet};
 
 use crate::processes::measure_join;

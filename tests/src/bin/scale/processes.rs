@@ -1,16 +1,15 @@
 //! Benchmarks clusters of real agent processes. All agents share this machine's cores, so the
 //! results are worse than they would be on separate hosts.
 
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Mutex;
-use std::thread;
 use std::time::{Duration, Instant, SystemTime};
+use std::{fs, thread};
 
+use peerage_tests::bench::stats::{format_median_range, quantile};
+use peerage_tests::bench::table::Table;
 use peerage_tests::fleet::sleep_until_gossip_settles;
 use peerage_tests::process::{anon_rss_bytes, cpu_seconds, rss_bytes};
-use peerage_tests::stats::{format_median_range, quantile};
-use peerage_tests::table::Table;
 use peerage_tests::wait::{SOON, eventually};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;

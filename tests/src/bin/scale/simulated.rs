@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use peerage_tests::bench::stats::{growth_exponent, quantile};
+use peerage_tests::bench::table::Table;
 use peerage_tests::process::{cpu_seconds, rss_bytes};
 use peerage_tests::sim::spread::{Loss, SpreadResult, simulate_write};
 use peerage_tests::sim::swim_sim::SwimSim;
-use peerage_tests::stats::{growth_exponent, quantile};
-use peerage_tests::table::Table;
 
 use crate::node_meta;
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use peerage_swim::liveness::State;
-use peerage_tests::unauthenticated::MANY_SOURCES;
+use peerage_tests::clients::unauthenticated::MANY_SOURCES;
 
 use super::harness::{Cluster, Flood, FloodKind, TIMEOUT, log_lines, simulate};
 

@@ -5,9 +5,10 @@ use std::io::Write;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use peerage_tests::https::connect_with_alpn;
+use peerage_tests::Agent;
+use peerage_tests::clients::http2;
+use peerage_tests::clients::https::connect_with_alpn;
 use peerage_tests::wait::SOON;
-use peerage_tests::{Agent, http2};
 use serde_json::{Value, json};
 
 #[test]

@@ -4,7 +4,7 @@ use std::net::UdpSocket;
 use std::time::Duration;
 use std::{fs, thread};
 
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::soak::soak_duration;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
@@ -243,7 +243,9 @@ mod system {
         until("the other one sends", LATER, mail, |mail| mail.contains("To: ops@example.org\n"));
         wait_until_applied(&fleet, "notify/mail");
         assert_eq!(
-            peerage_tests::servers::without_titles(&mail()).matches("app/x: n changed by").count(),
+            peerage_tests::programs::servers::without_titles(&mail())
+                .matches("app/x: n changed by")
+                .count(),
             1
         );
     }

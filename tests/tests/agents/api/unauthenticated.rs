@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use peerage_tests::http2::{AbuseKind, abusive_requests};
-use peerage_tests::https::{connect_https, connect_with_alpn, open_stream};
+use peerage_tests::clients::http2::{AbuseKind, abusive_requests};
+use peerage_tests::clients::https::{connect_https, connect_with_alpn, open_stream};
+use peerage_tests::clients::unauthenticated::{ATTACKER_ADDRESS, Attack, RunningAttack};
 use peerage_tests::process::rss_bytes;
-use peerage_tests::unauthenticated::{ATTACKER_ADDRESS, Attack, RunningAttack};
 use peerage_tests::wait::{LATER, eventually, until, until_count_reaches};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
@@ -162,7 +162,7 @@ fn unread_http2_responses_are_bounded() {
 /// The same faults with limits on real time. `agent_sim` checks those limits in virtual time.
 #[cfg(feature = "system")]
 mod long {
-    use peerage_tests::unauthenticated::MANY_SOURCES;
+    use peerage_tests::clients::unauthenticated::MANY_SOURCES;
 
     use super::*;
 

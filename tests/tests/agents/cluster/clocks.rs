@@ -65,7 +65,7 @@ fn event_messages(agent: &Agent, kind: &str) -> Vec<String> {
 mod system {
     use std::time::{SystemTime, UNIX_EPOCH};
 
-    use peerage_tests::faketime;
+    use peerage_tests::programs::faketime;
     use peerage_tests::wait::eventually;
     use serde_json::{Value, json};
 

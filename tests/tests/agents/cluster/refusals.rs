@@ -255,7 +255,7 @@ fn member_names_and_ids(agent: &Agent) -> Value {
 
 #[cfg(feature = "system")]
 mod system {
-    use peerage_tests::faketime;
+    use peerage_tests::programs::faketime;
 
     use super::*;
 

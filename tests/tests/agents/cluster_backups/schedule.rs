@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use peerage_tests::clients::https::request_with_token;
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::https::request_with_token;
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::{Value, json};

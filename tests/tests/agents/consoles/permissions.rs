@@ -4,9 +4,9 @@ use std::io::{Read as _, Write as _};
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use peerage_tests::dockerd::Dockerd;
+use peerage_tests::clients::https::{HttpsStream, connect_https, request_with_token};
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::https::{HttpsStream, connect_https, request_with_token};
+use peerage_tests::programs::dockerd::Dockerd;
 use peerage_tests::wait::{SOON, until};
 use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::{Value, json};
@@ -293,7 +293,7 @@ fn consoles_leave_room_for_other_forwarded_requests() {
 
 #[cfg(feature = "system")]
 mod system {
-    use peerage_tests::faketime::libfaketime_path;
+    use peerage_tests::programs::faketime::libfaketime_path;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! The CLI on a terminal.
 
 use peerage_tests::Agent;
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::process::send_signal;
-use peerage_tests::terminal::TerminalSession;
 use rustix::process::Signal;
 
 use super::{fleet_with_shell, wait_for_task};

@@ -4,8 +4,8 @@
 use std::fs;
 
 use peerage_tests::Agent;
-use peerage_tests::dockerd::{Dockerd, DockerdMode, engines_config};
 use peerage_tests::process::rss_bytes;
+use peerage_tests::programs::dockerd::{Dockerd, DockerdMode, engines_config};
 use peerage_tests::wait::{LATER, SOON, until};
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::process::Stdio;
 
 use peerage_tests::agent::wait_with_timeout;
-use peerage_tests::dockerd::Dockerd;
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
+use peerage_tests::programs::dockerd::Dockerd;
 use peerage_tests::wait::LATER;
 use peerage_tests::{Agent, Fleet};
 use rustix::process::{Pid, Signal, kill_process};

@@ -4,7 +4,7 @@ use std::thread;
 
 use peerage_tests::Agent;
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 

@@ -11,7 +11,7 @@ mod system;
 mod tasks_and_logs;
 mod vms;
 
-use peerage_tests::dockerd::Dockerd;
+use peerage_tests::programs::dockerd::Dockerd;
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::Value;

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::dockerd::{Dockerd, engines_config};
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
+use peerage_tests::programs::dockerd::{Dockerd, engines_config};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};

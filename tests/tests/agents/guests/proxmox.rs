@@ -4,8 +4,8 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use peerage_tests::dockerd::engines_config;
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
+use peerage_tests::programs::dockerd::engines_config;
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
-use peerage_tests::dockerd::Dockerd;
+use peerage_tests::programs::dockerd::Dockerd;
 use peerage_tests::sim::inventory_replication::replication_cost;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};

@@ -1,8 +1,8 @@
 //! The guest pages of the web UI, in a browser connected to a node other than the guests' own.
 
 use peerage_tests::Browser;
-use peerage_tests::browser::DisplayMode;
-use peerage_tests::dockerd::Dockerd;
+use peerage_tests::programs::browser::DisplayMode;
+use peerage_tests::programs::dockerd::Dockerd;
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 

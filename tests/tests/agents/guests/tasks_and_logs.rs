@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use peerage_tests::Agent;
+use peerage_tests::clients::https::request_with_token;
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::https::request_with_token;
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! The refusals of a copy between nodes. The copy itself needs two hosts: see `vms::long::images`.
 
 use peerage_tests::Fleet;
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
 
 use super::ImageSite;
 use super::permissions::create_token;

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{SOON, eventually, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use peerage_tests::Fleet;
-use peerage_tests::https::{connect_https, request_with_token};
+use peerage_tests::clients::https::{connect_https, request_with_token};
 use peerage_tests::wait::{SOON, until};
 use tokio_tungstenite::tungstenite::{self, ClientRequestBuilder, Message};
 

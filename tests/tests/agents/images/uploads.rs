@@ -3,9 +3,9 @@
 use std::fs;
 use std::io::Write as _;
 
-use peerage_tests::laptop::Laptop;
+use peerage_tests::clients::laptop::Laptop;
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::process::anon_rss_bytes;
-use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{SOON, until};
 use peerage_tests::{Fleet, ProcessOutput};
 use serde_json::json;

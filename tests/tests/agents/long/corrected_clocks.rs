@@ -1,6 +1,6 @@
 //! An agent whose clock is wrong for a while, and is then corrected.
 
-use peerage_tests::faketime::libfaketime_path;
+use peerage_tests::programs::faketime::libfaketime_path;
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use peerage_base::tls::crypto_provider;
-use peerage_tests::laptop::{Laptop, create_admin_token, fingerprint_of, url_of};
-use peerage_tests::terminal::TerminalSession;
+use peerage_tests::clients::laptop::{Laptop, create_admin_token, fingerprint_of, url_of};
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::wait::{SOON, until};
 use peerage_tests::{Agent, ProcessOutput};
 use rcgen::{

@@ -6,9 +6,9 @@ mod targets;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use peerage_tests::clients::laptop::{Laptop, create_admin_token, fingerprint_of, url_of};
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::laptop::{Laptop, create_admin_token, fingerprint_of, url_of};
-use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{SOON, until};
 use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::json;

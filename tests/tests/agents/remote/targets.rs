@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use peerage_tests::laptop::{Laptop, create_admin_token, fingerprint_of, url_of};
-use peerage_tests::terminal::TerminalSession;
+use peerage_tests::clients::laptop::{Laptop, create_admin_token, fingerprint_of, url_of};
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::{Agent, ProcessOutput};
 
 use super::{LOGINS, start_cluster};

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use peerage_tests::Fleet;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 

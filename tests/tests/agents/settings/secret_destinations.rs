@@ -4,9 +4,9 @@
 use std::fs;
 use std::path::PathBuf;
 
+use peerage_tests::clients::https::request_with_token;
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::https::request_with_token;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};

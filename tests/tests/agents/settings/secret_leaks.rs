@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use peerage_settings::{SECTIONS, Section};
-use peerage_tests::https::request_with_token;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::clients::https::request_with_token;
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};

@@ -1,7 +1,8 @@
 //! `peerage doctor` names faults of the network and the clock.
 
 use peerage_tests::netlab::{Lab, Layout};
-use peerage_tests::{Agent, Fleet, faketime};
+use peerage_tests::programs::faketime;
+use peerage_tests::{Agent, Fleet};
 
 use crate::monitor::doctor::assert_diagnosed;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use peerage_guide::Topic;
 use peerage_tests::acme::{Daemon, Nginx, private_host, temp_dir_with};
+use peerage_tests::clients::laptop::{Laptop, create_admin_token};
 use peerage_tests::helper::HelperProcess;
-use peerage_tests::laptop::{Laptop, create_admin_token};
 use peerage_tests::netlab::Namespace;
 use peerage_tests::skip::{is_installed, require_programs};
 use peerage_tests::wait::{SOON, until};

@@ -3,7 +3,7 @@
 use peerage_access_proto::{Caller, Privilege, Resource, decide, forwarded_label};
 use peerage_api::guests::{TagGuest, TagNode, Tagged};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_inventory::pve_origins::VMID_TAG_PREFIX;
+use peerage_inventory::imports::pve_origins::VMID_TAG_PREFIX;
 use peerage_inventory::{GuestKey, TagRules};
 use peerage_types::id::NodeId;
 

@@ -10,7 +10,7 @@ mod nics;
 use std::collections::BTreeMap;
 
 use peerage_guest::vm::hardware::ClockBase;
-use peerage_guest::vm::pve_config::parse_uuid;
+use peerage_guest::vm::import::pve_config::parse_uuid;
 use peerage_guest::vm::{ByteSize, Difference, Firmware, OsType, printable};
 use roxmltree::Node;
 

@@ -5,7 +5,7 @@
 //! configuration again, and repeats nothing else. If that configuration would differ, the VM gets no
 //! cloud-init disk at all, and the guest keeps the files that it has.
 
-use peerage_guest::vm::pve_config::{Properties, decode_percent};
+use peerage_guest::vm::import::pve_config::{Properties, decode_percent};
 use peerage_guest::vm::{CloudInitOptions, Difference};
 
 use super::Translation;

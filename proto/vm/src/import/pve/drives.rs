@@ -1,7 +1,7 @@
 //! Translates the disks, the CD drives and the boot order (`DriveDevice.pm` in qemu-server).
 
 use peerage_guest::vm::hardware::ScsiController;
-use peerage_guest::vm::pve_config::{DRIVE_BUSES, Properties, decode_percent};
+use peerage_guest::vm::import::pve_config::{DRIVE_BUSES, Properties, decode_percent};
 use peerage_guest::vm::{ByteSize, Difference, Firmware};
 
 use super::Translation;

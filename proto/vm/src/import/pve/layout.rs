@@ -5,7 +5,7 @@
 
 use peerage_guest::vm::hardware::PciControllerModel::{DmiToPciBridge, PciBridge, PcieRootPort};
 use peerage_guest::vm::hardware::{BuiltInDevice, PciController, PciLocation, ScsiController};
-use peerage_guest::vm::pve_config::{Properties, PveConfig};
+use peerage_guest::vm::import::pve_config::{Properties, PveConfig};
 
 use super::Translation;
 use crate::spec::PciAddress;

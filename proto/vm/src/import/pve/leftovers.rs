@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use peerage_guest::vm::Difference;
-use peerage_guest::vm::pve_config::Properties;
+use peerage_guest::vm::import::pve_config::Properties;
 use wildmatch::WildMatch;
 
 use super::Translation;

@@ -13,7 +13,7 @@ mod platform;
 
 use std::collections::BTreeMap;
 
-use peerage_guest::vm::pve_config::{Properties, PveConfig, parse_flag};
+use peerage_guest::vm::import::pve_config::{Properties, PveConfig, parse_flag};
 use peerage_guest::vm::{Difference, printable};
 
 use self::layout::Chipset;

@@ -5,7 +5,7 @@ use peerage_guest::vm::hardware::Enlightenment::{
     Evmcs, Ipi, Relaxed, Reset, Runtime, Spinlocks, Stimer, Synic, Time, Tlbflush, Vapic, Vpindex,
 };
 use peerage_guest::vm::hardware::{ClockBase, FirmwareSize, HyperV, SMBIOS_STRINGS, TpmModel};
-use peerage_guest::vm::pve_config::{EFI_DISK, TPM_STATE, parse_uuid};
+use peerage_guest::vm::import::pve_config::{EFI_DISK, TPM_STATE, parse_uuid};
 use peerage_guest::vm::{ByteSize, Difference, Firmware, OsType};
 
 use super::layout::Chipset;

@@ -1,6 +1,6 @@
 //! The scheduler of backup jobs, and the privileges for snapshots and backups.
 
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};

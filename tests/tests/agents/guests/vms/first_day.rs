@@ -2,7 +2,7 @@
 //! and the Create VM form.
 
 use peerage_tests::Fleet;
-use peerage_tests::https::WebSession;
+use peerage_tests::clients::https::WebSession;
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 

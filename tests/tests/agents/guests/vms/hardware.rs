@@ -1,6 +1,6 @@
 //! The Hardware page, and `guest hardware`.
 
-use peerage_tests::https::WebSession;
+use peerage_tests::clients::https::WebSession;
 use serde_json::json;
 
 use super::{create_vm, fleet_with_hosts, run};

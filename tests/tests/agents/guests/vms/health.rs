@@ -1,6 +1,6 @@
 //! Who may see and acknowledge the problems of a VM.
 
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 

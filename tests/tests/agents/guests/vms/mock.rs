@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use data_encoding::HEXLOWER;
 use peerage_base::descriptor::send_fd;
 use peerage_tests::Agent;
-use peerage_tests::dockerd::engines_config;
+use peerage_tests::programs::dockerd::engines_config;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};

@@ -1,6 +1,6 @@
 //! What the operations on a node say about its VMs, and to whom.
 
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 

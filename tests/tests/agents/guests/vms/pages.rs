@@ -1,6 +1,6 @@
 //! The everyday pages of VMs, without a browser: the header, the Summary, backup jobs and bulk jobs.
 
-use peerage_tests::https::WebSession;
+use peerage_tests::clients::https::WebSession;
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 

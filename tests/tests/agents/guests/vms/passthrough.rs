@@ -1,6 +1,6 @@
 //! The privilege to give host devices to VMs, and who sees which devices.
 
-use peerage_tests::https::{WebSession, request_with_token};
+use peerage_tests::clients::https::{WebSession, request_with_token};
 use serde_json::json;
 
 use super::permissions::{TokenClient, grant};

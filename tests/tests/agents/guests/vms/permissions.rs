@@ -1,7 +1,7 @@
 //! The privileges on nodes, storages, networks and VMs.
 
 use peerage_tests::Fleet;
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Defaults, the choice of a node, and names.
 
-use peerage_tests::https::WebSession;
+use peerage_tests::clients::https::WebSession;
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 

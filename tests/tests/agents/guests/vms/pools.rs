@@ -2,7 +2,7 @@
 //! for users of VMs and storages, and the messages for such users.
 
 use peerage_tests::Fleet;
-use peerage_tests::https::{WebSession, request_with_token};
+use peerage_tests::clients::https::{WebSession, request_with_token};
 use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 

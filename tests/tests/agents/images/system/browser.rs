@@ -4,8 +4,8 @@ use std::fs;
 
 use peerage_guide::Topic;
 use peerage_tests::acme::{Nginx, private_host, temp_dir_with};
-use peerage_tests::browser::DisplayMode;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::browser::DisplayMode;
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::{Browser, require_programs};
 use serde_json::json;
 

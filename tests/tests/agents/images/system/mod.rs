@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use peerage_tests::acme::private_host;
 use peerage_tests::netlab::{Families, Namespace};
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::{Agent, Fleet, Lab, Layout, ProcessOutput};
 use serde_json::json;
 

@@ -4,8 +4,8 @@ mod lan;
 
 use std::fs;
 
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::HostKit;
-use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{LATER, eventually};
 
 use self::lan::{Addressing, Lan, LanHost, Manager, ROUTER, SETUP};

@@ -1,6 +1,6 @@
 //! Checks the pages' accessibility, layout, escaping and translation.
 
-use peerage_tests::browser::{DisplayMode, screenshot_dir};
+use peerage_tests::programs::browser::{DisplayMode, screenshot_dir};
 use peerage_tests::{Browser, Fleet};
 
 use super::populated_cluster;

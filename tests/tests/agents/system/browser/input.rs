@@ -1,6 +1,6 @@
 //! Tests that the browser's history and the end of a session lose no input.
 
-use peerage_tests::browser::DisplayMode;
+use peerage_tests::programs::browser::DisplayMode;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Browser};
 use serde_json::json;

@@ -6,7 +6,7 @@ mod setup;
 
 use std::time::{Duration, Instant};
 
-use peerage_tests::browser::DisplayMode;
+use peerage_tests::programs::browser::DisplayMode;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Browser, Fleet};
 use serde_json::json;

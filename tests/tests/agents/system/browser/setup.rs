@@ -1,7 +1,7 @@
 //! Sets up a cluster by clicking only, with one wrong entry in each form.
 
 use peerage_tests::acme::{AcmeSite, Knot, SiteOptions};
-use peerage_tests::browser::DisplayMode;
+use peerage_tests::programs::browser::DisplayMode;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Browser, Fleet};
 use serde_json::json;

@@ -1,8 +1,8 @@
 //! Shells and commands in the containers of real engines, and on their host, from another node.
 
 use peerage_tests::ProcessOutput;
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::{ENGINES, Host, HostKit, Site};
-use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{LATER, until};
 
 #[test]

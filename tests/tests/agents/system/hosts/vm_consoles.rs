@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use peerage_guide::Topic;
 use peerage_tests::acme::Nginx;
-use peerage_tests::browser::{Browser, DisplayMode};
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::{Host, HostKit, Site};
-use peerage_tests::terminal::TerminalSession;
+use peerage_tests::programs::browser::{Browser, DisplayMode};
 use peerage_tests::wait::{LATER, until};
 use rustix::process::Signal;
 use serde_json::json;

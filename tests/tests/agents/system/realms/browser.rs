@@ -2,7 +2,7 @@
 
 use peerage_tests::Browser;
 use peerage_tests::acme::Nginx;
-use peerage_tests::browser::DisplayMode;
+use peerage_tests::programs::browser::DisplayMode;
 use serde_json::json;
 
 use super::directory::start_directory;

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::SystemTime;
 
 use peerage_access_proto::TotpKey;
-use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::programs::servers::{Protocol, RecordingServer};
 use peerage_tests::wait::{LATER, eventually};
 use serde_json::json;
 

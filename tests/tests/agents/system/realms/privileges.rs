@@ -1,7 +1,7 @@
 //! What must not lead to a realm's privileges: settings, a moved secret, and older nodes.
 
 use peerage_tests::Fleet;
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
 use serde_json::{Value, json};
 
 use super::directory::{ADD_REALM, start_directory};

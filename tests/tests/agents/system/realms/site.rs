@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use peerage_tests::acme::{Daemon, private_host, temp_dir_with};
-use peerage_tests::https::request_with_token;
+use peerage_tests::clients::https::request_with_token;
 use peerage_tests::netlab::Namespace;
 use peerage_tests::skip::require_programs;
 use peerage_tests::wait::{LATER, until};

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::{Host, HostKit, Site, counter_guest_disk};
-use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{LATER, until};
 
 use super::site::{console, prepare, run, try_run, wait_for};

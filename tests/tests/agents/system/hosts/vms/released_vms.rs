@@ -172,8 +172,8 @@ mod long {
     use std::env;
 
     use peerage_tests::binary::LATEST_RELEASE;
-    use peerage_tests::faketime::libfaketime_path;
     use peerage_tests::hosts::counter_guest_disk;
+    use peerage_tests::programs::faketime::libfaketime_path;
 
     use super::*;
     use crate::system::hosts::package::install_release;

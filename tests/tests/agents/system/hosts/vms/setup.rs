@@ -1,8 +1,8 @@
 //! `peerage setup` on hosts that have libvirt. The bridge has its own tests, and README's test
 //! installs the packages.
 
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::{Host, HostKit, Site};
-use peerage_tests::terminal::TerminalSession;
 use serde_json::Value;
 
 use super::site::{prints, refuses, run, wait_for};

@@ -13,8 +13,8 @@ use peerage_guest::vm::import::{
 };
 use peerage_guest::vm::{Difference, VmId};
 use peerage_guests::NodeGuests;
-use peerage_inventory::import_reservations::ImportReservation;
-use peerage_inventory::pve_origins::PveOrigin;
+use peerage_inventory::imports::pve_origins::PveOrigin;
+use peerage_inventory::imports::reservations::ImportReservation;
 use peerage_inventory::{
     Engine, Guest, GuestKey, Kind, Labels, TagRules, machine_id_hash, vm_index,
 };

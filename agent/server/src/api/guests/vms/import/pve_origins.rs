@@ -3,7 +3,7 @@
 use peerage_access_proto::{Caller, ExpectedVm, Privilege};
 use peerage_api::guests::import::{PveVm, RECORDED_VMS_MAX, RecordPveVms};
 use peerage_api::{ApiResult, Wait};
-use peerage_inventory::pve_origins::PveOrigin;
+use peerage_inventory::imports::pve_origins::PveOrigin;
 use peerage_inventory::{mac, machine_id_hash};
 
 use crate::api::failure::bad_request;

@@ -4,8 +4,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use peerage_tests::browser::Browser;
 use peerage_tests::hosts::Host;
+use peerage_tests::programs::browser::Browser;
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 

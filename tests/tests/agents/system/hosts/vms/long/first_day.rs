@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use peerage_tests::browser::{Browser, DisplayMode};
 use peerage_tests::hosts::{Host, HostKit, Site};
+use peerage_tests::programs::browser::{Browser, DisplayMode};
 use peerage_tests::wait::LATER;
 
 use crate::system::hosts::vm_consoles::boot_disk;

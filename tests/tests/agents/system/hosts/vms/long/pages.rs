@@ -1,9 +1,9 @@
 //! A VM administrator creates, changes, clones and removes real libvirt VMs in Chromium, through
 //! another node, and makes one wrong entry first each time.
 
-use peerage_tests::browser::{Browser, DisplayMode};
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::{ENGINES, Host};
-use peerage_tests::terminal::TerminalSession;
+use peerage_tests::programs::browser::{Browser, DisplayMode};
 use peerage_tests::wait::LATER;
 use serde_json::{Value, json};
 

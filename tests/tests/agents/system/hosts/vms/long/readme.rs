@@ -3,19 +3,18 @@
 //! The LAN's third machine is the router, with a DHCP server. It also serves Debian's packages and
 //! the mirror of the catalog, and the user logs in from it.
 
-use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use peerage_tests::ProcessOutput;
 use peerage_tests::agent::kill_on_parent_exit;
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::{Host, HostKit};
 use peerage_tests::netlab::{Families, Lab, Layout, Namespace};
 use peerage_tests::skip::require_programs;
-use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{LATER, until};
 use tempfile::TempDir;
 

@@ -1,6 +1,6 @@
 //! The work on a VM over HTTPS, through a node that is not the VM's.
 
-use peerage_tests::terminal::TerminalSession;
+use peerage_tests::clients::terminal::TerminalSession;
 
 use super::super::site::{SMALL, prints, run, vm_site, wait_for};
 use crate::system::hosts::vm_consoles::wait_for_boot;

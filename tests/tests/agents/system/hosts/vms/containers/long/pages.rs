@@ -1,6 +1,6 @@
 //! The pages of a container in Chromium, through another node.
 
-use peerage_tests::browser::Browser;
+use peerage_tests::programs::browser::Browser;
 use peerage_tests::wait::LATER;
 use serde_json::json;
 

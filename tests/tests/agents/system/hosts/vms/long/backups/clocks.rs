@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use peerage_tests::faketime::libfaketime_path;
+use peerage_tests::programs::faketime::libfaketime_path;
 
 use crate::system::hosts::vms::backup_site::{
     TWO_DISKS, assert_same_disks, backup_site, backups, disk_io, label,

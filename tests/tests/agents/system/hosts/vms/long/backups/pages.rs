@@ -1,6 +1,6 @@
 //! Snapshots, backups and jobs in Chromium.
 
-use peerage_tests::browser::{Browser, DisplayMode};
+use peerage_tests::programs::browser::{Browser, DisplayMode};
 use peerage_tests::wait::LATER;
 
 use crate::long::rollouts::in_browser;

@@ -2,8 +2,8 @@
 
 use std::fs;
 
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::Host;
-use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{LATER, until};
 
 use super::site::{BLOCKLIST, ceph_site, image_of, watchers};

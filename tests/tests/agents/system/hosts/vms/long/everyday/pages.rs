@@ -1,7 +1,7 @@
 //! The everyday work on a running VM in Chromium, through another node.
 
-use peerage_tests::browser::Browser;
 use peerage_tests::hosts::Host;
+use peerage_tests::programs::browser::Browser;
 use peerage_tests::wait::LATER;
 use serde_json::json;
 

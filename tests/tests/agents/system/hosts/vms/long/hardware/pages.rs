@@ -1,6 +1,6 @@
 //! The hardware options in Chromium, each with one wrong entry first.
 
-use peerage_tests::browser::Browser;
+use peerage_tests::programs::browser::Browser;
 use peerage_tests::wait::LATER;
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! An import in Chromium.
 
-use peerage_tests::browser::DisplayMode;
+use peerage_tests::programs::browser::DisplayMode;
 use peerage_tests::wait::LATER;
 
 use crate::long::rollouts::in_browser;

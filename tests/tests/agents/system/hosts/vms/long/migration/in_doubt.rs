@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
-use peerage_tests::browser::Browser;
 use peerage_tests::hosts::Site;
+use peerage_tests::programs::browser::Browser;
 use peerage_tests::wait::{LATER, until};
 
 use super::pages::inspect;

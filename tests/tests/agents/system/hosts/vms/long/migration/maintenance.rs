@@ -1,6 +1,6 @@
 //! Drains and rollouts that migrate.
 
-use peerage_tests::terminal::TerminalSession;
+use peerage_tests::clients::terminal::TerminalSession;
 
 use crate::long::rollouts::{add_updates, boot_until};
 use crate::system::hosts::vms::migration_site::{

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use peerage_tests::browser::{Browser, DisplayMode};
 use peerage_tests::hosts::Host;
+use peerage_tests::programs::browser::{Browser, DisplayMode};
 use peerage_tests::wait::{LATER, until};
 
 use crate::long::rollouts::in_browser;

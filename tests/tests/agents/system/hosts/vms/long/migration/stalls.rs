@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
+use peerage_tests::clients::terminal::TerminalSession;
 use peerage_tests::hosts::Site;
-use peerage_tests::terminal::TerminalSession;
 
 use super::{start_migration, wait_for_end};
 use crate::system::hosts::vms::migration_site::{

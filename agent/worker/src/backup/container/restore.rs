@@ -1,0 +1,188 @@
+//! Restores the backup of a container, from a storage of this node or of another.
+//!
+//! The other node verifies the backup, sends the manifest's container as its offer, and then the
+//! compressed file on one data connection.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::net::Shutdown;
+use std::sync::mpsc::Receiver;
+
+use peerage_guest::vm::{
+    BackupRef, DataChannel, MigrationInput, RestoreOptions, VmDetails, VmErrorKind, VmEvent,
+};
+use peerage_vm::backup::{ROOTFS_FILE, SavedContainer, SavedGuest};
+use peerage_vm::container::{ContainerSpec, Startability, plan_restore, setup};
+use peerage_vm::{Result, fail};
+use rustix::fs::OFlags;
+
+use crate::backup::remote::{read_input, receive_offer_text, unexpected_offer};
+use crate::backup::storage_thread::StorageThread;
+use crate::channel::ProgressReader;
+use crate::container::record::{Record, Work};
+use crate::container::tree::Layout;
+use crate::container::{Containers, Root, check_files};
+use crate::error::{AtPath as _, damaged};
+use crate::new_guest::FinalState;
+use crate::state::LockMode;
+use crate::storage::decoders::decompress;
+use crate::storage::files;
+use crate::worker::{RunMode, Worker};
+
+/// Where the compressed root file system is.
+enum Data {
+    /// The thread holds the lock that keeps the backup from being deleted.
+    File {
+        file: File,
+        _storage: StorageThread,
+    },
+    OtherNode,
+}
+
+pub(super) fn restore(
+    worker: &Worker,
+    id: &BackupRef,
+    options: &RestoreOptions,
+) -> Result<VmDetails> {
+    restore_with(worker, id, options, || verify_and_open(worker, id))
+}
+
+pub(super) fn restore_from_peer(
+    worker: &Worker,
+    id: &BackupRef,
+    options: &RestoreOptions,
+    frames: Receiver<Vec<u8>>,
+) -> Result<VmDetails> {
+    restore_with(worker, id, options, || {
+        match serde_json::from_str::<SavedContainer>(&receive_offer_text(worker, frames)?) {
+            Ok(saved) if saved.spec.id == id.uuid => Ok((saved, Data::OtherNode)),
+            _ => Err(unexpected_offer()),
+        }
+    })
+}
+
+/// Offers a backup, and sends its file.
+pub(super) fn send(worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()> {
+    let (saved, mut data) = verify_and_open(worker, id)?;
+    worker.channel.send(&VmEvent::Peer(serde_json::to_string(&saved).at(id)?));
+    // This goes on after the file, because the end of this worker would cancel the receiver.
+    while let Some(MigrationInput::Connect(DataChannel::Copy)) = read_input(frames) {
+        if let Data::File { file, .. } = &mut data
+            && worker.run_mode() == RunMode::Real
+        {
+            let mut stream = worker.channel.open_stream()?;
+            io::copy(file, &mut stream).at(id)?;
+            stream.shutdown(Shutdown::Write).at(id)?;
+            io::copy(&mut stream, &mut io::sink()).at(id)?;
+        }
+    }
+    Ok(())
+}
+
+fn verify_and_open(worker: &Worker, id: &BackupRef) -> Result<(SavedContainer, Data)> {
+    let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
+    let name = id.backup.clone();
+    let mode = worker.run_mode();
+    let (saved, file) = storage.run(move |repository| {
+        repository.lock_for_reading();
+        let mut catalog = repository.catalog()?;
+        if mode == RunMode::Real {
+            repository.verify_chain(&mut catalog, &name)?;
+        }
+        let SavedGuest::Container(saved) = catalog.check(&name)?.guest.clone() else {
+            fail!(Failed, "{} is damaged", name);
+        };
+        Ok((*saved, files::open(&repository.file(&name, ROOTFS_FILE), OFlags::RDONLY)?))
+    })?;
+    Ok((saved, Data::File { file, _storage: storage }))
+}
+
+fn restore_with(
+    worker: &Worker,
+    id: &BackupRef,
+    options: &RestoreOptions,
+    read_backup: impl FnOnce() -> Result<(SavedContainer, Data)>,
+) -> Result<VmDetails> {
+    let containers = Containers::new(worker)?;
+    let original = if options.in_place { Some(lock_original(&containers, id)?) } else { None };
+    let (saved, data) = read_backup()?;
+    let current = original.as_ref().map(|(record, _lock)| &record.spec);
+    let mut plan = plan_restore(&containers, &saved.spec, current, options)?;
+    containers.fit_disk(&mut plan, saved.used_bytes, 0)?;
+    let fill = |spec: &ContainerSpec| {
+        let mut root = containers.stage_empty(spec)?;
+        unpack(worker, id, data, &root)?;
+        setup::keep_login(&mut root, &saved.spec, spec)?;
+        Ok(root)
+    };
+
+    let Some((mut record, _lock)) = original else {
+        return containers.build(plan, FinalState::started_if(options.start), fill);
+    };
+    containers.check_macs_are_free(&plan.spec)?;
+    let planned = containers.plan_details(&plan)?;
+    if worker.context.is_dry_run {
+        return Ok(planned);
+    }
+    containers.warn_of(&planned.warnings);
+    containers.transact(&mut record, Work::prepare(), |record| {
+        // A lost instance or disk is a reason to restore. The engine cannot change an instance
+        // without its files, so that one is not locked.
+        let has_instance = containers.engine.instance(&record.spec.instance_name())?.is_some();
+        if has_instance && check_files(&record.spec).is_ok() {
+            containers.configure(&record.spec, Startability::Locked)?;
+        }
+        let root = fill(&plan.spec)?;
+        *record = Record::new(plan.spec);
+        containers.commit_staging(record, root)
+    })?;
+    if options.start
+        && let Err(why) = containers.start(&record.spec)
+    {
+        fail!(Failed, "{} was restored, but it did not start: {why}", record.spec.name);
+    }
+    containers.details(&containers.load(&id.uuid)?)
+}
+
+fn unpack(worker: &Worker, id: &BackupRef, data: Data, root: &Root) -> Result<()> {
+    let name = id.to_string();
+    let (input, size, _storage): (Box<dyn Read + Send>, _, _) = match data {
+        Data::File { file, _storage } => {
+            let size = file.metadata().at(&name)?.len();
+            (Box::new(file), Some(size), Some(_storage))
+        }
+        Data::OtherNode => (Box::new(worker.channel.open_stream()?), None, None),
+    };
+    let input = ProgressReader::new(&worker.channel, input, size);
+    let input = decompress(input).map_err(|error| damaged(&name, error))?;
+    root.unpack(&worker.channel, &name, input, Layout::Plain)
+}
+
+/// Locks the container that a backup was made of, and checks that it may be replaced.
+fn lock_original(containers: &Containers<'_>, id: &BackupRef) -> Result<(Record, File)> {
+    let (record, lock) = match containers.lock(&id.uuid, LockMode::Exclusive) {
+        Err(why) if why.kind == VmErrorKind::NotFound => fail!(
+            Refused,
+            "only the node that has the container can restore it in place: name that node, or \
+             restore it as a new one"
+        ),
+        result => result?,
+    };
+    let spec = &record.spec;
+    let name = &spec.name;
+    containers.check_stopped(spec)?;
+    if spec.protection {
+        fail!(
+            Refused,
+            "{name} is protected: first run `peerage guest set {name} --protection false`"
+        );
+    }
+    if !containers.engine.snapshots(&spec.instance_name())?.is_empty() {
+        fail!(
+            Refused,
+            "{name} has snapshots, which this would delete: remove them first, or restore the \
+             backup as a new container"
+        );
+    }
+    Ok((record, lock))
+}

@@ -1,0 +1,251 @@
+//! Restores a backup, as a new VM or in place.
+//!
+//! Both kinds copy the backup to new volumes, in a transaction that is undone if it fails. A
+//! restore in place deletes the VM's old volumes only after the commit.
+
+mod disk;
+
+use std::sync::mpsc::Receiver;
+
+use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmErrorKind, VmId};
+use peerage_vm::plan::{Fill, Plan, RestoreSource, plan_restore};
+use peerage_vm::spec::{Disk, VmSpec};
+use peerage_vm::{Result, fail};
+use tracing::{info, warn};
+
+use self::disk::restore_disk;
+use super::contents::{Contents, DiskLocation, verify_and_read_contents};
+use super::remote::{Offer, receive_offer};
+use super::storage_thread::StorageThread;
+use crate::host::Host;
+use crate::lease::checks::check_spec;
+use crate::new_guest::FinalState;
+use crate::operations::create::build;
+use crate::operations::remove::check_deletable;
+use crate::records::state_files::StateFiles;
+use crate::state::LockMode;
+use crate::storage::space;
+use crate::transaction::Transaction;
+use crate::vm::{ExternalEdits, Vm, plan_details};
+use crate::vm_lock::lock_vm;
+use crate::worker::Worker;
+
+/// The disks that a restore in place replaces.
+struct OldDisks<'s> {
+    disks_to_delete: Vec<&'s Disk>,
+    /// The disks that cannot be opened. Their storage may only be unmounted, so they are kept.
+    unavailable_disks: Vec<&'s Disk>,
+    /// A warning for the user about each unavailable disk.
+    warnings: Vec<String>,
+}
+
+/// Verifies a backup and restores it on this node. Starts the VM if the options say so.
+pub(super) fn restore(
+    worker: &Worker,
+    id: &BackupRef,
+    options: &RestoreOptions,
+) -> Result<VmDetails> {
+    let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
+    let name = id.backup.clone();
+    let mode = worker.run_mode();
+    restore_with(worker, id, options, || {
+        let contents =
+            storage.run(move |repository| verify_and_read_contents(repository, &name, mode))?;
+        Ok((contents, DiskLocation::ThisNode))
+    })
+}
+
+/// Like [`restore`], for a backup that another node verifies and sends.
+pub(super) fn restore_from_peer(
+    worker: &Worker,
+    id: &BackupRef,
+    options: &RestoreOptions,
+    frames: Receiver<Vec<u8>>,
+) -> Result<VmDetails> {
+    restore_with(worker, id, options, || {
+        let Offer { spec, needed_bytes, firmware, excluded_disks, .. } =
+            receive_offer(worker, id, frames)?;
+        // The plan takes only the sizes from these chains. Their files are never opened.
+        let chains = spec.disks.iter().map(|disk| (disk.index, disk.chain.clone())).collect();
+        Ok((
+            Contents { spec, chains, firmware, excluded_disks },
+            DiskLocation::OtherNode(needed_bytes),
+        ))
+    })
+}
+
+fn restore_with(
+    worker: &Worker,
+    id: &BackupRef,
+    options: &RestoreOptions,
+    read_backup: impl FnOnce() -> Result<(Contents, DiskLocation)>,
+) -> Result<VmDetails> {
+    if let Some(request) = &options.disk {
+        return restore_disk(worker, options, request, read_backup);
+    }
+    let locked_vm = if options.in_place { Some(lock_original(worker, id)?) } else { None };
+
+    let mode = worker.run_mode();
+    // The verification can take long, and libvirt may restart meanwhile.
+    worker.hypervisor.disconnect();
+    let (Contents { mut spec, chains, mut firmware, excluded_disks }, location) = read_backup()?;
+    // A login that the original has revoked must not come back in a copy.
+    if let Some(original) =
+        worker.state.read(&id.uuid).ok().flatten().and_then(|record| record.spec)
+        && original.revokes_login_of(&spec)
+    {
+        spec.cloud_init = original.cloud_init;
+    }
+
+    let current = locked_vm.as_ref().map(|(vm, _lock)| &vm.spec);
+    // The old and the new volumes exist side by side, so the plan must avoid the old names.
+    let host = Host::new(worker)?.replacing(current);
+    let source = RestoreSource { spec: &spec, chains: &chains };
+    let mut remaining = current.cloned();
+    let losses = remaining.as_mut().map(|spec| detach_lost_excluded_disks(worker, spec));
+    let mut plan = plan_restore(&host, &source, remaining.as_ref(), options)?;
+    plan.warnings.extend(losses.unwrap_or_default());
+    if let DiskLocation::OtherNode(needed_bytes) = location {
+        for (index, fill) in &mut plan.fills {
+            let bytes = needed_bytes.get(index).copied().unwrap_or(chains[index].size.0);
+            *fill = Fill::Remote { export: format!("disk{index}"), bytes };
+        }
+    }
+    // UEFI variables fit only the firmware build that wrote them, so this may drop them.
+    firmware.fit_to(&plan.spec)?;
+    info!(vm = %plan.spec.id, backup = %id.backup, ?mode, "restore planned");
+
+    // Without a VM to replace, this is the creation of a new VM.
+    let Some(current) = current else {
+        for index in excluded_disks {
+            plan.warnings
+                .push(format!("disk{index} was excluded from this backup, so the new VM lacks it"));
+        }
+        let final_state = FinalState::started_if(options.start);
+        return build(
+            worker,
+            &host,
+            plan,
+            |spec| firmware.replace_firmware(worker, spec),
+            final_state,
+        );
+    };
+    let details = replace_vm(worker, &host, current, plan, firmware)?;
+
+    // When the VM starts, libvirt runs peerage's hook, which takes the VM's lock. So release it.
+    drop(locked_vm);
+    if options.start && !worker.context.is_dry_run {
+        let started = worker.hypervisor.start(&id.uuid);
+        if let Err(why) = started {
+            fail!(Failed, "{} was restored, but it did not start: {why}", details.name);
+        }
+    }
+    Ok(VmDetails { running: options.start, ..details })
+}
+
+/// Detaches the lost disks that a restore would keep attached, because the VM could not start with
+/// them. They stay in the spec, since a volume may come back. Returns a warning for each.
+fn detach_lost_excluded_disks(worker: &Worker, spec: &mut VmSpec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for disk in spec.disks.iter_mut().filter(|disk| !disk.settings.backup) {
+        if is_lost(worker, &spec.id, disk) {
+            disk.is_detached = true;
+            warnings.push(format!(
+                "the volume {path} is missing, and its latest data is in no backup",
+                path = disk.path()
+            ));
+        }
+    }
+    warnings
+}
+
+/// Locks the VM that a backup was made of, and checks that it may be replaced.
+fn lock_original(worker: &Worker, id: &BackupRef) -> Result<(Vm, std::fs::File)> {
+    let (vm, lock) = match lock_vm(worker, &id.uuid, LockMode::Exclusive) {
+        Err(why) if why.kind == VmErrorKind::NotFound => fail!(
+            Refused,
+            "only the node that has the VM can restore it in place: restore it as a new VM instead"
+        ),
+        result => result?,
+    };
+
+    let name = &vm.spec.name;
+    if vm.live.is_some() {
+        fail!(Refused, "{name} is running: stop it before you restore it in place");
+    }
+    vm.check_no_protection_or_snapshots()?;
+    vm.check_unchanged(ExternalEdits::Refuse)?;
+    Ok((vm, lock))
+}
+
+/// Replaces the disks and the hardware of a VM. The caller holds the VM's lock.
+fn replace_vm(
+    worker: &Worker,
+    host: &Host<'_>,
+    current: &VmSpec,
+    mut plan: Plan,
+    firmware: StateFiles,
+) -> Result<VmDetails> {
+    let old_disks = replaced_disks(worker, current, &plan.spec);
+    let OldDisks { disks_to_delete, unavailable_disks, warnings } =
+        activate_old_disks(worker, current, old_disks);
+    plan.warnings.extend(warnings);
+    check_spec(&worker.state, Some(current), &plan.spec, None)?;
+    check_deletable(worker, &current.id, &disks_to_delete)?;
+    space::check_plan(worker, &mut plan, Some(current))?;
+    if worker.context.is_dry_run {
+        return plan_details(&plan, None);
+    }
+
+    for warning in &plan.warnings {
+        worker.channel.warn(warning);
+    }
+    let mut transaction =
+        Transaction::begin(worker, Some(current), plan, host.capabilities.qemu_user)?;
+    transaction.kept_volumes = unavailable_disks.iter().map(|disk| disk.volume_id()).collect();
+    // The firmware files are only staged here. They replace the VM's files after the commit.
+    let restored_spec = transaction.run(|spec| firmware.stage(worker, spec))?;
+    Ok(restored_spec.to_details())
+}
+
+/// Returns the current disks that the restored VM no longer uses. A lost disk is a reason to
+/// restore, so it is left out here: it would fail the checks that precede a deletion.
+fn replaced_disks<'s>(worker: &Worker, current: &'s VmSpec, restored: &VmSpec) -> Vec<&'s Disk> {
+    let mut disks = Vec::new();
+    for disk in &current.disks {
+        let is_replaced = restored.disk_on(&disk.volume_id()).is_none();
+        if is_replaced && !is_lost(worker, &current.id, disk) {
+            disks.push(disk);
+        }
+    }
+    disks
+}
+
+/// Makes each disk's volume ready to be read, and sorts the disks by whether that succeeds.
+fn activate_old_disks<'s>(worker: &Worker, current: &VmSpec, disks: Vec<&'s Disk>) -> OldDisks<'s> {
+    let mut warnings = Vec::new();
+    let mut disks_to_delete = Vec::new();
+    let mut unavailable_disks = Vec::new();
+    for disk in disks {
+        match worker.driver(&disk.chain.volume).activate() {
+            Ok(()) => disks_to_delete.push(disk),
+            Err(why) => {
+                warn!(vm = %current.id, volume = disk.path(), error = %why, "old volume kept");
+                warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
+                unavailable_disks.push(disk);
+            }
+        }
+    }
+    OldDisks { disks_to_delete, unavailable_disks, warnings }
+}
+
+/// Returns whether a disk's volume is known to be missing, on a storage that is available.
+fn is_lost(worker: &Worker, id: &VmId, disk: &Disk) -> bool {
+    match worker.driver(&disk.chain.volume).exists() {
+        Ok(exists) => !exists,
+        Err(error) => {
+            warn!(vm = %id, %error, "cannot look for an old volume");
+            false
+        }
+    }
+}
