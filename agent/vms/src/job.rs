@@ -18,6 +18,7 @@ use peerage_types::id::PoolId;
 
 use super::Vms;
 use super::identity::guest_key;
+use super::sentences::describe_success;
 use super::worker::into_vm;
 
 /// What a job does with its VM after the worker has ended. It returns the task's summary and result.
@@ -202,36 +203,6 @@ fn expected_change(request: &VmRequest) -> Option<(&VmId, ChangeCause)> {
             Some((id, ChangeCause::Removal))
         }
         _ => None,
-    }
-}
-
-fn describe_success(request: &VmRequest, VmDetails { id, name, .. }: &VmDetails) -> String {
-    if id.is_container() {
-        return match request {
-            VmRequest::Change(..) => format!("the container {name} was changed"),
-            VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
-                format!("the container {name} was removed")
-            }
-            VmRequest::Backup(_) => format!("the container {name} was restored"),
-            _ => format!("the container {name} was created"),
-        };
-    }
-    match request {
-        VmRequest::Relocate(.., RelocationStep::Compare) => {
-            format!("the VM {name} can follow its storage")
-        }
-        VmRequest::Change(..) | VmRequest::Relocate(..) => format!("the VM {name} was changed"),
-        VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
-            format!("the VM {name} was removed")
-        }
-        VmRequest::Ownership(_) => format!("the VM {name} was recovered"),
-        VmRequest::Adopt(_) => format!("the VM {name} was adopted"),
-        VmRequest::UndoAdoption(_) => format!("the VM {name} was given back to libvirt"),
-        VmRequest::Backup(restore) if restore.single_disk().is_some() => {
-            format!("a disk of the backup was added to the VM {name}")
-        }
-        VmRequest::Backup(_) => format!("the VM {name} was restored"),
-        _ => format!("the VM {name} was created"),
     }
 }
 

@@ -19,6 +19,7 @@ mod owner_checks;
 mod pending;
 mod record_keys;
 mod recovery;
+pub mod sentences;
 mod settings;
 mod snapshots;
 mod worker;

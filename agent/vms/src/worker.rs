@@ -189,11 +189,7 @@ impl Vms {
     /// # Errors
     /// The worker's error, or a timeout.
     pub async fn describe_host(&self, kind: Kind, context: VmContext) -> ApiResult<VmHost> {
-        let request = match kind {
-            Kind::Vm => VmRequest::DescribeHost,
-            Kind::Container => VmRequest::DescribeContainerHost,
-        };
-        match self.query(request, context).await? {
+        match self.query(VmRequest::describe_host(kind), context).await? {
             VmOutcome::Host(host) => Ok(host),
             _ => Err(unexpected_outcome()),
         }

@@ -132,7 +132,8 @@ impl Vms {
         }
         let key = guest_key(&order.vm);
 
-        let may_pause = order.vm.is_container() && !is_paused(&self.0.guests.inventory(), &key);
+        let may_pause = order.vm.capabilities().pauses_for_backup
+            && !is_paused(&self.0.guests.inventory(), &key);
         let report = match &requester {
             Requester::Job { obstacle: Some(why), .. } => {
                 Err(ApiError::new(ErrorCode::Refused, why))

@@ -201,7 +201,8 @@ impl Monitor {
             }
             outages.observe_guests(guests);
             let ids = inspector.host.vms.keys();
-            let managed = ids.filter(|id| id.is_container() || guests.contains_key(*id));
+            let managed =
+                ids.filter(|id| id.capabilities().is_listed_late || guests.contains_key(*id));
             let uuids = managed.map(VmId::to_string).collect();
             update_index(&self.vms, uuids).await;
         }

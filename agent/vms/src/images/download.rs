@@ -155,7 +155,7 @@ impl Images {
             hint = Some(if mirror.is_some() { MIRROR_HINT } else { VENDOR_HINT });
             url = entry.url(mirror.as_deref());
             name.get_or_insert_with(|| entry.stored_name());
-            if entry.is_container() {
+            if entry.is_rootfs() {
                 lookup = Some(BuildLookup { entry, mirror });
             } else if sha256.is_none() {
                 checksum.get_or_insert_with(|| entry.checksum_url(mirror.as_deref()));

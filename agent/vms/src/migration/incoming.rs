@@ -150,7 +150,7 @@ impl Vms {
         if !is_dry_run {
             self.end_session(migration_id.as_ref());
             // The worker stores the record of a container before that of its migration.
-            if vm.is_container() && migration_id.is_none() {
+            if vm.capabilities().needs_recovery_after_migration && migration_id.is_none() {
                 self.request_recovery();
             }
         }

@@ -144,8 +144,7 @@ impl Vms {
         let addresses = self.0.guests.observed_addresses.vm(vm).unwrap_or_default().addresses;
         let statistics = self.0.resources.export_vm_history(&key).unwrap_or_default();
         let inventory = self.0.guests.inventory();
-        // The migration of a container restarts it.
-        let live_guest = inventory.guest(&key).filter(|_| !vm.is_container());
+        let live_guest = inventory.guest(&key).filter(|_| vm.capabilities().migrates_live);
         let started_ms = live_guest.and_then(|guest| guest.since_ms);
         VmHistory {
             statistics: BASE64.encode(&statistics),

@@ -268,7 +268,9 @@ impl Vms {
                 VmEvent::Phase(state) => {
                     self.update_history_for_phase(&state);
                     // An operator may have kept a container whose engine has work left to do.
-                    if state.vm.is_container() && !state.phase.locks_vm() {
+                    if state.vm.capabilities().needs_recovery_after_migration
+                        && !state.phase.locks_vm()
+                    {
                         self.request_recovery();
                     }
                     log.last_change = Some(state.clone());

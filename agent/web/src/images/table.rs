@@ -1,14 +1,12 @@
 //! The table of a storage's images.
 
 use maud::{Markup, html};
-use peerage_api::guests::Kind;
 use peerage_api::guests::images::{Image, ImageList, ImageLocation};
 use peerage_api::text::url_encoded;
 
 use super::removal::removal_url;
 use crate::view::View;
 use crate::widgets::table::{Column, SortKey};
-use crate::widgets::wizard::Wizard;
 
 pub(super) fn render_images(view: &View, list: &ImageList, can_remove: bool) -> Markup {
     let labels = &view.messages().images;
@@ -85,10 +83,9 @@ fn render_row(
                 @if can_create && image.format.is_some() {
                     @let reference = url_encoded(&format!("{storage}/{}", image.name), false);
                     @let node = url_encoded(node, false);
-                    @let kind = if image.name.is_rootfs() { Kind::Container } else { Kind::Vm };
-                    @let wizard = Wizard::of(view, kind);
-                    a.btn.quiet.s-btn href={ (wizard.path) "?node=" (node) "&image=" (reference) } {
-                        (wizard.title)
+                    @let texts = view.kind_texts(image.name.guest_kind());
+                    a.btn.quiet.s-btn href={ (texts.create_path) "?node=" (node) "&image=" (reference) } {
+                        (texts.create_title)
                     }
                 }
                 @if can_remove {

@@ -12,6 +12,7 @@ use peerage_access_proto::{Privilege, Requirement, Resource};
 pub use peerage_guest::vm::{
     CHECKSUM_FILE_BYTES_MAX, Checksum, FileName, Image, ImageFormat, ImageName, ImageRef, catalog,
 };
+use peerage_inventory::Kind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -153,6 +154,14 @@ pub struct ImageList {
 }
 
 impl ImageList {
+    /// Returns the images from which a guest of this kind can be created.
+    pub fn for_kind(&self, kind: Kind) -> &[Image] {
+        match kind {
+            Kind::Vm => &self.images,
+            Kind::Container => &self.container_images,
+        }
+    }
+
     /// Returns the images of all kinds.
     pub fn all(&self) -> impl Iterator<Item = &Image> {
         self.images.iter().chain(&self.container_images)

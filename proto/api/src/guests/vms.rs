@@ -2,12 +2,13 @@
 
 use peerage_access_proto::{Privilege, Resource};
 pub use peerage_guest::vm::{
-    ByteSize, CdChange, CdDetails, CdOptions, CloneOptions, CloudInitDetails, CloudInitOptions,
-    CloudInitSetting, DiskChange, DiskDetails, DiskGrowth, DiskMove, DiskOptions, Firmware,
-    HardwareItem, ImageRef, NicChange, NicDetails, NicOptions, OsType, PendingChange, Startup,
-    StorageUse, TEMPLATE_STATUS, VmChanges, VmDetails, VmHost, VmId, VmName, VmOptions, VmResult,
-    VmStorage, container, fields, hardware, ssh_keys,
+    ByteSize, Capabilities, CdChange, CdDetails, CdOptions, CloneOptions, CloudInitDetails,
+    CloudInitOptions, CloudInitSetting, DiskChange, DiskDetails, DiskGrowth, DiskMove, DiskOptions,
+    Firmware, HardwareItem, ImageRef, NicChange, NicDetails, NicOptions, OsType, PendingChange,
+    Startup, StorageUse, TEMPLATE_STATUS, VmChanges, VmDetails, VmHost, VmId, VmName, VmOptions,
+    VmResult, VmStorage, container, fields, hardware, ssh_keys,
 };
+use peerage_inventory::Kind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,18 @@ pub struct GetVmHost {
     #[serde(default, deserialize_with = "deserialize_flag")]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub container: bool,
+}
+
+impl GetVmHost {
+    /// Asks what `node` offers to a kind of guest.
+    pub fn new(node: String, kind: Kind) -> Self {
+        Self { node, container: kind == Kind::Container }
+    }
+
+    /// Returns the kind of guest that the request is about.
+    pub fn kind(&self) -> Kind {
+        if self.container { Kind::Container } else { Kind::Vm }
+    }
 }
 
 impl Operation for GetVmHost {

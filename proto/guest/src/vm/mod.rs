@@ -6,6 +6,7 @@
 
 pub mod addresses;
 mod backup;
+mod capabilities;
 pub mod catalog;
 pub mod container;
 mod details;
@@ -32,6 +33,7 @@ pub use backup::{
     BackupOrder, BackupOrigin, BackupRef, BackupReport, BackupRequest, Consistency, DiskRestore,
     JobOrder, RestoreOptions, VmBackup,
 };
+pub use capabilities::Capabilities;
 pub use details::{
     CdDetails, CloudInitDetails, DiskDetails, Image, ImageFormat, NicDetails, PendingChange,
     TEMPLATE_STATUS, VmDetails, VmHost, VmResult,

@@ -177,7 +177,16 @@ impl VmId {
         Self::from_bits(container_uuid_bits(random))
     }
 
-    /// Returns whether it is the UUID of a container.
+    /// Returns the UUID of a new guest of this kind.
+    pub fn for_kind(kind: Kind, random: u128) -> Self {
+        match kind {
+            Kind::Vm => Self::from_random(random),
+            Kind::Container => Self::for_container(random),
+        }
+    }
+
+    /// Returns whether it is the UUID of a container. To decide what a guest can do, use its
+    /// [`capabilities`](Self::capabilities).
     pub fn is_container(&self) -> bool {
         is_container_uuid(&self.0)
     }
@@ -202,6 +211,11 @@ impl ImageName {
     /// Returns whether it names a CD image.
     pub fn is_iso(&self) -> bool {
         self.0.to_ascii_lowercase().ends_with(".iso")
+    }
+
+    /// Returns the kind of guest that can be created from it.
+    pub fn guest_kind(&self) -> Kind {
+        if self.is_rootfs() { Kind::Container } else { Kind::Vm }
     }
 
     /// Returns whether it names the root file system of a container.

@@ -18,12 +18,6 @@ use tokio::time::{Instant, sleep};
 use super::ssh_key_check::{KeyCheck, check_key};
 use crate::{CliError, CliResult, Client, Console};
 
-/// An emulated guest on a busy host needs several minutes.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-
-/// A container boots in seconds, and many of its images have no SSH server.
-const CONTAINER_TIMEOUT: Duration = Duration::from_secs(2 * 60);
-
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// For how long a VM may be missing or stopped in its node's list, which can lag behind a start.
@@ -134,7 +128,7 @@ impl ReadyArgs {
         client: &Client,
         console: &mut Console,
     ) -> Result<Login, ApiError> {
-        let default = if vm.uuid.is_container() { CONTAINER_TIMEOUT } else { DEFAULT_TIMEOUT };
+        let default = vm.uuid.capabilities().boot_timeout;
         let wait = Wait {
             vm,
             guest: format!("{}/{}", vm.node, vm.name),

@@ -37,23 +37,18 @@ pub(super) fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails) -> Markup {
     let has_password = vm.cloud_init.as_ref().is_some_and(|settings| settings.has_password);
     let has_user_data = vm.cloud_init.as_ref().is_some_and(|settings| settings.has_user_data);
     let user_data_help = if has_user_data { labels.blank_keeps } else { labels.user_data_help };
-    let is_vm = !vm.id.is_container();
-    let effect = if vm.template {
-        labels.cloud_init_of_template
-    } else if is_vm {
-        labels.cloud_init_change
-    } else {
-        widgets.view.messages().containers.settings_change
-    };
+    let has_cloud_init = vm.id.capabilities().has_cloud_init();
+    let texts = widgets.view.kind_texts(vm.id.kind());
+    let effect = if vm.template { labels.cloud_init_of_template } else { texts.settings_change };
     html! {
         p { (effect) }
-        @if is_vm { (widgets.user_field(labels.user_of_image)) }
+        @if has_cloud_init { (widgets.user_field(labels.user_of_image)) }
         (widgets.password_field(if has_password { labels.blank_keeps } else { "" }))
         @if has_password { (widgets.field(CLEAR_PASSWORD, labels.clear_password).checkbox()) }
         (widgets.keys_field())
         (widgets.address_fields())
         (widgets.hostname_and_dns_fields())
-        @if is_vm { (widgets.user_data_fields(user_data_help)) }
+        @if has_cloud_init { (widgets.user_data_fields(user_data_help)) }
         @if has_user_data { (widgets.field(CLEAR_USER_DATA, labels.clear_user_data).checkbox()) }
     }
 }

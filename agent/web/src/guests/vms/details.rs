@@ -114,7 +114,7 @@ fn main_fields(vm: &VmDetails) -> impl Iterator<Item = &'static VmField> {
 
 /// Returns whether this kind of guest has the hardware field with this name.
 pub(super) fn has_field(vm: &VmDetails, name: &str) -> bool {
-    !vm.id.is_container() || container_has_field(name)
+    vm.id.capabilities().has_virtual_hardware || container_has_field(name)
 }
 
 /// Returns the rows of the hardware that few users change.
@@ -198,7 +198,7 @@ pub(super) fn option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
 
 /// Returns the heading of a guest's cloud-init settings, which a container gets without cloud-init.
 pub(super) fn cloud_init_title(view: &View, vm: &VmDetails) -> &'static str {
-    if vm.id.is_container() { view.messages().containers.settings } else { "cloud-init" }
+    view.kind_texts(vm.id.kind()).settings_title
 }
 
 pub(super) fn cloud_init_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
@@ -223,9 +223,8 @@ pub(super) fn cloud_init_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
         rows.push(named_row("user-data", labels.user_data, html! { (labels.is_set) }));
         return rows;
     }
-    let user = match &init.user {
-        Some(user) => user.clone(),
-        None if vm.id.is_container() => "root".to_owned(),
+    let user = match init.user.as_deref().or(vm.id.capabilities().fixed_user) {
+        Some(user) => user.to_owned(),
         None => (forms.default)(labels.user_of_image),
     };
     let password = if init.has_password { labels.is_set } else { forms.not_set };

@@ -40,9 +40,12 @@ pub(super) use self::summary::VmSummary;
 
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
-        .route(crate::widgets::wizard::PATH, get(create::show_form).post(create::review_or_create))
         .route(
-            crate::widgets::wizard::CONTAINER_PATH,
+            crate::widgets::guest_kind::NEW_VM_PATH,
+            get(create::show_form).post(create::review_or_create),
+        )
+        .route(
+            crate::widgets::guest_kind::NEW_CONTAINER_PATH,
             get(create::show_form).post(create::review_or_create),
         )
         .route(

@@ -2,8 +2,8 @@
 
 use futures_util::future::join_all;
 use peerage_api::cluster::members::MemberState;
-use peerage_api::guests::vms::{GetVmHost, VmHost};
-use peerage_api::guests::{Engine, GetTree, Kind};
+use peerage_api::guests::vms::{Capabilities, GetVmHost, VmHost};
+use peerage_api::guests::{GetTree, Kind};
 use peerage_server::api::NodeOutline;
 use tokio::time::timeout;
 
@@ -49,10 +49,7 @@ pub(super) async fn preselect_node(view: &View, kind: Kind) -> Option<&NodeOutli
 
 /// Returns the IDs of the nodes that have the engine for a guest, and are not in maintenance.
 async fn nodes_in_service(view: &View, kind: Kind) -> Vec<String> {
-    let engine = match kind {
-        Kind::Vm => Engine::Libvirt,
-        Kind::Container => Engine::Incus,
-    };
+    let engine = Capabilities::of(kind).engine;
     // An empty `target` selects everything, and `bare` leaves out the guests of each node.
     let mut nodes = view.visible_items(GetTree { target: String::new(), bare: true }).await;
     nodes.retain(|node| node.maintenance.is_none());
@@ -67,10 +64,9 @@ async fn query_hosts<'n>(
     nodes: Vec<&'n NodeOutline>,
     kind: Kind,
 ) -> Vec<(&'n NodeOutline, VmHost)> {
-    let container = kind == Kind::Container;
-    let requests = nodes.iter().map(|node| {
-        timeout(ANSWER_TIMEOUT, view.call(GetVmHost { node: node.id.clone(), container }))
-    });
+    let requests = nodes
+        .iter()
+        .map(|node| timeout(ANSWER_TIMEOUT, view.call(GetVmHost::new(node.id.clone(), kind))));
     let answers = join_all(requests).await;
 
     let mut candidates: Vec<(&NodeOutline, VmHost)> = Vec::new();

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use peerage_access_proto::{Privilege, Resource};
 use peerage_api::guests::Kind;
-use peerage_api::guests::images::catalog::{CATALOG, CONTAINER_CATALOG, CatalogEntry};
-use peerage_api::guests::images::{ImageList, ImageStorage, ListImageStorages, ListImages};
+use peerage_api::guests::images::catalog::{CatalogEntry, entries_for};
+use peerage_api::guests::images::{Image, ImageList, ImageStorage, ListImageStorages, ListImages};
 use peerage_api::guests::vms::VmHost;
 use peerage_api::text::url_encoded;
 use tokio::time::timeout;
@@ -31,7 +31,6 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The images that the user may use on a node, as STORAGE/NAME.
 #[derive(Default)]
 pub(super) struct ImageOffers {
-    is_for_container: bool,
     /// The disk images, or those of containers.
     pub(super) disks: Vec<String>,
     pub(super) isos: Vec<String>,
@@ -55,17 +54,16 @@ impl ImageOffers {
             listings.extend(join_all(requests).await);
         }
 
-        let mut offers = Self { is_for_container: kind == Kind::Container, ..Self::default() };
+        let mut offers = Self::default();
         for (storage, listing) in storages.iter().zip(listings) {
             match listing {
-                Ok(list) => offers.add_usable_images(storage, &list),
+                Ok(list) => offers.add_usable_images(storage, list.for_kind(kind)),
                 Err(message) => offers.problems.push(message),
             }
         }
-        offers.add_images_to_copy(view, node, &usable).await;
+        offers.add_images_to_copy(view, node, kind, &usable).await;
         let may_download = storages.iter().any(|id| may_add_images(view, id));
-        let catalog = if offers.is_for_container { CONTAINER_CATALOG } else { CATALOG };
-        for entry in catalog.iter().filter(|_| may_download) {
+        for entry in entries_for(kind).iter().filter(|_| may_download) {
             let stored = format!("/{}", entry.stored_name());
             if !offers.disks.iter().any(|image| image.ends_with(&stored)) {
                 offers.downloads.push(entry);
@@ -76,7 +74,13 @@ impl ImageOffers {
     }
 
     /// Adds the images that the node would copy from others. Only the first few of those are asked.
-    async fn add_images_to_copy(&mut self, view: &View, node: &str, storages: &[ImageStorage]) {
+    async fn add_images_to_copy(
+        &mut self,
+        view: &View,
+        node: &str,
+        kind: Kind,
+        storages: &[ImageStorage],
+    ) {
         let mut requests = Vec::new();
         for storage in storages {
             if !storage.shared && may_add_images(view, &storage.id) {
@@ -87,12 +91,11 @@ impl ImageOffers {
         requests.truncate(OTHER_NODES_MAX);
         // Another node's problem is no reason for a warning on this node's form.
         for list in join_all(requests).await.into_iter().flatten() {
-            self.add_usable_images(&list.location.storage, &list);
+            self.add_usable_images(&list.location.storage, list.for_kind(kind));
         }
     }
 
-    fn add_usable_images(&mut self, storage: &str, list: &ImageList) {
-        let images = if self.is_for_container { &list.container_images } else { &list.images };
+    fn add_usable_images(&mut self, storage: &str, images: &[Image]) {
         for image in images.iter().filter(|image| image.problem.is_none()) {
             let names = if image.name.is_iso() { &mut self.isos } else { &mut self.disks };
             let name = format!("{storage}/{}", image.name);
@@ -157,8 +160,7 @@ pub(super) async fn nodes_with_images(view: &View, nodes: &[&str], kind: Kind) -
     let mut found = BTreeSet::new();
     for ((_, nodes), listing) in places.into_iter().zip(listings) {
         let Ok(list) = listing else { continue };
-        let images = if kind == Kind::Vm { list.images } else { list.container_images };
-        if images.iter().any(|image| image.problem.is_none()) {
+        if list.for_kind(kind).iter().any(|image| image.problem.is_none()) {
             found.extend(nodes.into_iter().map(str::to_owned));
         }
     }

@@ -99,8 +99,7 @@ impl VmView {
 
     /// Asks the VM's node what it offers to VMs, such as storages and networks.
     pub(super) async fn fetch_host(&self) -> ApiResult<VmHost> {
-        let container = self.vm.id.is_container();
-        self.view.call(GetVmHost { node: self.guest.node_id.clone(), container }).await
+        self.view.call(GetVmHost::new(self.guest.node_id.clone(), self.vm.id.kind())).await
     }
 
     /// Returns `form` if the user has the privilege on this VM, and otherwise a notice that

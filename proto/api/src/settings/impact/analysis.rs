@@ -75,8 +75,8 @@ impl Analysis {
                 let Some(path) = self.storage_of(volume, host) else { continue };
                 let purpose = match &vm.id {
                     _ if volume.is_cd => StorageUse::Isos,
-                    Some(id) if id.is_container() => StorageUse::Containers,
-                    _ => StorageUse::Disks,
+                    Some(id) => id.capabilities().disk_use,
+                    None => StorageUse::Disks,
                 };
                 for effect in self.storage_effects(&path, volume, purpose, host) {
                     effects.push((path.clone(), effect));

@@ -8,6 +8,10 @@
 
 pub(crate) mod checksum;
 
+use peerage_inventory::Kind;
+
+use super::details::ImageFormat;
+
 /// A cloud image that a vendor publishes.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CatalogEntry {
@@ -153,15 +157,22 @@ pub fn container_index_url(mirror: Option<&str>) -> String {
 }
 
 impl CatalogEntry {
-    /// Returns whether it is for containers.
-    pub fn is_container(&self) -> bool {
+    /// Returns whether it is for containers. Such an image has no fixed address: see
+    /// [`find_build`](Self::find_build).
+    pub fn is_rootfs(&self) -> bool {
         self.name.ends_with(CONTAINER_SUFFIX)
     }
 
-    /// Returns the entry of the same system for containers.
-    pub fn for_containers(&self) -> Option<&'static Self> {
-        let system = self.name.trim_end_matches(CONTAINER_SUFFIX);
-        find(&format!("{system}{CONTAINER_SUFFIX}"))
+    /// Returns the format in which the image is stored.
+    pub fn format(&self) -> ImageFormat {
+        if self.is_rootfs() { ImageFormat::Rootfs } else { ImageFormat::Qcow2 }
+    }
+
+    /// Returns the entry that a guest of this kind uses when this one is named. The name of a VM's
+    /// image also stands for the container's image of the same system.
+    pub fn for_kind(&self, kind: Kind) -> Option<&'static Self> {
+        let names = [self.name.to_owned(), format!("{}{CONTAINER_SUFFIX}", self.name)];
+        entries_for(kind).iter().find(|entry| names.iter().any(|name| name == entry.name))
     }
 
     /// Finds the newest build of a container's image. Each line of the `index` ends with the path of
@@ -181,7 +192,7 @@ impl CatalogEntry {
 
     /// Returns the name under which the image is stored, such as `debian-13.qcow2`.
     pub fn stored_name(&self) -> String {
-        let extension = if self.is_container() { "tar.xz" } else { "qcow2" };
+        let extension = if self.is_rootfs() { "tar.xz" } else { "qcow2" };
         format!("{}.{extension}", self.name)
     }
 
@@ -206,6 +217,14 @@ fn locate(directory: &str, file: &str, mirror: Option<&str>) -> String {
     match mirror {
         Some(mirror) => format!("{}/{directory}/{file}", mirror.trim_end_matches('/')),
         None => format!("https://{directory}/{file}"),
+    }
+}
+
+/// Returns the entries for a kind of guest.
+pub fn entries_for(kind: Kind) -> &'static [CatalogEntry] {
+    match kind {
+        Kind::Vm => CATALOG,
+        Kind::Container => CONTAINER_CATALOG,
     }
 }
 
@@ -280,7 +299,7 @@ mod tests {
                      debian;trixie;amd64;cloud;9;/images/debian/trixie/amd64/cloud/9/\n\
                      debian;trixie;amd64;default;2_05:24;/images/debian/trixie/amd64/default/2_05:24/\r\n\
                      alpine;3.24;amd64;default;x;/images/alpine/3.24/amd64/default/../../x/\n";
-        let debian = find("debian-13").unwrap().for_containers().unwrap();
+        let debian = find("debian-13").unwrap().for_kind(Kind::Container).unwrap();
         let dir = "https://images.linuxcontainers.org/images/debian/trixie/amd64/default/2_05:24";
         assert_eq!(debian.find_build(index, None).unwrap().url, format!("{dir}/rootfs.tar.xz"));
         for name in ["alpine-3.24-container", "debian-12-container"] {

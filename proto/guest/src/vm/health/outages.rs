@@ -57,7 +57,7 @@ impl Outages {
     /// Applies a current listing of the guests. It lacks the containers while their engine starts.
     pub fn observe_guests(&mut self, guests: &BTreeMap<VmId, Guest>) {
         self.vms.retain(|id, outage| {
-            let Some(guest) = guests.get(id) else { return id.is_container() };
+            let Some(guest) = guests.get(id) else { return is_listed_late(id) };
             // A start that fails passes through `Starting`.
             let is_up = matches!(guest.state, State::Running | State::Paused | State::Stopping);
             let starts_at_boot = guest.manager.is_some();
@@ -81,10 +81,10 @@ impl Outages {
                 host.vms.get(id).is_some_and(|vm| vm.start != StartProgress::Started)
             }
             Outage::Crashed | Outage::Acknowledged => {
-                !id.is_container() || host.vms.contains_key(id)
+                !is_listed_late(id) || host.vms.contains_key(id)
             }
         });
-        self.containers = host.vms.keys().filter(|id| id.is_container()).cloned().collect();
+        self.containers = host.vms.keys().filter(|id| is_listed_late(id)).cloned().collect();
     }
 
     /// Returns whether the host had containers when it was last observed.
@@ -95,7 +95,7 @@ impl Outages {
     /// Notes that the engine lists no container any more.
     pub fn forget_containers(&mut self) {
         self.containers.clear();
-        self.vms.retain(|id, _| !id.is_container());
+        self.vms.retain(|id, _| !is_listed_late(id));
     }
 
     /// Notes that a user wants a VM to be off.
@@ -117,9 +117,13 @@ impl Outages {
         self.vms.get(id).copied()
     }
 
-    /// Returns the VMs whose start at boot is outstanding. That of a container is not repeated.
+    /// Returns the VMs whose start at boot is outstanding, and is to be repeated.
     pub fn not_started(&self) -> impl Iterator<Item = &VmId> {
-        let ids = self.vms.keys().filter(|id| !id.is_container());
+        let ids = self.vms.keys().filter(|id| id.capabilities().retries_start_at_boot);
         ids.filter(|id| self.of(id) == Some(Outage::NotStarted))
     }
+}
+
+fn is_listed_late(id: &VmId) -> bool {
+    id.capabilities().is_listed_late
 }

@@ -173,6 +173,14 @@ pub enum VmRequest {
 }
 
 impl VmRequest {
+    /// Asks what the host offers to a kind of guest.
+    pub fn describe_host(kind: Kind) -> Self {
+        match kind {
+            Kind::Vm => Self::DescribeHost,
+            Kind::Container => Self::DescribeContainerHost,
+        }
+    }
+
     /// Makes a request for a new VM leave it stopped. Returns whether it would have started it.
     pub fn take_start(&mut self) -> bool {
         let start = match self {

@@ -27,7 +27,7 @@ impl Serve<ListCatalog> for Agent {
             user: entry.user.to_owned(),
             url: entry.url(None),
             checksum_url: entry.checksum_url(None),
-            container: entry.is_container(),
+            container: entry.is_rootfs(),
         });
         Ok(List::from_vec(images.collect()))
     }

@@ -58,7 +58,7 @@ impl Serve<ChangeVm> for Agent {
         if let Some(nodes) = &mut changes.preferred_nodes {
             *nodes = self.preferred_ids(nodes)?;
         }
-        let turns_failover_on = changes.failover == Some(true) && !uuid.is_container();
+        let turns_failover_on = changes.failover == Some(true) && uuid.capabilities().has_failover;
         if turns_failover_on {
             self.vms.add_failover_facts(&mut planner.context).await?;
         }

@@ -27,7 +27,6 @@ use peerage_access_proto::{Caller, Privilege, Resource};
 use peerage_api::ApiResult;
 use peerage_api::guests::vms::{GetVm, GetVmHost, VmDetails, VmHost};
 use peerage_guest::vm::VmRequest;
-use peerage_inventory::Kind;
 
 use self::planner::Planner;
 use crate::api::{Agent, Serve, Target};
@@ -44,7 +43,7 @@ impl Serve<GetVmHost> for Agent {
 
         self.authorize_vm_host(caller)?;
         let mut planner = Planner::new(self, caller, &[]).await?;
-        planner.set_kind(if request.container { Kind::Container } else { Kind::Vm });
+        planner.set_kind(request.kind());
         Ok(planner.offer().await?.clone())
     }
 }

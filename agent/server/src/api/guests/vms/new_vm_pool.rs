@@ -3,6 +3,7 @@
 //! `guest.create` on a pool allows creating its VMs on any node on which no rule denies that.
 
 use peerage_access_proto::{Caller, Pool, Privilege, Resource};
+use peerage_api::guests::vms::Capabilities;
 use peerage_api::{ApiResult, AtField as _};
 use peerage_inventory::{Engine, Kind};
 use peerage_types::id::PoolId;
@@ -31,10 +32,7 @@ pub(super) struct NewVm<'a> {
 
 /// Returns the resource of a new guest. It has no UUID yet, so a wildcard stands for that.
 pub(super) fn any_guest(node: &str, kind: Kind) -> Resource<'_> {
-    let engine = match kind {
-        Kind::Vm => Engine::Libvirt,
-        Kind::Container => Engine::Incus,
-    };
+    let engine = Capabilities::of(kind).engine;
     Resource::Guest { node, engine: engine.as_str(), key: "*" }
 }
 

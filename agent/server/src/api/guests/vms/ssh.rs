@@ -57,17 +57,17 @@ impl Serve<GetVmSsh> for Agent {
             .into_iter()
             .map(|address| describe_address(address, &guest.macs, &devices, &request));
 
-        // peerage itself gives the keys to the root of a container.
-        let is_container = request.uuid.is_container();
+        // peerage itself gives the keys to a fixed user.
+        let fixed_user = request.uuid.capabilities().fixed_user;
         Ok(VmSsh {
             running: !guest.state.is_off(),
             has_network: !guest.macs.is_empty(),
-            has_cloud_init: observed.has_cloud_init || is_container,
-            user: if is_container { Some("root".to_owned()) } else { observed.user },
+            has_cloud_init: observed.has_cloud_init || fixed_user.is_some(),
+            user: fixed_user.map(str::to_owned).or(observed.user),
             addresses: join_all(addresses).await,
             jump_host: self.jump_host(caller),
             forwarded: matches!(caller, Caller::Forwarded(_)),
-            problem: self.guests.observed_addresses.problem().filter(|_| !is_container),
+            problem: self.guests.observed_addresses.problem().filter(|_| fixed_user.is_none()),
         })
     }
 }

@@ -121,9 +121,8 @@ async fn load_form(
 ) -> Response {
     let RestoreVm { node, uuid, backup, .. } = request.clone();
     let labels = &view.messages().vm_backups;
-    let container = uuid.is_container();
     let answers =
-        tokio::join!(find_backup(view, request), view.call(GetVmHost { node, container }));
+        tokio::join!(find_backup(view, request), view.call(GetVmHost::new(node, uuid.kind())));
     let ((node, found), host) = match answers {
         (Ok(found), Ok(host)) => (found, host),
         // The chosen node cannot take a VM, but the node that has the backup may.
@@ -149,7 +148,7 @@ async fn load_form(
                 (render_fields(widgets, &host, &node))
                 div.foot {
                     button.btn.primary { (labels.restore) }
-                    @if !container {
+                    @if uuid.capabilities().has_virtual_hardware {
                         a.btn #one-disk href={ (view.current_path()) "/disk" } {
                             (view.messages().vm_changes.restore_disk)
                         }

@@ -81,17 +81,13 @@ async fn load_form(page: &VmView, entries: &Entries, error: Option<&EntryError>)
     let VmView { view, guest, vm } = page;
     // The storages are those of the node that gets the clone.
     let node = entries.text("target").unwrap_or_else(|| guest.node_id.clone());
-    let host = match view.call(GetVmHost { node, container: vm.id.is_container() }).await {
+    let host = match view.call(GetVmHost::new(node, vm.id.kind())).await {
         Ok(host) => host,
         Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
     };
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
-            @if vm.running && vm.id.is_container() {
-                p.soft { (view.messages().containers.live_clone) }
-            } @else if vm.running {
-                p.soft { (view.messages().vm_changes.live_clone) }
-            }
+            @if vm.running { p.soft { (view.kind_texts(vm.id.kind()).live_clone) } }
             (render_edit_step(view, &render_fields(widgets, page, &host), &guest_url(guest)))
         }
     });
@@ -123,18 +119,18 @@ fn render_fields(widgets: &Widgets<'_>, page: &VmView, host: &VmHost) -> Markup 
         div.body.fields.two {
             (widgets.field("name", labels.name).help(labels.name_help).input())
             (widgets.field("target", view.messages().vm_changes.target_node).select(&nodes))
-            @if vm.template && !vm.id.is_container() {
+            @if vm.template && vm.id.capabilities().has_linked_clones {
                 (widgets.field("linked", labels.mode).help(labels.mode_help).select(&modes))
             }
             (widgets.storage_select(host, labels.storage_of_source))
             (widgets.pool_select(&guest.node_id))
             div.wide { (widgets.field("start", labels.start).checkbox()) }
         }
-        @if vm.id.is_container() {
-            (render_clone_settings(widgets))
-        } @else {
+        @if vm.id.capabilities().has_cloud_init() {
             (widgets.cloud_init_group(labels.cloud_init_inherited, default_user))
             (advanced.render(&widgets.advanced_cloud_init_fields()))
+        } @else {
+            (render_clone_settings(widgets))
         }
     }
 }

@@ -34,15 +34,10 @@ use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::view::View;
 use crate::widgets::form::render_stages;
+use crate::widgets::guest_kind::{NEW_CONTAINER_PATH, NEW_VM_PATH};
 use crate::widgets::setup::{
     Need, Survey, best_bridge_to_allow, bridges_to_allow, has_working_network, render_bridge_remedy,
 };
-use crate::widgets::wizard::{CONTAINER_PATH, PATH, Wizard};
-
-/// Returns the kind of guest that the requested page creates.
-fn requested_kind(view: &View) -> Kind {
-    if view.current_path() == CONTAINER_PATH { Kind::Container } else { Kind::Vm }
-}
 
 /// The fields that a link may preselect. If a link could fill in any field, its author could slip
 /// their own SSH key into the form.
@@ -58,7 +53,7 @@ pub(super) struct Preselection {
 pub(crate) fn render_create_button(view: &View, node: Option<&str>) -> Markup {
     html! {
         @if may_create(view, node) {
-            a.btn.primary #create-vm href={ (PATH) @if let Some(id) = node { "?node=" (id) } } {
+            a.btn.primary #create-vm href={ (NEW_VM_PATH) @if let Some(id) = node { "?node=" (id) } } {
                 (Icon::PLUS) (view.messages().vms.create_vm)
             }
         }
@@ -69,7 +64,7 @@ pub(crate) fn render_create_button(view: &View, node: Option<&str>) -> Markup {
 pub(crate) fn render_container_button(view: &View, node: Option<&str>) -> Markup {
     html! {
         @if may_create(view, node) {
-            a.btn #create-container href={ (CONTAINER_PATH) @if let Some(id) = node { "?node=" (id) } } {
+            a.btn #create-container href={ (NEW_CONTAINER_PATH) @if let Some(id) = node { "?node=" (id) } } {
                 (Icon::PLUS) (view.messages().containers.create)
             }
         }
@@ -136,7 +131,7 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
     for field in VM_FIELDS {
         entries.parse_into(view, field.item.as_str(), field.create.set, &mut hardware)?;
     }
-    let container = match requested_kind(view) {
+    let container = match view.kind_to_create() {
         Kind::Vm => None,
         Kind::Container => Some(entries.parse_container(view)?),
     };
@@ -200,7 +195,7 @@ async fn load_panels(view: &View, entries: &Entries, error: Option<&EntryError>)
     if let Some(denied) = view.render_denied_notice(Privilege::GuestCreate.on(Resource::Anywhere)) {
         return denied;
     }
-    let kind = requested_kind(view);
+    let kind = view.kind_to_create();
     let node = match view.find_node(entries.raw("node")) {
         Ok(node) => Some(node),
         Err(_) => preselect_node(view, kind).await,
@@ -210,7 +205,7 @@ async fn load_panels(view: &View, entries: &Entries, error: Option<&EntryError>)
     };
 
     let (host, images, survey) = tokio::join!(
-        view.call(GetVmHost { node: node.id.clone(), container: kind == Kind::Container }),
+        view.call(GetVmHost::new(node.id.clone(), kind)),
         ImageOffers::load(view, &node.name, kind),
         Survey::ask(view, Need::Vms, |other| other.id == node.id)
     );
@@ -262,7 +257,7 @@ async fn load_setup_notice(view: &View, entries: &Entries, node: &NodeOutline) -
         @if !survey.is_lacking_everywhere() {
             (Widgets::render_form(view, entries, None, |widgets| render_node_only_form(widgets, node)))
         } @else if !view.agent.is_demo() {
-            form method="post" action=(PATH) {
+            form method="post" action=(NEW_VM_PATH) {
                 (entries.render_hidden(|name| !matches!(name, "node" | "password")))
                 button.btn name=(STEP) value="reload" { (view.messages().migration.check_again) }
             }
@@ -274,7 +269,7 @@ async fn load_setup_notice(view: &View, entries: &Entries, node: &NodeOutline) -
 fn render_full_form(widgets: &Widgets<'_>, offer: &NodeOffer<'_>) -> Markup {
     let view = widgets.view;
     let NodeOffer { node, host, images, advised_bridge, .. } = *offer;
-    let fields = match requested_kind(view) {
+    let fields = match view.kind_to_create() {
         Kind::Vm => render_fields(widgets, offer),
         Kind::Container => render_create_fields(widgets, offer),
     };
@@ -311,17 +306,17 @@ fn render_node_only_form(widgets: &Widgets<'_>, node: &NodeOutline) -> Markup {
 
 fn render_page(view: &View, step: Step, panels: &Markup) -> Response {
     let is_review = step == Step::Review;
-    let wizard = Wizard::of(view, requested_kind(view));
+    let texts = view.kind_texts(view.kind_to_create());
     let content = html! {
         p.crumb { a href=(Page::Guests.path()) { (Page::Guests.label(view.language)) } }
         header.head {
             div {
-                h1 { (wizard.title) }
-                @if !is_review { ul.facts { li { (wizard.fact) } } }
+                h1 { (texts.create_title) }
+                @if !is_review { ul.facts { li { (texts.create_fact) } } }
             }
             (render_stages(view, is_review))
         }
         div.stack.page-form { (panels) }
     };
-    view.page_with_sidebar(wizard.title, wizard.guide_page, None, &content)
+    view.page_with_sidebar(texts.create_title, texts.guide_page, None, &content)
 }

@@ -4,7 +4,6 @@
 //! input of a field, and `get` returns its current value as text.
 
 use maud::{Markup, html};
-use peerage_api::guests::Kind;
 use peerage_api::guests::devices::NamedDevice;
 use peerage_api::guests::vms::fields::{
     CD_FIELDS, DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VmField, fields_in_row,
@@ -138,13 +137,8 @@ pub(super) fn render_fields(
 
 /// Says what it means to convert a guest to a template, or a template back.
 fn describe_conversion(view: &View, vm: &VmDetails) -> &'static str {
-    let messages = view.messages();
-    match vm.id.kind() {
-        Kind::Vm if vm.template => messages.vms.to_vm_means,
-        Kind::Vm => messages.vms.to_template_means,
-        Kind::Container if vm.template => messages.containers.to_container_means,
-        Kind::Container => messages.containers.to_template_means,
-    }
+    let texts = view.kind_texts(vm.id.kind());
+    if vm.template { texts.from_template_means } else { texts.to_template_means }
 }
 
 /// Renders what a revert does, which is the reverse of each pending change.
@@ -172,11 +166,11 @@ fn render_move_fields(
     let labels = &view.messages().vm_changes;
     let mut storages = host.storages.clone();
     // Within its storage, a move turns a linked disk into a full one, or renames an adopted one.
-    let is_container = vm.id.is_container();
-    let may_stay = !is_container && (disk.base.is_some() || !disk.path.contains(vm.id.as_str()));
+    let is_linked_or_adopted = disk.base.is_some() || !disk.path.contains(vm.id.as_str());
+    let may_stay = vm.id.capabilities().has_linked_clones && is_linked_or_adopted;
     storages.retain(|id| disk.storage.as_ref() != Some(id) || may_stay);
     html! {
-        p { (if is_container { view.messages().containers.move_means } else { labels.move_means }) }
+        p { (view.kind_texts(vm.id.kind()).move_disk_means) }
         div.break { (render_disk(view, disk, VmStage::Existing)) }
         @if storages.is_empty() { (render_warning(&html! { (labels.no_other_storage) })) }
         (widgets.field("storage", view.messages().vms.storage).select(&Choices::from_names(&storages)))

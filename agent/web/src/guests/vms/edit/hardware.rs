@@ -10,10 +10,9 @@ use peerage_api::guests::Guest;
 use peerage_api::guests::devices::DeviceKind;
 use peerage_api::guests::vms::fields::fields_in_row;
 use peerage_api::guests::vms::hardware::NEWEST_REVISION;
-use peerage_api::guests::vms::{HardwareItem, PendingChange, VmDetails};
+use peerage_api::guests::vms::{Capabilities, HardwareItem, PendingChange, VmDetails};
 use peerage_api::text::url_encoded;
 
-use super::kind::from_template_label;
 use crate::guests::vms::details::{
     Row, VmStage, cloud_init_rows, cloud_init_title, find_mount, hardware_rows, named_row,
     option_rows, rare_rows, render_warnings,
@@ -76,7 +75,7 @@ fn all_option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
         onboot.map_or(rows.len(), |position| position + 1),
         named_row("startup", messages.vm_changes.startup, order),
     );
-    if !vm.template && !vm.id.is_container() {
+    if !vm.template && vm.id.capabilities().has_failover {
         rows.push(named_row("failover", messages.failover.title, failover::render_value(view, vm)));
     }
     rows.insert(0, named_row("name", messages.vms.name, html! { (vm.name) }));
@@ -137,25 +136,26 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
     let VmView { view, vm, .. } = page;
     let labels = &view.messages().vms;
     let url = page.hardware_url();
+    let Capabilities { has_virtual_hardware, has_host_mounts, .. } = *vm.id.capabilities();
     html! {
         div.acts {
             @if vm.template { span.tag #is-template { (labels.template) } }
-            @if may_modify && vm.id.is_container() {
-                a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
-                @if may_pass_devices(page) {
-                    a.btn href={ (url) "/add-mount" } {
-                        (Icon::PLUS) (view.messages().containers.add_directory)
-                    }
-                }
-            } @else if may_modify {
-                @if !vm.template {
+            @if may_modify {
+                @if has_virtual_hardware && !vm.template {
                     a.btn href={ (url) "/add-disk" } { (Icon::PLUS) (labels.add_disk) }
                 }
                 a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
-                a.btn href={ (url) "/add-cd" } { (Icon::PLUS) (labels.add_cd) }
-                @if may_pass_devices(page) {
+                @if has_virtual_hardware {
+                    a.btn href={ (url) "/add-cd" } { (Icon::PLUS) (labels.add_cd) }
+                }
+                @if has_virtual_hardware && may_pass_devices(page) {
                     a.btn href={ (url) "/add-device" } {
                         (Icon::PLUS) (view.messages().passthrough.add_device)
+                    }
+                }
+                @if has_host_mounts && may_pass_devices(page) {
+                    a.btn href={ (url) "/add-mount" } {
+                        (Icon::PLUS) (view.messages().containers.add_directory)
                     }
                 }
             }
@@ -180,7 +180,7 @@ pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> M
                         a href={ (url) "/hardware/name" } { (view.messages().vm_changes.rename) }
                         a href={ (url) "/hardware/notes" } { (view.messages().vm_changes.edit_notes) }
                         a href={ (url) "/hardware/template" } {
-                            (if is_template { from_template_label(view, guest.kind) } else { labels.to_template })
+                            (if is_template { view.kind_texts(guest.kind).from_template } else { labels.to_template })
                         }
                         a href={ (url) "/remove" } { (view.messages().lists.remove) }
                     }
@@ -288,7 +288,7 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
         return vec![RowButton::new("remove-mount", name, lists.remove)];
     }
     if let Some(disk) = vm.disks.iter().find(|disk| disk.name == name) {
-        if vm.id.is_container() {
+        if !vm.id.capabilities().has_virtual_hardware {
             let move_disk = RowButton::new("move-disk", name, view.messages().vm_changes.move_disk);
             return vec![move_disk, RowButton::new("grow-disk", name, labels.grow)];
         }
@@ -339,7 +339,7 @@ fn render_pending(page: &VmView, may_modify: bool) -> Markup {
                 h2 { (labels.pending) }
                 div.acts {
                     (view.render_restart_button(&page.guest))
-                    @if may_modify && !vm.id.is_container() {
+                    @if may_modify && vm.id.capabilities().can_revert {
                         a.btn href={ (page.hardware_url()) "/revert" } {
                             (view.messages().vm_changes.revert)
                         }

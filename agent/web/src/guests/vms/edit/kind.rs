@@ -5,7 +5,6 @@
 //! Simple fields, such as memory and cores, need no code here. The tables `VM_FIELDS` and
 //! `NIC_FIELDS` describe them, with functions that `get` and `set` their values as text.
 
-use peerage_api::guests::Kind;
 use peerage_api::guests::devices::{DeviceDetails, DeviceKind};
 use peerage_api::guests::vms::container::HostMount;
 use peerage_api::guests::vms::fields::{Blank, Input, NIC_FIELDS, VM_FIELDS, fields_in_row};
@@ -65,14 +64,6 @@ pub(super) enum EditKind<'e> {
 pub(super) struct FormLabels {
     pub(super) title: String,
     pub(super) button: &'static str,
-}
-
-/// Returns the label of the action that turns a template back into a guest.
-pub(super) fn from_template_label(view: &View, kind: Kind) -> &'static str {
-    match kind {
-        Kind::Vm => view.messages().vms.to_vm,
-        Kind::Container => view.messages().containers.to_container,
-    }
 }
 
 /// Returns the devices that a VM can boot from.
@@ -172,7 +163,7 @@ impl<'e> EditKind<'e> {
             Self::Secrets => save(view.messages().vm_recovery.store_secrets),
             Self::Template => {
                 let action = if vm.template {
-                    from_template_label(view, vm.id.kind())
+                    view.kind_texts(vm.id.kind()).from_template
                 } else {
                     labels.to_template
                 };

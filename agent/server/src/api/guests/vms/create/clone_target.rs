@@ -7,6 +7,7 @@ use peerage_api::guests::vms::{CloneOptions, CloneVm, GetVm, GetVmHost, VmDetail
 use peerage_inventory::Kind;
 use peerage_jobs::JobContext;
 use peerage_types::id::NodeId;
+use peerage_vms::sentences::describe_delivery;
 use peerage_vms::{Delivery, FollowUp};
 
 use crate::api::failure::{refused_error, require_membership};
@@ -63,12 +64,7 @@ impl Agent {
                 if starts {
                     agent.vms.start_delivered(&vm, target, user).await?;
                 }
-                let summary = match kind {
-                    Kind::Vm => format!("the VM {vm} was created on {name}", vm = vm.name),
-                    Kind::Container => {
-                        format!("the container {vm} was created on {name}", vm = vm.name)
-                    }
-                };
+                let summary = describe_delivery(&vm, &name);
                 Ok((summary, VmResult { running: starts, ..vm.into() }))
             }
             .boxed()
@@ -86,9 +82,7 @@ impl Agent {
         let CloneVm { node, uuid, options, .. } = request;
         let name = require_membership(&self.node)?.roster().name_of(&target);
         let source = self.serve(caller, GetVm { node: node.clone(), uuid: uuid.clone() }).await?;
-        let offer = self
-            .serve(caller, GetVmHost { node: target.to_string(), container: uuid.is_container() })
-            .await?;
+        let offer = self.serve(caller, GetVmHost::new(target.to_string(), uuid.kind())).await?;
         if let Some(nic) = source.nets.iter().find(|nic| !offer.networks.contains(&nic.network)) {
             let message =
                 format!("{name} has no network {network} that you may use", network = nic.network);

@@ -13,7 +13,7 @@ use peerage_access_proto::Caller;
 use peerage_api::cluster::members::{Member, MemberState};
 use peerage_api::guests::vms::{CloudInitOptions, CreateVm, GetVmHost, VmHost};
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
-use peerage_inventory::Kind;
+use peerage_vms::sentences::describe_placement;
 use tokio::time::timeout;
 
 use super::named_storages;
@@ -165,16 +165,7 @@ impl Agent {
                 continue;
             }
             let free = offer.free_memory;
-            let note = match probe.options.kind() {
-                Kind::Vm => format!(
-                    "{node} was chosen, because it has the most free memory ({free}) of the nodes \
-                     that can run this VM"
-                ),
-                Kind::Container => format!(
-                    "{node} was chosen, because it has the most free memory ({free}) of the nodes \
-                     that can run this container"
-                ),
-            };
+            let note = describe_placement(probe.options.kind(), node, free);
             return Some(NodeChoice { node_id: member.id.clone(), note });
         }
         None
@@ -188,10 +179,9 @@ impl Agent {
         probe: &CreateVm,
         rejections: &mut Rejections,
     ) -> Vec<(&'m Member, VmHost)> {
-        let container = probe.options.container.is_some();
         let mut offers = Vec::new();
         for member in batch {
-            let request = GetVmHost { node: member.id.clone(), container };
+            let request = GetVmHost::new(member.id.clone(), probe.options.kind());
             offers.push(with_timeout(member, self.serve(caller, request)));
         }
         let mut hosts = Vec::new();

@@ -15,11 +15,10 @@ use peerage_guest::vm::{Difference, VmId};
 use peerage_guests::NodeGuests;
 use peerage_inventory::imports::pve_origins::PveOrigin;
 use peerage_inventory::imports::reservations::ImportReservation;
-use peerage_inventory::{
-    Engine, Guest, GuestKey, Kind, Labels, TagRules, machine_id_hash, vm_index,
-};
+use peerage_inventory::{Engine, Guest, GuestKey, Labels, TagRules, machine_id_hash, vm_index};
 use peerage_types::id::NodeId;
 use peerage_vms::Inheritance;
+use peerage_vms::sentences::describe_pool;
 
 use super::leftovers::Leftovers;
 use crate::api::failure::{read_replica, refused_error, require_membership};
@@ -65,9 +64,11 @@ impl Agent {
     ) -> ApiResult<Identity> {
         let membership = require_membership(&self.node)?;
         let id = match &vm.uuid {
-            _ if vm.container => VmId::for_container(rand::random()),
-            Some(uuid) if !options.new_uuid && !uuid.is_container() => uuid.clone(),
-            _ => VmId::from_random(rand::random()),
+            // Only a VM keeps the UUID of its source.
+            Some(uuid) if !options.new_uuid && !vm.container && uuid.kind() == vm.kind() => {
+                uuid.clone()
+            }
+            _ => VmId::for_kind(vm.kind(), rand::random()),
         };
         let uuid = id.to_string();
         let vmid = vm.vmid.unwrap_or_default();
@@ -459,10 +460,7 @@ impl Claim<'_> {
 
         if let Some(id) = inheritance.pool.filter(|_| inheritance.gets_grants) {
             let name = access.pools().name_of(&id);
-            notes.push(match self.vm.kind() {
-                Kind::Vm => format!("the VM joins the pool {name}"),
-                Kind::Container => format!("the container joins the pool {name}"),
-            });
+            notes.push(describe_pool(self.vm.kind(), &name));
         }
     }
 

@@ -8,13 +8,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use peerage_access_proto::Privilege;
 use peerage_api::guests::images::catalog::CatalogEntry;
-use peerage_api::guests::images::{ImageFormat, ImageRef, StorageId, catalog};
-use peerage_api::guests::vms::{VmDetails, VmOptions};
+use peerage_api::guests::images::{ImageRef, StorageId, catalog};
+use peerage_api::guests::vms::{Capabilities, VmDetails, VmOptions};
 use peerage_api::{ApiResult, ErrorCode};
-use peerage_guest::vm::{ByteSize, ExpectedImage, StorageUse, VmRequest};
-use peerage_inventory::Kind;
+use peerage_guest::vm::{ByteSize, ExpectedImage, VmRequest};
 use peerage_jobs::JobContext;
 use peerage_vms::images::catalog_mirror;
+use peerage_vms::sentences::describe_wrong_image;
 use tokio::time::timeout;
 
 use super::{Planner, unavailable_here};
@@ -64,7 +64,7 @@ impl Planner<'_> {
             let storages = self.storages_for(&image, options)?;
             options.image = Some(self.place_catalog_image(entry, &storages).await?);
         }
-        if self.kind == Kind::Container {
+        if !Capabilities::of(self.kind).has_virtual_hardware {
             return Ok(());
         }
 
@@ -99,27 +99,15 @@ impl Planner<'_> {
 
     /// Returns the entry of the same system that suits the kind of guest.
     fn entry_for_kind(&self, entry: &'static CatalogEntry) -> ApiResult<&'static CatalogEntry> {
-        let image = entry.name;
-        let message = match (self.kind, entry.for_containers()) {
-            (Kind::Container, Some(entry)) => return Ok(entry),
-            (Kind::Container, None) => {
-                format!("the catalog has {image} only for VMs: see `peerage image catalog`")
-            }
-            (Kind::Vm, _) if entry.is_container() => {
-                format!("{image} is the image of a container: add --container")
-            }
-            (Kind::Vm, _) => return Ok(entry),
-        };
-        Err(bad_request(message).at("image"))
+        entry
+            .for_kind(self.kind)
+            .ok_or_else(|| bad_request(describe_wrong_image(self.kind, entry.name)).at("image"))
     }
 
     /// Returns the storages on which an image of the catalog may be: that of the first disk, and then
     /// the others by their free space.
     fn storages_for(&self, image: &ImageRef, options: &VmOptions) -> ApiResult<Vec<String>> {
-        let purpose = match self.kind {
-            Kind::Vm => StorageUse::DiskImages,
-            Kind::Container => StorageUse::ContainerImages,
-        };
+        let purpose = Capabilities::of(self.kind).image_use;
         let disk_storage = options.disks.first().and_then(|disk| disk.storage.as_deref());
         let named = Some(image.storage()).filter(|id| !id.is_empty());
         // A linked disk must be on the storage of its image.
@@ -188,7 +176,7 @@ impl Planner<'_> {
         self.notes.push(format!("{node} first downloads {url} as {image}"));
         self.context.expected_images.push(ExpectedImage {
             image: image.clone(),
-            format: if entry.is_container() { ImageFormat::Rootfs } else { ImageFormat::Qcow2 },
+            format: entry.format(),
             size: ByteSize(0),
             virtual_size: ByteSize(0),
         });

@@ -11,12 +11,13 @@ use std::cmp::Reverse;
 
 use peerage_access_proto::Caller;
 use peerage_api::guests::vms::{
-    DiskOptions, ImageRef, NicDetails, NicOptions, VmDetails, VmHost, VmId, VmTask,
+    Capabilities, DiskOptions, ImageRef, NicDetails, NicOptions, VmDetails, VmHost, VmId, VmTask,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCause, ErrorCode};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_inventory::Kind;
 use peerage_types::id::PoolId;
+use peerage_vms::sentences::describe_pool;
 use peerage_vms::{FollowUp, JobExtras, VmSettings, vm_error};
 use tokio::sync::OnceCell;
 
@@ -124,10 +125,7 @@ impl<'a> Planner<'a> {
     }
 
     fn disk_use(&self) -> StorageUse {
-        match self.kind {
-            Kind::Vm => StorageUse::Disks,
-            Kind::Container => StorageUse::Containers,
-        }
+        Capabilities::of(self.kind).disk_use
     }
 
     /// Gives the worker a storage that it only reads, even if the storage is full or read-only.
@@ -148,10 +146,7 @@ impl<'a> Planner<'a> {
         self.pool = pool;
         if let Some(id) = pool {
             let name = self.visibility.policy.access.pools().name_of(&id);
-            self.notes.push(match self.kind {
-                Kind::Vm => format!("the VM joins the pool {name}"),
-                Kind::Container => format!("the container joins the pool {name}"),
-            });
+            self.notes.push(describe_pool(self.kind, &name));
         }
     }
 
