@@ -53,7 +53,7 @@ macro_rules! operations {
             $crate::guests::GetGuest,
             $crate::guests::PowerGuest,
             $crate::guests::StartPowerTask,
-            $crate::guests::ResetGuest,
+            $crate::guests::engine_actions::ResetGuest,
             $crate::guests::TagGuest,
             $crate::access::pools::ListPools,
             $crate::access::pools::GetPool,

@@ -180,6 +180,25 @@ impl GuestOperation {
         !matches!(self, Self::Power(_) | Self::Reset(_) | Self::ReadLog(_))
     }
 
+    /// Says for the log what the operation changes. `None` if it only reads.
+    pub fn describe_change(&self) -> Option<String> {
+        match self {
+            Self::Power(order) => Some(format!("{} {:?}", order.action, order.name)),
+            Self::Reset(guest) => Some(format!("reset {:?}", guest.id)),
+            Self::Migrate(migration) if migration.is_dry_run => None,
+            Self::Migrate(EngineMigration { guest, target, .. }) => {
+                Some(format!("migrate {:?} to {target:?}", guest.id))
+            }
+            Self::ChangeSnapshots(EngineSnapshot { guest, change, .. }) => {
+                Some(format!("change the snapshot {:?} of {:?}", change.name(), guest.id))
+            }
+            Self::ReadLog(_)
+            | Self::ListConsoles(_)
+            | Self::ListAddresses(_)
+            | Self::ListSnapshots(_) => None,
+        }
+    }
+
     /// Returns how long the engine may take.
     pub fn timeout(&self) -> Duration {
         match self {

@@ -14,11 +14,11 @@ use tokio::time::Instant;
 
 use super::attach::{ConsoleArgs, ExecArgs, attach_to_guest, exec_in_guest};
 use super::batch::fetch_concurrency;
+use super::engine_actions::EngineActionCommand;
 use super::health::{acknowledge, print_health};
 use super::migrate::{MigrateArgs, MigrationCommand, migrate_guest, run_migration_command};
 use super::pool_names::{PoolNames, WithPool};
 use super::power_task::{PowerReport, run_power_task};
-use super::reset::{ResetVmArgs, reset_vms};
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
 use super::selector;
 use super::snapshot::{SnapshotCommand, run_snapshot_command};
@@ -86,10 +86,8 @@ pub enum GuestCommand {
     /// the command fails, and the VM stays off if it shuts down later. Any other VM of libvirt is asked to
     /// reboot.
     Restart(PowerArgs),
-    /// Reset running VMs without a shutdown; unwritten data is lost
-    ///
-    /// This is the reset button of a computer, for a VM that hangs. Pending changes stay pending.
-    Reset(ResetVmArgs),
+    #[command(flatten)]
+    EngineAction(EngineActionCommand),
     /// Force-stop guests; unwritten data is lost
     Kill(PowerArgs),
     /// Pause guests
@@ -194,7 +192,7 @@ pub(crate) async fn run_guest_command(
             let guest = selector::select_guest(&args.guest, client).await;
             return exec_in_guest(guest, args, client, console).await;
         }
-        GuestCommand::Reset(args) => return reset_vms(args, client, console).await,
+        GuestCommand::EngineAction(command) => return command.run(client, console).await,
         GuestCommand::Migrate(args) => return migrate_guest(args, client, console).await,
         GuestCommand::Migration(command) => {
             return run_migration_command(command, client, console).await;

@@ -1,7 +1,7 @@
 //! Starts and stops this node's guests. Operations are deduplicated by id, so each runs at most
 //! once.
 
-mod reset;
+mod engine_action;
 mod restart;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -133,17 +133,11 @@ impl HelperServer {
             }
         };
         let site = self.authorize_engine(access, operation.source(), configured_path).await;
-        match (operation, &site) {
-            (GuestOperation::Power(order), Ok(_)) => {
-                info!("asks {} to {} {:?}", order.source, order.action, order.name);
+        if let Some(change) = operation.describe_change() {
+            match &site {
+                Ok(_) => info!("asks {} to {change}", operation.source()),
+                Err(why) => warn!("not done: {why}"),
             }
-            (GuestOperation::Reset(guest), Ok(_)) => {
-                info!("asks {} to reset {:?}", guest.source, guest.id);
-            }
-            (GuestOperation::Power(_) | GuestOperation::Reset(_), Err(why)) => {
-                warn!("not done: {why}");
-            }
-            _ => {}
         }
 
         peerage_engines::perform_with_output(&site?, operation, output).await

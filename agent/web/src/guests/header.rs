@@ -38,18 +38,18 @@ impl View {
 
     /// Renders the button that starts or resumes a guest, if that is possible now.
     pub(crate) fn render_start_button(&self, guest: &Guest) -> Markup {
-        self.render_power_buttons(guest, |item| item.is_primary)
+        self.render_power_buttons(guest, PowerItem::is_primary)
     }
 
     /// Renders the button that restarts a guest, if that is possible now.
     pub(crate) fn render_restart_button(&self, guest: &Guest) -> Markup {
-        self.render_power_buttons(guest, |item| item.name == "restart")
+        self.render_power_buttons(guest, |item| item.name() == "restart")
     }
 
-    fn render_power_buttons(&self, guest: &Guest, is_shown: fn(&PowerItem) -> bool) -> Markup {
+    fn render_power_buttons(&self, guest: &Guest, is_shown: fn(PowerItem) -> bool) -> Markup {
         let place = Placement { id_prefix: "page-", back: &self.current_url };
         html! {
-            @for item in possible_items(self, guest).iter().filter(|item| is_shown(item)) {
+            @for item in possible_items(self, guest).into_iter().filter(|item| is_shown(*item)) {
                 (item.render_button(self, &place, "btn"))
                 (item.render_form(self, guest, &place))
             }
@@ -87,7 +87,7 @@ fn render_actions(view: &View, guest: &Guest) -> Markup {
     let place = Placement { id_prefix: "", back: &view.current_url };
     let items = possible_items(view, guest);
     let (buttons, in_menu): (Vec<_>, Vec<_>) =
-        items.iter().copied().partition(|item| item.is_primary);
+        items.iter().copied().partition(|item| item.is_primary());
     html! {
         div.acts {
             @for item in buttons { (item.render_button(view, &place, "btn primary")) }

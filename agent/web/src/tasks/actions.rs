@@ -1,5 +1,8 @@
 //! The labels of task actions, whose names are `OBJECT.VERB`.
 
+use peerage_api::guests::engine_actions::ENGINE_ACTIONS;
+use peerage_settings::Help;
+
 use crate::i18n::Language;
 use crate::view::View;
 
@@ -118,17 +121,21 @@ const VERBS: &[Label] = &[
 
 /// Returns the label of an action or of its object. A name from a newer version stays as it is.
 pub(crate) fn action_label(view: &View, action: &str) -> String {
-    let is_english = view.language == Language::English;
-    let label = |labels: &[Label], name: &str| {
-        labels
-            .iter()
-            .find(|label| label.0 == name)
-            .map_or(name.to_owned(), |label| if is_english { label.1 } else { label.2 }.to_owned())
+    let Some((object, verb)) = action.split_once('.') else {
+        return find_label(view, OBJECTS, action).unwrap_or(action).to_owned();
     };
-    match action.split_once('.') {
-        Some((object, verb)) => {
-            [label(OBJECTS, object), label(VERBS, verb)].join(if is_english { ": " } else { "：" })
-        }
-        None => label(OBJECTS, action),
-    }
+    let object = find_label(view, OBJECTS, object).unwrap_or(object);
+    let verb = find_label(view, VERBS, verb).or(engine_action_label(view, verb)).unwrap_or(verb);
+    let separator = if view.language == Language::English { ": " } else { "：" };
+    format!("{object}{separator}{verb}")
+}
+
+fn find_label(view: &View, labels: &[Label], name: &str) -> Option<&'static str> {
+    let &(_, english, chinese) = labels.iter().find(|label| label.0 == name)?;
+    Some(view.language.pick(Help { english, chinese }))
+}
+
+fn engine_action_label(view: &View, verb: &str) -> Option<&'static str> {
+    let action = ENGINE_ACTIONS.iter().find(|action| action.name == verb)?;
+    Some(view.language.pick(Help { english: action.name, ..action.label }))
 }

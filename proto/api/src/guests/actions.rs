@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use peerage_access_proto::{Privilege, Resource};
-use peerage_inventory::{Action, DEADLINE, DEADLINE_MAX, Engine, Kind, State};
+use peerage_inventory::{Action, DEADLINE, DEADLINE_MAX, Engine, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::snapshots::AcceptedJob;
 use crate::{JsonResponse, Method, Operation, Recording, Span, WRITE_TIMEOUT, WithVmWarnings};
 
 /// Starts, stops, restarts, kills, pauses or resumes a guest, and waits for completion. A guest
@@ -108,38 +107,6 @@ impl From<StartPowerTask> for PowerGuest {
     fn from(request: StartPowerTask) -> Self {
         let StartPowerTask { node, engine, key, action, timeout, operation } = request;
         Self { node, engine, key, action, timeout, operation }
-    }
-}
-
-/// Resets a running VM of libvirt or Proxmox VE, like the reset button of a computer. Unsaved data
-/// is lost, and pending changes stay pending.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ResetGuest {
-    /// The node that runs the VM.
-    pub node: String,
-    /// The engine that runs the VM.
-    pub engine: Engine,
-    /// The VM's key, which is its id.
-    pub key: String,
-}
-
-impl ResetGuest {
-    /// Returns whether guests of this engine and kind can be reset.
-    pub fn is_offered(engine: Engine, kind: Kind) -> bool {
-        matches!(engine, Engine::Libvirt | Engine::Pve) && kind == Kind::Vm
-    }
-}
-
-impl Operation for ResetGuest {
-    type Answer = JsonResponse<AcceptedJob>;
-    const METHOD: Method = Method::Post;
-    const PATH: &'static str = "guests/{node}/{engine}/{key}/reset";
-    const PRIVILEGE: Privilege = Privilege::GuestPower;
-    const TASK: Recording = Recording::ByHandler;
-
-    fn resource(&self) -> Resource<'_> {
-        Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
     }
 }
 

@@ -8,6 +8,7 @@ pub mod archives;
 pub mod backups;
 pub mod consoles;
 pub mod devices;
+pub mod engine_actions;
 pub mod failover;
 pub mod health;
 pub mod images;
@@ -23,9 +24,7 @@ pub mod ssh;
 pub mod statistics;
 pub mod vms;
 
-pub use actions::{
-    PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask, TagGuest, TagNode, Tagged,
-};
+pub use actions::{PowerGuest, PowerTask, Powered, StartPowerTask, TagGuest, TagNode, Tagged};
 pub use maintenance::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
 pub use peerage_inventory::{
     Action, Engine, Health, Kind, Maintenance, Manager, ManagerKind, Moment, Phase,

@@ -2,6 +2,7 @@
 
 mod actions;
 mod consoles;
+mod engine_actions;
 mod images;
 pub(super) mod maintenance;
 mod migration;

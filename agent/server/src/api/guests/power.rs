@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use peerage_access_proto::Caller;
-use peerage_api::guests::snapshots::AcceptedJob;
-use peerage_api::guests::{PowerGuest, PowerTask, Powered, ResetGuest, StartPowerTask};
+use peerage_api::guests::{PowerGuest, PowerTask, Powered, StartPowerTask};
 use peerage_api::{ApiResult, ErrorCode, Output, Span};
 use peerage_guests::PowerRequest;
 use peerage_inventory::{DEADLINE_MAX, GuestKey};
@@ -59,21 +58,6 @@ impl Serve<StartPowerTask> for Agent {
             self.publish_sent_event(id, &action);
         }
         started
-    }
-}
-
-impl Serve<ResetGuest> for Agent {
-    async fn serve(&self, caller: &Caller, request: ResetGuest) -> ApiResult<AcceptedJob> {
-        // It is sent at most once: a second reset would interrupt the boot.
-        if let Target::There(other) = self.resolve_target(&request.node)? {
-            let id = other.id;
-            let request = ResetGuest { node: id.to_string(), ..request };
-            let accepted = self.ask(caller, other, &request).await;
-            return accepted.map_err(|error| self.suggest_recovery(error, id, request.engine));
-        }
-        let guest = GuestKey { engine: request.engine, key: request.key };
-        let task = self.guests.power.reset(&guest, &self.caller_label(caller)).await?;
-        Ok(AcceptedJob { node: self.node.name(), task })
     }
 }
 

@@ -81,7 +81,6 @@ texts! {
         stop: "Shutdown", "關機";
         restart: "Restart", "重新啟動";
         kill: "Force stop", "強制停止";
-        reset: "Reset", "重設";
         pause: "Pause", "暫停";
         resume: "Resume", "繼續執行";
         do_to(&str, usize):
@@ -145,9 +144,6 @@ texts! {
         restart_means(&str, &str):
             |guest, node| format!("{guest} on {node} is unavailable until it has started again."),
             |guest, node| format!("{node} 上的 {guest} 在重新啟動完成前無法使用。");
-        reset_means(&str, &str):
-            |guest, node| format!("{guest} on {node} boots again at once, and loses what it has not saved."),
-            |guest, node| format!("{node} 上的 {guest} 會立即重新開機，尚未儲存的資料將會遺失。");
         kill_means(&str, &str):
             |guest, node| format!("{guest} on {node} is ended immediately, and loses what it has not saved."),
             |guest, node| format!("{node} 上的 {guest} 會立即終止，尚未儲存的資料將會遺失。");
