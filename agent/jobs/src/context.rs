@@ -6,6 +6,7 @@ use peerage_access_proto::Caller;
 use peerage_monitor_proto::tasks::{Progress, TaskEntry};
 use peerage_node::tasks::RunningTask;
 use tokio_util::sync::CancellationToken;
+use tracing::info;
 
 use crate::spec::CancelRules;
 
@@ -40,6 +41,7 @@ pub enum CancelError {
 impl JobContext {
     pub(crate) fn new(task: RunningTask, rules: CancelRules) -> Self {
         let id = task.entry().id.clone();
+        log_phase(task.entry(), "begins");
         let cancellation = CancellationToken::new();
         // A resumed job may have been cancelled before the restart.
         if task.entry().job.as_ref().is_some_and(|job| job.cancelled_by.is_some()) {
@@ -56,14 +58,19 @@ impl JobContext {
 
     /// Adds lines to the output.
     pub fn report(&self, text: &str) {
-        self.update(|task| task.report(text));
+        self.update(|task| {
+            log_phase(task, text);
+            task.report(text);
+        });
     }
 
     /// Adds lines to the output of a resumable job, and stores `position` atomically with them.
     pub fn report_up_to(&self, text: &str, position: u64) {
         self.update(|task| {
             task.report(text);
-            task.checkpoint.iter_mut().for_each(|checkpoint| checkpoint.position = position);
+            if let Some(checkpoint) = &mut task.checkpoint {
+                checkpoint.position = position;
+            }
         });
     }
 
@@ -141,6 +148,11 @@ impl JobContext {
     pub(crate) fn take_task(&self) -> Option<RunningTask> {
         lock(&self.0.task).take()
     }
+}
+
+/// Writes a phase of a job to the agent's log, which outlasts the task's bounded output.
+pub(crate) fn log_phase(task: &TaskEntry, text: &str) {
+    info!(task = %task.id, "{} {}: {text}", task.action, task.target);
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

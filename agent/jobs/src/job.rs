@@ -10,7 +10,7 @@ use peerage_types::redact::redact;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::context::{JobContext, lock};
+use crate::context::{JobContext, lock, log_phase};
 
 /// Maximum size of a stored result or error, as JSON. A larger one is left out.
 const RESULT_BYTES_MAX: usize = 8 * 1024;
@@ -64,6 +64,7 @@ impl Job {
     /// as [`TaskStatus::Interrupted`].
     pub fn end(self, status: TaskStatus, line: &str) {
         if let Some(task) = self.take_task() {
+            log_phase(task.entry(), &format!("ends as {}: {line}", status.as_str()));
             task.end(status, line);
         }
     }

@@ -61,17 +61,9 @@ impl QueryLimits {
             VmRequest::Failover(FailoverRequest::TakeOver(order)) => order.storage.clone(),
             VmRequest::Import(request) => request.storage().unwrap_or("import:").to_owned(),
             VmRequest::Backup(request) => request.storage().to_owned(),
-            VmRequest::Change(id, _)
-            | VmRequest::ChangeSnapshots(id, _)
-            | VmRequest::ListSnapshots(id)
-            | VmRequest::Clone(id, ..)
-            | VmRequest::Relocate(id, ..)
-            | VmRequest::Remove(id, _)
-            | VmRequest::RemoveKeepingDisks(id, _)
-            | VmRequest::UndoAdoption(id)
-            | VmRequest::Adopt(id) => id.to_string(),
-            // All other requests share one semaphore.
-            _ => String::new(),
+            // These touch no disk, and share one semaphore with the requests that name no guest.
+            VmRequest::Show(_) | VmRequest::Send(_) => String::new(),
+            _ => request.guest().map(ToString::to_string).unwrap_or_default(),
         };
 
         let mut semaphores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -205,6 +197,7 @@ impl Vms {
         context: VmContext,
         job: &JobContext,
     ) -> Result<VmOutcome, ApiError> {
+        let context = context.in_task(job.id());
         if request.transfers_backup() {
             let result = Box::pin(self.restore_from_peer(request, context, Some(job))).await?;
             return self.finish(result);

@@ -41,6 +41,7 @@ const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn worker_main() -> io::Result<()> {
     log::begin(io::stderr);
     let input: WorkerInput = serde_json::from_reader(io::stdin().lock())?;
+    log::set_request(&input.request, &input.context);
     // QEMU's user must be able to enter new directories.
     rustix::process::umask(0o022.into());
     let socket = io::stdout().as_fd().try_clone_to_owned()?.into();

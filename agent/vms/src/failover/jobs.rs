@@ -300,8 +300,9 @@ impl Work {
         job: &JobContext,
     ) -> Result<VmDetails, Ending> {
         let _permit = self.permits.acquire().await;
+        let context = context.clone().in_task(job.id());
         // Dropping the input would cancel the worker.
-        let (mut events, _input) = self.vms.start_worker(request, context.clone()).await?;
+        let (mut events, _input) = self.vms.start_worker(request, context).await?;
         loop {
             match events.next().await {
                 VmEvent::Output(line) if warnings_in(&line).is_empty() => self.report(job, &line),

@@ -129,7 +129,7 @@ impl<S: ImageSource> Upload<S> {
         context: VmContext,
         job: &JobContext,
     ) -> Result<VmOutcome, ApiError> {
-        let (mut events, mut input) = vms.start_worker(request, context).await?;
+        let (mut events, mut input) = vms.start_worker(request, context.in_task(job.id())).await?;
         let error = tokio::select! {
             result = wait_for_result(vms, &mut events, Some(job)) => return result,
             Err(error) = copy(self.source, &mut input, self.size, self.write_timeout, job) => error,

@@ -58,7 +58,7 @@ impl Vms {
         let route_description = describe_connection(&control, order.bwlimit);
 
         let worker = self
-            .start_sending_worker(order, vm, &settings, is_dry_run)
+            .start_sending_worker(order, vm, &settings, job)
             .await
             .map_err(|why| helper_error_check(&node, &why).for_any_target())?;
         if let Some(job) = job {
@@ -124,7 +124,7 @@ impl Vms {
         order: &MigrationOrder,
         vm: &VmId,
         settings: &VmSettings,
-        is_dry_run: bool,
+        job: Option<&JobContext>,
     ) -> Result<(VmEvents, VmInput), VmError> {
         let departure = Departure {
             vm: vm.clone(),
@@ -132,7 +132,8 @@ impl Vms {
             storage: order.storage.clone(),
         };
         let mut context = settings.context_with_inactive();
-        context.is_dry_run = is_dry_run;
+        context.is_dry_run = job.is_none();
+        context.task = job.map(|job| job.id().to_owned());
         context.may_pass_devices = order.device_nodes.contains(&order.target);
 
         self.0.guests.helper().start_vm_worker(VmRequest::Send(departure), context).await

@@ -73,6 +73,17 @@ pub struct VmContext {
     /// The keys for the secrets beside the disks of VMs.
     #[serde(skip_serializing_if = "RecordKeys::is_empty")]
     pub record_keys: RecordKeys,
+    /// The ID of the task that the request is part of, for the worker's log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub task: Option<String>,
+}
+
+impl VmContext {
+    /// Makes the request part of the task with this ID.
+    #[must_use]
+    pub fn in_task(self, id: &str) -> Self {
+        Self { task: Some(id.to_owned()), ..self }
+    }
 }
 
 /// An image that is not on this node yet. Its sizes are zero if they are unknown.
@@ -194,12 +205,9 @@ impl VmRequest {
         std::mem::take(start)
     }
 
-    /// Returns the kind of guest that the allowlist must permit. `None` means that either will do,
-    /// or that only the worker can tell.
-    pub fn guest_kind(&self) -> Option<Kind> {
+    /// Returns the guest that it is about, unless that has no UUID yet or only the worker can tell.
+    pub fn guest(&self) -> Option<&VmId> {
         match self {
-            Self::DescribeContainerHost => Some(Kind::Container),
-            Self::Create(_, options) => Some(options.kind()),
             Self::Show(id)
             | Self::Change(id, _)
             | Self::Relocate(id, ..)
@@ -210,31 +218,29 @@ impl VmRequest {
             | Self::UndoAdoption(id)
             | Self::Send(Departure { vm: id, .. })
             | Self::ListSnapshots(id)
-            | Self::ChangeSnapshots(id, _) => Some(id.kind()),
+            | Self::ChangeSnapshots(id, _) => Some(id),
+            Self::Backup(request) => request.guest(),
+            Self::Import(ImportRequest::Create(order)) => Some(&order.id),
+            _ => None,
+        }
+    }
+
+    /// Returns the kind of guest that the allowlist must permit. `None` means that either will do,
+    /// or that only the worker can tell.
+    pub fn guest_kind(&self) -> Option<Kind> {
+        match self {
+            Self::DescribeContainerHost => Some(Kind::Container),
+            Self::Create(_, options) => Some(options.kind()),
             // A host without containers can store their backups.
             Self::Backup(
                 BackupRequest::Verify(id) | BackupRequest::Remove(id) | BackupRequest::Send(id),
             ) if id.uuid.is_container() => None,
-            Self::Backup(request) => request.guest().map(VmId::kind),
-            Self::Import(ImportRequest::Create(order)) => Some(order.id.kind()),
             Self::DescribeHost
             | Self::AdjustBalloons
             | Self::ListDevices
             | Self::Ownership(_)
             | Self::Failover(_) => Some(Kind::Vm),
-            Self::ListAllImages(_)
-            | Self::ProtectImages(_)
-            | Self::ListUsage
-            | Self::ObserveHost
-            | Self::CheckDisks(_)
-            | Self::ImportImage(_)
-            | Self::SendImage(_)
-            | Self::RemoveImage(_)
-            | Self::Recover
-            | Self::Receive(_)
-            | Self::ListMigrations
-            | Self::Settle { .. }
-            | Self::Import(_) => None,
+            _ => self.guest().map(VmId::kind),
         }
     }
 
