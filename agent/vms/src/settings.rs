@@ -170,6 +170,7 @@ impl VmSettings {
             member_addresses: BTreeMap::new(),
             is_failover_disarmed: false,
             record_keys: self.record_keys.clone(),
+            task: None,
         }
     }
 
