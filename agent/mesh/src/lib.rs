@@ -56,7 +56,7 @@ pub use wire::congestion_observer::widen_window_for_snapshot;
 pub use wire::disconnect::DisconnectReason;
 pub use wire::endpoint::{Bind, IDLE_TIMEOUT, Underlay};
 pub use wire::frames::{FrameError, read_frame, write_frame};
-pub use wire::hello::{ClosedGate, Gate, Verdict};
+pub use wire::gate::{ClosedGate, Gate, Verdict};
 pub use wire::mtu::{small_mtu_hint, small_mtu_problem};
 pub use wire::socket::Refusals;
 pub use wire::timer::QuicRuntime;

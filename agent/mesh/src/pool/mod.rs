@@ -42,7 +42,8 @@ use super::paths::relay::RelayPaths;
 use super::peer::Peer;
 use super::peer::router::Router;
 use super::peer::stats::{Counters, Event};
-use super::wire::hello::{AnyGate, initiate_hello};
+use crate::wire::gate::AnyGate;
+use super::wire::hello::initiate_hello;
 
 /// Maximum number of concurrent dials of each kind. Initial dials, failovers and path upgrades have
 /// separate limits, so that many offline nodes cannot delay a failover.

@@ -1,11 +1,8 @@
 //! The hello exchange that authorizes a connection between members.
 //!
-//! TLS proves that the other side holds its key; each side then asks its [`Gate`] whether to accept
-//! that key. No data reaches the router until both gates have accepted.
+//! TLS proves that the other side holds its key; each side then asks its [`crate::Gate`] whether to
+//! accept that key. No data reaches the router until both gates have accepted.
 
-use std::future::Future;
-use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +21,7 @@ use tokio::time::Instant;
 
 use super::disconnect::DisconnectReason;
 use super::frames::{FrameError, read_frame, write_frame};
+use super::gate::{AnyGate, Verdict};
 
 /// Timeout for the exchange, from the end of the TLS handshake.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,133 +32,6 @@ const SAMPLE_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// How long a rejected peer's connection stays open, so that it can read the reason.
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
-
-/// Authorizes peers and supplies this node's hello.
-pub trait Gate: Send + Sync + 'static {
-    /// Waits until this node is ready to respond to hellos. While a node joins, other members can
-    /// learn of its admission before it does. Their connections then wait here, up to the hello
-    /// timeout, instead of being rejected.
-    fn settled(&self) -> impl Future<Output = ()> + Send {
-        async {}
-    }
-
-    /// Returns this node's current hello, or `None` if it is not in a cluster and so neither dials
-    /// nor accepts members. Called for every connection, because the hello carries the wall clock.
-    fn hello(&self) -> Option<Hello>;
-
-    /// Decides whether to accept a node that has proved its key and connects from `remote`. Checks
-    /// the cluster, the membership proof and for duplicate identities. The protocol version has
-    /// already been checked.
-    fn judge(
-        &self,
-        peer: NodeId,
-        hello: &Hello,
-        remote: SocketAddr,
-    ) -> impl Future<Output = Verdict> + Send;
-
-    /// Called when a dialled peer rejects this node. The evidence in the refusal is not verified
-    /// yet.
-    fn refused(&self, peer: NodeId, refusal: Refusal);
-
-    /// Returns whether `address` is a known address of a member. Connections from such addresses
-    /// can use reserved handshake slots when unauthenticated peers have taken the others.
-    fn is_members(&self, _address: IpAddr) -> bool {
-        false
-    }
-}
-
-/// A gate that rejects all peers and has no hello, for a mesh that only dials the join protocol.
-#[derive(Debug, Clone, Copy)]
-pub struct ClosedGate;
-
-impl Gate for ClosedGate {
-    fn hello(&self) -> Option<Hello> {
-        None
-    }
-
-    async fn judge(&self, _peer: NodeId, _hello: &Hello, _remote: SocketAddr) -> Verdict {
-        Verdict::Refuse(Refusal::new(RefusalCode::Standalone, "this node accepts no connections"))
-    }
-
-    fn refused(&self, _peer: NodeId, _refusal: Refusal) {}
-}
-
-impl<G: Gate> Gate for Arc<G> {
-    fn is_members(&self, address: IpAddr) -> bool {
-        G::is_members(self, address)
-    }
-
-    fn settled(&self) -> impl Future<Output = ()> + Send {
-        G::settled(self)
-    }
-
-    fn hello(&self) -> Option<Hello> {
-        G::hello(self)
-    }
-
-    fn judge(
-        &self,
-        peer: NodeId,
-        hello: &Hello,
-        remote: SocketAddr,
-    ) -> impl Future<Output = Verdict> + Send {
-        G::judge(self, peer, hello, remote)
-    }
-
-    fn refused(&self, peer: NodeId, refusal: Refusal) {
-        G::refused(self, peer, refusal);
-    }
-}
-
-/// The decision of a [`Gate`] about a peer.
-#[derive(Debug, Clone)]
-pub enum Verdict {
-    /// The peer is accepted as a member.
-    Welcome,
-    /// The peer is rejected and is sent this refusal.
-    Refuse(Refusal),
-}
-
-/// [`Gate`] as a trait object, so that the pool need not know the type of its gate.
-pub(crate) trait AnyGate: Send + Sync {
-    fn wait_until_ready<'a>(&'a self) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
-    fn hello(&self) -> Option<Hello>;
-    fn authorize_peer<'a>(
-        &'a self,
-        peer: NodeId,
-        hello: &'a Hello,
-        remote: SocketAddr,
-    ) -> Pin<Box<dyn Future<Output = Verdict> + Send + 'a>>;
-    fn on_refused(&self, peer: NodeId, refusal: Refusal);
-    fn is_member_address(&self, address: IpAddr) -> bool;
-}
-
-impl<G: Gate> AnyGate for G {
-    fn is_member_address(&self, address: IpAddr) -> bool {
-        Gate::is_members(self, address)
-    }
-
-    fn wait_until_ready<'a>(&'a self) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
-        Box::pin(Gate::settled(self))
-    }
-
-    fn hello(&self) -> Option<Hello> {
-        Gate::hello(self)
-    }
-
-    fn authorize_peer<'a>(
-        &'a self,
-        peer: NodeId,
-        hello: &'a Hello,
-        remote: SocketAddr,
-    ) -> Pin<Box<dyn Future<Output = Verdict> + Send + 'a>> {
-        Box::pin(Gate::judge(self, peer, hello, remote))
-    }
-
-    fn on_refused(&self, peer: NodeId, refusal: Refusal) {
-        Gate::refused(self, peer, refusal);
-    }
-}
 
 /// The result of a successful hello exchange.
 #[derive(Debug)]

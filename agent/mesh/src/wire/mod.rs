@@ -6,6 +6,7 @@ pub(super) mod congestion_observer;
 pub(super) mod disconnect;
 pub(super) mod endpoint;
 pub(super) mod frames;
+pub(super) mod gate;
 pub(super) mod hello;
 pub(crate) mod ids;
 pub(super) mod mtu;
