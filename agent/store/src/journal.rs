@@ -365,7 +365,7 @@ impl Disk for Journal {
         self.has_close_marker = false;
         self.append_commit(&out)?;
         writes.iter().for_each(|write| self.live.record_write(write));
-        if writes.iter().any(|write| matches!(write, Write::Mended | Write::ClearReplica)) {
+        if writes.iter().any(|write| matches!(write, Write::Repaired | Write::ClearReplica)) {
             self.dropped_damage = Damage::default();
         }
         Ok(())

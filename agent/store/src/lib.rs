@@ -77,7 +77,7 @@ pub enum Write {
     /// Discard all changes and the version vector. Metadata is kept.
     ClearReplica,
     /// Mark all damage found so far as repaired, so that later loads no longer report it.
-    Mended,
+    Repaired,
 }
 
 /// The storage backend of a [`Store`]. It is used by one owner, on one thread.

@@ -74,7 +74,7 @@ impl LiveBytes {
             }
             Write::Replica(StoreOp::Forget(dot)) => (0, self.changes.remove(dot)),
             Write::Replica(StoreOp::Seen(..) | StoreOp::Tally(_) | StoreOp::Cut(_))
-            | Write::Mended => (0, None),
+            | Write::Repaired => (0, None),
             Write::Replica(StoreOp::Floor(floor)) => {
                 let size = record_size(floor.encode().len());
                 (size, Some(std::mem::replace(&mut self.watermark_bytes, size)))

@@ -245,7 +245,7 @@ pub(super) fn subject_and_value(
             (RecordSubject::MetaDelete((*name).to_owned()), nothing.into())
         }
         Write::ClearReplica => (RecordSubject::ClearReplica, nothing.into()),
-        Write::Mended => (RecordSubject::Repaired, nothing.into()),
+        Write::Repaired => (RecordSubject::Repaired, nothing.into()),
     };
     check_size("a value", value.len(), VALUE_BYTES_MAX)?;
     if let RecordSubject::Meta(name) | RecordSubject::MetaDelete(name) = &subject {

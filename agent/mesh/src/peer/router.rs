@@ -96,7 +96,7 @@ pub struct IncomingJoin {
     /// The remote address.
     pub remote: SocketAddr,
     /// The connection's slot in the limit on unauthenticated connections.
-    pub at_door: PendingJoin,
+    pub pending_join: PendingJoin,
 }
 
 /// A connection with a member that carries one bulk transfer. Dropping it and its streams closes it.

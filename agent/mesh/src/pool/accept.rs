@@ -200,8 +200,7 @@ async fn accept_join(
         return connection.close(busy, b"too many nodes join at once, try again");
     };
     let end = pending_join.eviction_token();
-    let incoming_join =
-        IncomingJoin { connection: connection.clone(), peer, remote, at_door: pending_join };
+    let incoming_join = IncomingJoin { connection: connection.clone(), peer, remote, pending_join };
     if pool.router.enqueue_join(incoming_join).is_err() {
         return connection.close(busy, b"joining is not served here now");
     }

@@ -38,7 +38,7 @@ pub trait Gate: Send + Sync + 'static {
 
     /// Returns whether `address` is a known address of a member. Connections from such addresses
     /// can use reserved handshake slots when unauthenticated peers have taken the others.
-    fn is_members(&self, _address: IpAddr) -> bool {
+    fn is_member_address(&self, _address: IpAddr) -> bool {
         false
     }
 }
@@ -60,8 +60,8 @@ impl Gate for ClosedGate {
 }
 
 impl<G: Gate> Gate for Arc<G> {
-    fn is_members(&self, address: IpAddr) -> bool {
-        G::is_members(self, address)
+    fn is_member_address(&self, address: IpAddr) -> bool {
+        G::is_member_address(self, address)
     }
 
     fn settled(&self) -> impl Future<Output = ()> + Send {
@@ -111,7 +111,7 @@ pub(crate) trait AnyGate: Send + Sync {
 
 impl<G: Gate> AnyGate for G {
     fn is_member_address(&self, address: IpAddr) -> bool {
-        Gate::is_members(self, address)
+        Gate::is_member_address(self, address)
     }
 
     fn wait_until_ready<'a>(&'a self) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {

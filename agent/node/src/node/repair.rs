@@ -190,7 +190,7 @@ impl RepairContext<'_> {
                 "the agent's stored port is lost, so the agent may listen on another port",
             );
         }
-        plan.writes.push(Write::Mended);
+        plan.writes.push(Write::Repaired);
         Ok(plan)
     }
 

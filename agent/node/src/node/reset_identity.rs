@@ -151,6 +151,6 @@ fn standalone_writes(notice: Option<Notice>) -> Vec<Write> {
         .into();
     writes.push(kept.unwrap_or(forgotten));
     // Recorded damage belongs to the old node and stays in its backup.
-    writes.push(Write::Mended);
+    writes.push(Write::Repaired);
     writes
 }

@@ -130,7 +130,7 @@ impl Gate for NodeGate {
         }
     }
 
-    fn is_members(&self, address: IpAddr) -> bool {
+    fn is_member_address(&self, address: IpAddr) -> bool {
         let Some(membership) = self.membership() else { return false };
         let roster = membership.roster();
         roster.current().any(|member| {

@@ -49,9 +49,7 @@ pub async fn serve_joiners(
     mut joiners: mpsc::Receiver<IncomingJoin>,
 ) {
     let refusals = Arc::new(KeyedLogThrottle::of(REFUSAL_LOG_KEYS_MAX));
-    while let Some(IncomingJoin { connection, peer, remote, at_door: pending_join }) =
-        joiners.recv().await
-    {
+    while let Some(IncomingJoin { connection, peer, remote, pending_join }) = joiners.recv().await {
         let node = node.clone();
         let bind = bind.clone();
         let refusals = refusals.clone();

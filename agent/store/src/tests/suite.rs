@@ -212,7 +212,7 @@ fn corrupt_record_is_reported_and_left_out_of_version_vector() {
     assert_eq!(image.changes, vec![change_bytes(1, 1), change_bytes(2, 1)]);
     assert_eq!(image.seen, vec![(test_writer(1), 1), (test_writer(2), 9)]);
     assert!(image.meta.is_empty());
-    // Committing a lost change again repairs it. Lost metadata stays reported until `Write::Mended`
+    // Committing a lost change again repairs it. Lost metadata stays reported until `Write::Repaired`
     // is committed.
     disk.commit(&[put_change_op(1, 2)]).unwrap();
     assert_eq!(disk.load().unwrap().damage.changes, vec![]);
@@ -223,7 +223,7 @@ fn corrupt_record_is_reported_and_left_out_of_version_vector() {
         lost,
         "lost metadata is still reported after a rewrite"
     );
-    disk.commit(&[Write::Mended]).unwrap();
+    disk.commit(&[Write::Repaired]).unwrap();
     assert!(disk.load().unwrap().damage.is_none());
     assert!(dir.path().join("journal.damaged").exists());
 }
@@ -239,7 +239,7 @@ fn lost_change_invalidates_the_gc_watermark() {
     disk.commit(&[set_meta_op("boot", b"1")]).unwrap();
     flip_bit_in_file(&dir.path().join("journal"), &change_bytes(9, 2));
     assert_eq!(disk.load().unwrap().floor, GcWatermark::default());
-    disk.commit(&[Write::Mended]).unwrap();
+    disk.commit(&[Write::Repaired]).unwrap();
     disk.commit(&[put_change_op(9, 2)]).unwrap();
     assert_eq!(disk.load().unwrap().floor, GcWatermark::default(), "it has to resync first");
 }
