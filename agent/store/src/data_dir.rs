@@ -86,9 +86,10 @@ impl DataDir {
         if !has_journal {
             return Err(missing_journal_error(&path, &key, &about));
         }
+
         let journal = Journal::open(folder);
-        let (mut journal, image) = journal.map_err(|e| {
-            e.with_owner(owner::describe_owner(None, node_id_of_key_file(&key), &about))
+        let (mut journal, image) = journal.map_err(|error| {
+            error.with_owner(owner::describe_owner(None, key.node_id(), &about))
         })?;
         if journal.owner().is_none()
             && let Some(node) = infer_journal_owner(&image, &key, &about)
@@ -107,9 +108,10 @@ impl DataDir {
                 None
             }
         };
+
         let commits = journal.commit_count();
         let is_behind =
-            journal.is_truncated() || about.as_ref().is_some_and(|a| a.commit > commits);
+            journal.is_truncated() || about.as_ref().is_some_and(|about| about.commit > commits);
         warn_about_incomplete_commit(&journal, &image, is_behind);
         backup::remove_temp_dirs(&path);
         let store = Store::start(journal, path.join(archive::BACKUPS))?;
@@ -130,29 +132,24 @@ impl DataDir {
     pub fn data_loss_error(&self, what: &str) -> StoreError {
         let journal = self.folder.join(journal::NAME);
         let about = self.about.clone().map_or(NodeInfoState::Missing, NodeInfoState::Intact);
-        let whose = owner::describe_owner(Some(&self.image), Some(self.key.node_id()), &about);
+        let description =
+            owner::describe_owner(Some(&self.image), Some(self.key.node_id()), &about);
         let what = format!("{} is damaged: {what}", journal.display());
         StoreError::inconsistent_data_dir(&self.folder, what, RESTORE_JOURNAL_HINT)
-            .with_owner(whose)
+            .with_owner(description)
     }
 
     /// Moves all of the node's files into a backup called `name`, even if they are damaged. The key
     /// file stays in the directory under a new name. If a crash interrupts this, the next call
     /// moves the remaining files.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn archive_node(folder: &Arc<Folder>, name: &str) -> Result<ArchivedNodeData, StoreError> {
         let path = folder.path();
         let about = NodeInfoFile::read(path).ok();
         let key = KeyFile::read(&path.join(key::NAME)).unwrap_or(KeyFile::Damaged);
         let journal = Journal::open(folder.clone()).ok();
         let (image, owner) = journal.map(|(journal, image)| (image, journal.owner())).unzip();
-        let of_about = about.and_then(|about| match about {
-            NodeInfoState::Intact(about) => Some(about.node),
-            _ => None,
-        });
-        let was = owner.flatten().or(of_about).or(node_id_of_key_file(&key));
+        let about_node = about.as_ref().and_then(NodeInfoState::node_id);
+        let was = owner.flatten().or(about_node).or(key.node_id());
         let files = [
             journal::NAME,
             journal::TEMP_NAME,
@@ -227,8 +224,8 @@ fn load_journal_owner_key(
     let Some(owner) = journal.owner() else {
         let what =
             "the node ID in it is unreadable, and no other file in the data directory has that ID";
-        let whose = owner::describe_owner(Some(image), node_id_of_key_file(&key_file), about);
-        return Err(journal.damaged_error(what).with_owner(whose));
+        let description = owner::describe_owner(Some(image), key_file.node_id(), about);
+        return Err(journal.damaged_error(what).with_owner(description));
     };
     let pending_path = path.join(key::PENDING_NAME);
     if let Some(key) = key_file.key_for_node(&owner) {
@@ -240,9 +237,10 @@ fn load_journal_owner_key(
         key::activate_pending_key(path)?;
         return Ok(key.clone());
     }
-    let of_key = node_id_of_key_file(&key_file);
-    if let (NodeInfoState::Intact(about), Some(node)) = (about, of_key)
-        && about.node == node
+
+    // No key belongs to the journal. If `node.about` agrees with the key, the journal is at fault.
+    if let Some(node) = key_file.node_id()
+        && about.node_id() == Some(node)
     {
         let what = format!(
             "{} belongs to another node ({}): node.key and node.about belong to {}",
@@ -251,11 +249,7 @@ fn load_journal_owner_key(
             node.short()
         );
         return Err(StoreError::inconsistent_data_dir(path, what, RESTORE_JOURNAL_HINT)
-            .with_owner(owner::describe_owner(
-                None,
-                of_key,
-                &NodeInfoState::Intact(about.clone()),
-            )));
+            .with_owner(owner::describe_owner(None, Some(node), about)));
     }
     let what = match &key_file {
         KeyFile::Missing => format!("{} is missing, although the journal exists", file.display()),
@@ -273,7 +267,7 @@ fn load_journal_owner_key(
 }
 
 fn missing_journal_error(path: &Path, key: &KeyFile, about: &NodeInfoState) -> StoreError {
-    let whose = owner::describe_owner(None, node_id_of_key_file(key), about);
+    let description = owner::describe_owner(None, key.node_id(), about);
     let journal = path.join(journal::NAME);
     let (what, remedy) = match key {
         KeyFile::Missing => (
@@ -289,7 +283,7 @@ fn missing_journal_error(path: &Path, key: &KeyFile, about: &NodeInfoState) -> S
             RESTORE_JOURNAL_HINT,
         ),
     };
-    StoreError::inconsistent_data_dir(path, what, remedy).with_owner(whose)
+    StoreError::inconsistent_data_dir(path, what, remedy).with_owner(description)
 }
 
 /// Infers which node a journal belongs to when its owner record is lost. Returns the node of the
@@ -301,18 +295,12 @@ fn infer_journal_owner(
 ) -> Option<NodeId> {
     let KeyFile::Intact(key) = key else { return None };
     let node = key.node_id();
-    let by_about = matches!(about, NodeInfoState::Intact(about) if about.node == node);
-    let now = Now { mono: std::time::Duration::ZERO, wall_ms: 0 };
-    let by_changes =
-        || RecoveredCluster::all(image, key, now).iter().any(|t| t.roster.is_current(&node));
-    (by_about || by_changes()).then_some(node)
-}
-
-fn node_id_of_key_file(key: &KeyFile) -> Option<NodeId> {
-    match key {
-        KeyFile::Intact(key) => Some(key.node_id()),
-        _ => None,
+    if about.node_id() == Some(node) {
+        return Some(node);
     }
+    let now = Now { mono: std::time::Duration::ZERO, wall_ms: 0 };
+    let clusters = RecoveredCluster::all(image, key, now);
+    clusters.iter().any(|cluster| cluster.roster.is_current(&node)).then_some(node)
 }
 
 fn path_exists(path: &Path) -> Result<bool, StoreError> {

@@ -29,9 +29,18 @@ pub(super) fn open_regular_file(path: &Path, options: &mut OpenOptions) -> io::R
     Ok(file)
 }
 
+pub(super) fn open_for_reading(path: &Path) -> io::Result<File> {
+    open_regular_file(path, OpenOptions::new().read(true))
+}
+
+/// Creates a file that only this user can read. Fails if it exists.
+pub(super) fn create_private(path: &Path) -> io::Result<File> {
+    open_regular_file(path, OpenOptions::new().write(true).create_new(true).mode(0o600))
+}
+
 /// Reads a small file, or returns `None` if it does not exist.
 pub(super) fn read_small_file(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let file = match open_regular_file(path, OpenOptions::new().read(true)) {
+    let file = match open_for_reading(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -41,7 +50,6 @@ pub(super) fn read_small_file(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Removes a file if it exists.
 pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -3,7 +3,7 @@
 //! Its journal has a header of 16 bytes, which calls itself format 1 and names no node. Records
 //! differ from format 1 only in that their checksum does not cover a format number.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ pub(super) fn find_file(folder: &Path) -> Option<PathBuf> {
     if read_node(&key).is_some() {
         return Some(key);
     }
-    let file = files::open_regular_file(&journal, OpenOptions::new().read(true)).ok()?;
+    let file = files::open_for_reading(&journal).ok()?;
     is_journal(&file).then_some(journal)
 }
 

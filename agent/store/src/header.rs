@@ -21,7 +21,6 @@ pub(super) const HEADER_LEN: usize = 64;
 
 const MAGIC: &[u8; 14] = b"peerage-store\0";
 
-/// A parsed journal header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Header {
     /// A journal in the current format, with its owner.

@@ -7,7 +7,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -122,6 +122,7 @@ impl Journal {
             is_header_damaged: false,
             fatal_error: None,
         };
+
         let header = Header::parse(&header[..read]);
         if let Header::Format(found) = header {
             return Err(StoreError::unsupported_format(journal.folder.path(), path, found));
@@ -191,7 +192,9 @@ impl Journal {
             return Ok(());
         }
         let saved_path = self.folder.path().join(TORN);
-        if let Err(error) = self.save_torn_tail(&saved_path) {
+        if let Err(error) =
+            self.copy_bytes_from(self.end, &saved_path).and_then(|copy| copy.sync_all())
+        {
             // The torn tail is not needed, so failing to save it on a full disk must not block the
             // commit.
             tracing::warn!(%error, path = %saved_path.display(), "the torn end could not be kept");
@@ -202,15 +205,14 @@ impl Journal {
         Ok(())
     }
 
-    fn save_torn_tail(&self, path: &Path) -> io::Result<()> {
+    /// Replaces the file at `path` with the journal's raw bytes from `offset` on. Does not sync it.
+    fn copy_bytes_from(&self, offset: u64, path: &Path) -> io::Result<File> {
         files::remove_if_exists(path)?;
-        let mut options = OpenOptions::new();
-        let mut to =
-            files::open_regular_file(path, options.write(true).create_new(true).mode(0o600))?;
-        let mut from = files::open_regular_file(&self.path, OpenOptions::new().read(true))?;
-        from.seek(SeekFrom::Start(self.end))?;
+        let mut to = files::create_private(path)?;
+        let mut from = files::open_for_reading(&self.path)?;
+        from.seek(SeekFrom::Start(offset))?;
         io::copy(&mut from, &mut to)?;
-        to.sync_all()
+        Ok(to)
     }
 
     /// Returns the node that owns the journal, if known.
@@ -245,13 +247,13 @@ impl Journal {
         self.truncate_torn_tail()?;
         let temp_path = self.folder.path().join(TEMP_NAME);
         files::remove_if_exists(&temp_path).map_err(StoreError::at("remove", &temp_path))?;
-        let lost = self.copy_to(&temp_path).inspect_err(|_| {
+        let damage = self.copy_to(&temp_path).inspect_err(|_| {
             // The partial copy would waste space on a disk that may be full.
             let _ = files::remove_if_exists(&temp_path);
         })?;
         if self.damaged {
             let copy_path = self.folder.path().join(DAMAGED);
-            self.copy_damaged_journal(&copy_path).map_err(StoreError::at("write", &copy_path))?;
+            self.copy_bytes_from(0, &copy_path).map_err(StoreError::at("write", &copy_path))?;
         }
         // After the rename the old file has no name. If the new file cannot be opened, the journal
         // must take no more commits.
@@ -260,21 +262,11 @@ impl Journal {
                 files::open_regular_file(&self.path, OpenOptions::new().read(true).write(true));
             self.file = file.map_err(|e| self.io_error("open", &e))?;
             self.is_header_damaged = false;
-            self.dropped_damage = lost;
+            self.dropped_damage = damage;
             self.scan_and_recover(|value, _| value.len(), |size| *size).map(drop)
         });
         self.fatal_error = swapped.as_ref().err().cloned();
         swapped
-    }
-
-    fn copy_damaged_journal(&self, copy_path: &Path) -> io::Result<()> {
-        files::remove_if_exists(copy_path)?;
-        let mut to = files::open_regular_file(
-            copy_path,
-            OpenOptions::new().write(true).create_new(true).mode(0o600),
-        )?;
-        let mut from = files::open_regular_file(&self.path, OpenOptions::new().read(true))?;
-        io::copy(&mut from, &mut to).map(drop)
     }
 
     fn build_recovered_state(&self, contents: JournalContents<Value>) -> RecoveredState {
@@ -364,7 +356,10 @@ impl Disk for Journal {
         }
         self.has_close_marker = false;
         self.append_commit(&out)?;
-        writes.iter().for_each(|write| self.live.record_write(write));
+
+        for write in writes {
+            self.live.record_write(write);
+        }
         if writes.iter().any(|write| matches!(write, Write::Repaired | Write::ClearReplica)) {
             self.dropped_damage = Damage::default();
         }
@@ -386,28 +381,21 @@ impl Disk for Journal {
     }
 
     fn copy_to(&mut self, path: &Path) -> Result<Damage, StoreError> {
-        let scanned =
-            scan_journal(&self.file, self.end, |_, l| l).map_err(|e| self.io_error("read", &e))?;
+        let scanned = scan_journal(&self.file, self.end, |_, location| location)
+            .map_err(|e| self.io_error("read", &e))?;
         let owner = self.owner.unwrap_or(NodeId([0; 32]));
-        write_journal_file(
-            path,
-            &owner,
-            self.commit,
-            &scanned.replay.contents,
-            |located: &ValueLocation| {
-                let mut bytes = vec![0; located.len];
-                self.file.read_exact_at(&mut bytes, located.at)?;
-                Ok(bytes.into())
-            },
-        )?;
+        let contents = &scanned.replay.contents;
+        write_journal_file(path, &owner, self.commit, contents, |value| {
+            value.read_from(&self.file)
+        })?;
         let damage = self.damage_from_replay(&scanned.replay);
         Ok(if damage.is_none() { self.dropped_damage.clone() } else { damage })
     }
 
     fn tidy(&mut self) -> Result<(), StoreError> {
-        let grown = self.end > self.rewrite_threshold && self.end / 2 > self.live.bytes();
-        let waits = self.rewrite_failed && self.end <= self.rewrite_threshold;
-        if self.fatal_error.is_some() || waits || !(grown || self.damaged) {
+        let has_grown = self.end > self.rewrite_threshold && self.end / 2 > self.live.bytes();
+        let is_backing_off = self.rewrite_failed && self.end <= self.rewrite_threshold;
+        if self.fatal_error.is_some() || is_backing_off || !(has_grown || self.damaged) {
             return Ok(());
         }
         let rewritten = self.rewrite_live_records();
@@ -468,7 +456,7 @@ impl Disk for Journal {
 
 /// Reads the contents of a journal file that is no longer written to.
 pub(super) fn read_journal_file(path: &Path) -> io::Result<RecoveredState> {
-    let file = files::open_regular_file(path, OpenOptions::new().read(true))?;
+    let file = files::open_for_reading(path)?;
     let scanned = scan_journal(&file, file.metadata()?.len(), |value, _| value.into())?;
     Ok(into_recovered_state(scanned.replay.contents))
 }
@@ -493,8 +481,7 @@ fn write_records<V>(
     contents: &JournalContents<V>,
     mut fetch: impl FnMut(&V) -> io::Result<Value>,
 ) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    let file = files::open_regular_file(path, options.write(true).create_new(true).mode(0o600))?;
+    let file = files::create_private(path)?;
     let mut out = BufWriter::new(&file);
     out.write_all(&Header::encode(owner))?;
 
@@ -534,7 +521,6 @@ fn write_records<V>(
     atomic_file::sync_parent_dir(path)
 }
 
-/// Converts replayed contents into the recovered state.
 pub(super) fn into_recovered_state(contents: JournalContents<Value>) -> RecoveredState {
     let floor = contents.watermark(|value| Ok(value.clone())).unwrap_or_default();
     RecoveredState {

@@ -36,7 +36,6 @@ const OLD_NAME: &str = "node.key.old";
 /// Maximum number of replaced keys that are kept.
 const OLD_KEYS_MAX: usize = 1000;
 
-/// The result of reading a key file.
 #[derive(Debug)]
 pub(super) enum KeyFile {
     Missing,
@@ -62,6 +61,13 @@ impl KeyFile {
     pub(super) fn key_for_node(&self, node: &NodeId) -> Option<&Keypair> {
         match self {
             Self::Intact(key) if key.node_id() == *node => Some(key),
+            _ => None,
+        }
+    }
+
+    pub(super) fn node_id(&self) -> Option<NodeId> {
+        match self {
+            Self::Intact(key) => Some(key.node_id()),
             _ => None,
         }
     }
@@ -148,7 +154,6 @@ pub(super) fn archive_current_key(folder: &Path) -> Result<Option<PathBuf>, Stor
     Err(StoreError::from_io("replace", &path, &full))
 }
 
-/// Serializes a key in the key file format.
 pub(super) fn serialize_key(key: &Keypair) -> String {
     let seed = HEXLOWER.encode(&key.seed());
     let node = key.node_id();

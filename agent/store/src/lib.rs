@@ -114,13 +114,17 @@ pub trait Disk: Send + 'static {
     ///
     /// # Errors
     /// [`StoreError`]; committed data is unaffected.
-    fn tidy(&mut self) -> Result<(), StoreError>;
+    fn tidy(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// Reclaims the space of all superseded records.
     ///
     /// # Errors
     /// [`StoreError`]; committed data is unaffected.
-    fn compact(&mut self) -> Result<(), StoreError>;
+    fn compact(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// Returns the size on disk, in bytes.
     fn size_bytes(&self) -> u64;

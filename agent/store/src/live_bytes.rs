@@ -84,13 +84,10 @@ impl LiveBytes {
                 (size, self.meta.insert((*name).to_owned(), size))
             }
             Write::MetaDelete { name } => (0, self.meta.remove(*name)),
-            Write::ClearReplica => (
-                0,
-                Some(
-                    mem::take(&mut self.changes).total_bytes()
-                        + mem::take(&mut self.watermark_bytes),
-                ),
-            ),
+            Write::ClearReplica => {
+                let change_bytes = mem::take(&mut self.changes).total_bytes();
+                (0, Some(change_bytes + mem::take(&mut self.watermark_bytes)))
+            }
         };
         self.bytes = self.bytes + added - removed.unwrap_or(0);
     }

@@ -76,14 +76,6 @@ impl Disk for MemoryDisk {
         Ok(state.contents.damage())
     }
 
-    fn tidy(&mut self) -> Result<(), StoreError> {
-        Ok(())
-    }
-
-    fn compact(&mut self) -> Result<(), StoreError> {
-        Ok(())
-    }
-
     fn size_bytes(&self) -> u64 {
         let state = self.lock();
         let values = state.contents.changes.values().chain(state.contents.meta.values());

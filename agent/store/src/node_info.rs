@@ -82,21 +82,21 @@ impl NodeInfoFile {
 
     fn parse(bytes: &[u8]) -> Option<Self> {
         let text = files::verify_checksum(NAME, bytes)?;
-        let of =
+        let field =
             |word: &str| text.lines().find_map(|line| line.strip_prefix(word)?.strip_prefix(' '));
-        let datacenter = match of("datacenter") {
+        let datacenter = match field("datacenter") {
             None => None,
-            Some(both) => {
-                let (id, name) = both.split_once(' ')?;
+            Some(id_and_name) => {
+                let (id, name) = id_and_name.split_once(' ')?;
                 Some((id.parse().ok()?, name.to_owned()))
             }
         };
         Some(Self {
-            node: of("node")?.parse().ok()?,
-            commit: of("commit")?.parse().ok()?,
+            node: field("node")?.parse().ok()?,
+            commit: field("commit")?.parse().ok()?,
             label: Label {
-                name: of("name")?.to_owned(),
-                boot: of("boot")?.parse().ok()?,
+                name: field("name")?.to_owned(),
+                boot: field("boot")?.parse().ok()?,
                 datacenter,
             },
         })
@@ -109,6 +109,15 @@ pub(super) enum NodeInfoState {
     Missing,
     Damaged,
     Intact(NodeInfoFile),
+}
+
+impl NodeInfoState {
+    pub(super) fn node_id(&self) -> Option<NodeId> {
+        match self {
+            Self::Intact(file) => Some(file.node),
+            _ => None,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use peerage_types::time::Now;
 
-use super::node_info::{NodeInfoFile, NodeInfoState};
+use super::node_info::NodeInfoState;
 use super::{Label, RecoveredState};
 
 /// The state of one cluster, reconstructed from the changes in a data directory.
@@ -25,22 +25,24 @@ impl RecoveredCluster {
     /// Reconstructs the state of each cluster that has changes in `image`.
     pub fn all(image: &RecoveredState, key: &Keypair, now: Now) -> Vec<Self> {
         let mut by_datacenter: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let changes =
-            image.changes.iter().filter_map(|b| SignedChange::decode_trusted(b.clone()).ok());
+        let changes = image
+            .changes
+            .iter()
+            .filter_map(|bytes| SignedChange::decode_trusted(bytes.clone()).ok());
         for change in changes {
             by_datacenter.entry(change.datacenter).or_default().push(change);
         }
 
-        let mut traces = Vec::new();
+        let mut clusters = Vec::new();
         for (datacenter, changes) in by_datacenter {
             let seen = VersionVector::from(image.seen.clone());
             let key = key.clone();
             let limits = Limits::default();
             let replica =
                 Replica::load(datacenter, key, limits, changes, seen, image.floor.clone(), now);
-            traces.push(Self { roster: Roster::of(&replica), replica });
+            clusters.push(Self { roster: Roster::of(&replica), replica });
         }
-        traces
+        clusters
     }
 }
 
@@ -50,18 +52,14 @@ pub(super) fn describe_owner(
     owner: Option<NodeId>,
     about: &NodeInfoState,
 ) -> Option<String> {
-    let about = match about {
-        NodeInfoState::Intact(about) if owner.is_none_or(|owner| owner == about.node) => {
-            Some(about)
+    let node = owner.or(about.node_id())?;
+    Some(match (about, image) {
+        (NodeInfoState::Intact(about), _) if about.node == node => {
+            describe_owner_from_label(&node, &about.label)
         }
-        _ => None,
-    };
-    let node = owner.or_else(|| about.map(|about| about.node))?;
-    let description =
-        about.map(|NodeInfoFile { label, .. }| describe_owner_from_label(&node, label));
-    description
-        .or_else(|| Some(describe_owner_from_changes(image?, &node)))
-        .or_else(|| Some(format!("node {}", node.short())))
+        (_, Some(image)) => describe_owner_from_changes(image, &node),
+        (_, None) => format!("node {}", node.short()),
+    })
 }
 
 fn describe_owner_from_label(node: &NodeId, label: &Label) -> String {
@@ -76,13 +74,13 @@ fn describe_owner_from_changes(image: &RecoveredState, node: &NodeId) -> String 
     // Loading a replica requires a key pair. A dummy one is enough, because nothing is signed here.
     let reader = Keypair::from_seed([0; 32]);
     let now = Now { mono: std::time::Duration::ZERO, wall_ms: 0 };
-    let mut traces = RecoveredCluster::all(image, &reader, now);
-    traces.sort_by_key(|trace| trace.roster.is_current(node));
-    match traces.last().and_then(|trace| Some((trace, trace.roster.member(node)?))) {
+    let mut clusters = RecoveredCluster::all(image, &reader, now);
+    clusters.sort_by_key(|cluster| cluster.roster.is_current(node));
+    match clusters.last().and_then(|cluster| Some((cluster, cluster.roster.member(node)?))) {
         Some((RecoveredCluster { replica, roster }, member)) => {
             let datacenter = (replica.datacenter(), roster.datacenter_name.clone());
-            let was = Label { name: member.name.clone(), boot: 0, datacenter: Some(datacenter) };
-            describe_owner_from_label(node, &was)
+            let label = Label { name: member.name.clone(), boot: 0, datacenter: Some(datacenter) };
+            describe_owner_from_label(node, &label)
         }
         None => format!("node {}", node.short()),
     }

@@ -140,7 +140,6 @@ impl RecordHeader {
         })
     }
 
-    /// Returns whether `value` matches the value checksum.
     pub(super) fn matches_value_checksum(&self, value: &[u8]) -> bool {
         value_checksum(value) == self.value_sum
     }
@@ -226,14 +225,14 @@ impl RecordSubject {
 pub(super) fn subject_and_value(
     write: &Write,
 ) -> Result<(RecordSubject, Cow<'_, [u8]>), StoreError> {
-    let nothing: &[u8] = &[];
+    let no_value: &[u8] = &[];
     let (subject, value): (_, Cow<'_, [u8]>) = match write {
         Write::Replica(StoreOp::Put(change)) => {
             (RecordSubject::Put(change.dot), change.encoded().into())
         }
-        Write::Replica(StoreOp::Forget(dot)) => (RecordSubject::Forget(*dot), nothing.into()),
+        Write::Replica(StoreOp::Forget(dot)) => (RecordSubject::Forget(*dot), no_value.into()),
         Write::Replica(StoreOp::Seen(writer, seq)) => {
-            (RecordSubject::Seen(*writer, *seq), nothing.into())
+            (RecordSubject::Seen(*writer, *seq), no_value.into())
         }
         Write::Replica(StoreOp::Tally(tally)) => {
             (RecordSubject::Tally(tally.dot.writer), tally.encode().into())
@@ -242,10 +241,10 @@ pub(super) fn subject_and_value(
         Write::Replica(StoreOp::Cut(cut)) => (RecordSubject::Cut, cut.encode().into()),
         Write::Meta { name, value } => (RecordSubject::Meta((*name).to_owned()), value.into()),
         Write::MetaDelete { name } => {
-            (RecordSubject::MetaDelete((*name).to_owned()), nothing.into())
+            (RecordSubject::MetaDelete((*name).to_owned()), no_value.into())
         }
-        Write::ClearReplica => (RecordSubject::ClearReplica, nothing.into()),
-        Write::Repaired => (RecordSubject::Repaired, nothing.into()),
+        Write::ClearReplica => (RecordSubject::ClearReplica, no_value.into()),
+        Write::Repaired => (RecordSubject::Repaired, no_value.into()),
     };
     check_size("a value", value.len(), VALUE_BYTES_MAX)?;
     if let RecordSubject::Meta(name) | RecordSubject::MetaDelete(name) = &subject {

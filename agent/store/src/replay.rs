@@ -80,7 +80,7 @@ impl<V> JournalContents<V> {
                 self.lost_meta.remove(&name);
                 self.meta.insert(name, value);
             }
-            (RecordSubject::Meta(name), None) => {
+            (RecordSubject::Meta(name), None) | (RecordSubject::Lost(name), _) => {
                 self.meta.remove(&name);
                 self.lost_meta.insert(name);
             }
@@ -109,10 +109,6 @@ impl<V> JournalContents<V> {
             (RecordSubject::Tally(writer), None) => drop(self.heads_by_writer.remove(&writer)),
             (RecordSubject::Mark, _) => self.has_marker = true,
             (RecordSubject::Owner(node), _) => self.owner = Some(node),
-            (RecordSubject::Lost(name), _) => {
-                self.meta.remove(&name);
-                self.lost_meta.insert(name);
-            }
             (RecordSubject::Gap, _) => self.unidentified_regions += 1,
             (RecordSubject::Repaired, _) => {
                 self.seen = self.version_vector_before_damage().into_iter().collect();
@@ -136,7 +132,8 @@ impl<V> JournalContents<V> {
     }
 
     fn clear_watermark(&mut self) {
-        (self.floor, self.is_watermark_lost) = (None, false);
+        self.floor = None;
+        self.is_watermark_lost = false;
         self.gc_rounds.clear();
     }
 
@@ -161,8 +158,8 @@ impl<V> JournalContents<V> {
             return Ok(watermark);
         }
         let unreadable = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-        if let Some(whole) = &self.floor {
-            watermark = GcWatermark::decode(&fetch(whole)?).map_err(unreadable)?;
+        if let Some(record) = &self.floor {
+            watermark = GcWatermark::decode(&fetch(record)?).map_err(unreadable)?;
         }
         for cut in &self.gc_rounds {
             watermark.add(&GcCertificate::decode(&fetch(cut)?).map_err(unreadable)?);
@@ -250,19 +247,19 @@ impl<V> Replay<V> {
             self.apply_open_commit();
         }
         let open = self.open.get_or_insert_with(|| {
-            let whole = position.index == 0;
-            if whole {
+            let starts_commit = position.index == 0;
+            if starts_commit {
                 // Unreadable bytes before the first record of a commit count as damage, because
                 // they belonged to an earlier, acknowledged commit.
                 self.contents.unidentified_regions += usize::from(self.gap);
                 self.end = at;
             }
-            let gaps = usize::from(self.gap && !whole);
+            let gaps = usize::from(self.gap && !starts_commit);
             self.gap = false;
             OpenCommit {
                 commit: position.commit,
                 records: Vec::new(),
-                is_intact: whole,
+                is_intact: starts_commit,
                 has_last_record: false,
                 gaps,
                 end,
@@ -295,8 +292,8 @@ impl<V> Replay<V> {
         for (subject, value) in open.records {
             self.contents.apply_record(subject, value);
         }
-        let missing = usize::from(!open.has_last_record && open.gaps == 0);
-        self.contents.unidentified_regions += open.gaps + missing;
+        let lacks_end = usize::from(!open.has_last_record && open.gaps == 0);
+        self.contents.unidentified_regions += open.gaps + lacks_end;
         self.end = open.end;
         self.commit = open.commit;
     }

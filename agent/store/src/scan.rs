@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use super::header::HEADER_LEN;
-use super::record::{HEAD_AND_KEY_MAX, RecordHeader};
+use super::record::{HEAD_AND_KEY_MAX, RecordHeader, Value};
 use super::replay::Replay;
 
 /// Size of the read buffer, in bytes: large enough for sequential throughput, yet small relative to
@@ -20,7 +20,14 @@ pub(super) struct ValueLocation {
     pub(super) len: usize,
 }
 
-/// The result of a scan.
+impl ValueLocation {
+    pub(super) fn read_from(&self, file: &File) -> io::Result<Value> {
+        let mut bytes = vec![0; self.len];
+        file.read_exact_at(&mut bytes, self.at)?;
+        Ok(bytes.into())
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct JournalScan<V> {
     pub(super) replay: Replay<V>,

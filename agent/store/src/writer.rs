@@ -114,7 +114,7 @@ impl Store {
         for write in &writes {
             record::estimate_size(write)?;
         }
-        self.submit_job(|reply_sender| Job::Commit(writes, reply_sender)).await
+        self.submit_job(|reply| Job::Commit(writes, reply)).await
     }
 
     /// Returns all committed and acknowledged state. Callers recover from this after a failed
@@ -186,15 +186,12 @@ impl Store {
     /// be gone after the next start, but the backup is complete.
     pub async fn archive(&self, name: &str) -> Result<PathBuf, StoreError> {
         let name = name.to_owned();
-        self.submit_job(|reply_sender| Job::Archive(name, reply_sender)).await
+        self.submit_job(|reply| Job::Archive(name, reply)).await
     }
 
     /// Creates a backup file for [`super::Backup`] to read. It contains the replica, and if `key`
     /// is given also the key and all metadata. `made` is the creation time. The file is unlinked,
     /// so it disappears when closed. Blocks commits while the journal is copied.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn back_up(
         &self,
         node: NodeId,
@@ -211,9 +208,6 @@ impl Store {
 
     /// Like [`back_up`](Self::back_up) without a key, but returns the file that `transform` writes
     /// from the backup. `transform` runs on a blocking thread, and never twice at once.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn back_up_transformed(
         &self,
         node: NodeId,
@@ -231,7 +225,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; the previous label may remain.
     pub async fn label(&self, label: Label) -> Result<(), StoreError> {
-        self.submit_job(|reply_sender| Job::Label(label, reply_sender)).await
+        self.submit_job(|reply| Job::Label(label, reply)).await
     }
 
     /// Transfers the journal to another node, for a host that takes a new identity.
@@ -239,14 +233,14 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; the journal's owner after the next start is then unknown.
     pub async fn rebind(&self, node: NodeId) -> Result<(), StoreError> {
-        self.submit_job(|reply_sender| Job::Rebind(node, reply_sender)).await
+        self.submit_job(|reply| Job::Rebind(node, reply)).await
     }
 
     /// Finishes the queued requests and unlocks the data directory, so that another agent can open
     /// it on return. Later calls on any handle fail with [`StoreError::Closed`].
     pub async fn close(&self) {
-        let (reply_sender, closed) = oneshot::channel();
-        if self.jobs.send(Job::Close(reply_sender)).await.is_ok() {
+        let (reply, closed) = oneshot::channel();
+        if self.jobs.send(Job::Close(reply)).await.is_ok() {
             // The result is ignored, because a dropped sender also means that the store's thread
             // has ended.
             let _ = closed.await;
@@ -257,8 +251,8 @@ impl Store {
         &self,
         job: impl FnOnce(StoreReplySender<T>) -> Job,
     ) -> Result<T, StoreError> {
-        let (reply_sender, reply_receiver) = oneshot::channel();
-        self.jobs.send(job(reply_sender)).await.map_err(|_| StoreError::Closed)?;
+        let (reply, reply_receiver) = oneshot::channel();
+        self.jobs.send(job(reply)).await.map_err(|_| StoreError::Closed)?;
         reply_receiver.await.map_err(|_| StoreError::Closed)?
     }
 }
@@ -284,9 +278,9 @@ impl<D: Disk> DiskOwner<D> {
         let mut owner = Some(self);
         while let Some(mut this) = owner.take() {
             let Some(job) = this.next.take().or_else(|| this.queue.blocking_recv()) else { return };
-            let (rest, reply) = this.run_job(job);
+            let (remaining_owner, reply) = this.run_job(job);
             reply();
-            owner = rest.map(Self::compact_if_needed);
+            owner = remaining_owner.map(Self::compact_if_needed);
         }
     }
 
@@ -304,63 +298,58 @@ impl<D: Disk> DiskOwner<D> {
             };
             let Some(job) = next else { return };
             tokio::time::sleep(pause()).await;
-            let (rest, reply) = this.run_job(job);
+            let (remaining_owner, reply) = this.run_job(job);
             tokio::time::sleep(pause()).await;
             reply();
-            owner = rest.map(Self::compact_if_needed);
+            owner = remaining_owner.map(Self::compact_if_needed);
         }
     }
 
     /// Runs a job. A commit is grouped with the commits queued behind it. Returns `self`, or `None`
     /// if the job closed the store, and the reply to send.
     fn run_job(mut self, job: Job) -> (Option<Self>, Reply) {
-        let reply: Reply = match job {
-            Job::Commit(writes, reply_sender) => {
-                let mut group = CommitGroup::default();
-                group.add(writes, reply_sender);
-                while group.bytes < GROUP_BYTES_MAX {
-                    match self.queue.try_recv() {
-                        Ok(Job::Commit(writes, reply_sender)) => group.add(writes, reply_sender),
-                        Ok(other) => {
-                            self.next = Some(other);
-                            break;
-                        }
-                        Err(_) => break,
-                    }
-                }
-                group.commit(&mut self.disk, &self.health)
+        let deferred = match job {
+            Job::Commit(writes, reply) => {
+                self.collect_group(writes, reply).commit(&mut self.disk, &self.health)
             }
-            Job::Load(reply_sender) => deferred_reply(reply_sender, self.disk.load()),
-            Job::Check(reply_sender) => deferred_reply(reply_sender, self.disk.check()),
-            Job::Archive(name, reply_sender) => {
-                deferred_reply(reply_sender, archive_replica(&mut self.disk, &self.backups, &name))
+            Job::Load(reply) => deferred_reply(reply, self.disk.load()),
+            Job::Check(reply) => deferred_reply(reply, self.disk.check()),
+            Job::Archive(name, reply) => {
+                deferred_reply(reply, archive_replica(&mut self.disk, &self.backups, &name))
             }
-            Job::Copy(reply_sender) => deferred_reply(
-                reply_sender,
-                backup::copy_to_temp_file(&mut self.disk, &self.backups),
-            ),
-            Job::Label(label, reply_sender) => {
-                deferred_reply(reply_sender, self.disk.label(&label))
+            Job::Copy(reply) => {
+                deferred_reply(reply, backup::copy_to_temp_file(&mut self.disk, &self.backups))
             }
-            Job::Rebind(node, reply_sender) => {
-                deferred_reply(reply_sender, self.disk.rebind(&node))
-            }
-            Job::Compact(reply_sender) => deferred_reply(reply_sender, self.disk.compact()),
-            Job::Close(reply_sender) => {
+            Job::Label(label, reply) => deferred_reply(reply, self.disk.label(&label)),
+            Job::Rebind(node, reply) => deferred_reply(reply, self.disk.rebind(&node)),
+            Job::Compact(reply) => deferred_reply(reply, self.disk.compact()),
+            Job::Close(reply) => {
                 if let Err(error) = self.disk.close() {
                     tracing::warn!(%error, "the journal was closed without a mark");
                 }
+                // Unlock the data directory before the caller learns that the store is closed.
                 drop(self);
-                return (
-                    None,
-                    Box::new(move || {
-                        let _ = reply_sender.send(());
-                    }),
-                );
+                return (None, Box::new(move || _ = reply.send(())));
             }
         };
         self.size_bytes.store(self.disk.size_bytes(), Ordering::Relaxed);
-        (Some(self), reply)
+        (Some(self), deferred)
+    }
+
+    /// Groups a commit with those queued directly behind it, up to [`GROUP_BYTES_MAX`].
+    fn collect_group(&mut self, writes: Vec<Write>, reply: StoreReplySender<()>) -> CommitGroup {
+        let mut group = CommitGroup::default();
+        group.add(writes, reply);
+        while group.bytes < GROUP_BYTES_MAX
+            && let Ok(job) = self.queue.try_recv()
+        {
+            let Job::Commit(writes, reply) = job else {
+                self.next = Some(job);
+                break;
+            };
+            group.add(writes, reply);
+        }
+        group
     }
 
     /// Compacts the disk if needed, after the replies were sent.
@@ -374,10 +363,10 @@ impl<D: Disk> DiskOwner<D> {
 }
 
 fn deferred_reply<T: Send + 'static>(
-    reply_sender: StoreReplySender<T>,
+    reply: StoreReplySender<T>,
     result: Result<T, StoreError>,
 ) -> Reply {
-    Box::new(move || drop(reply_sender.send(result)))
+    Box::new(move || drop(reply.send(result)))
 }
 
 /// The commits that share a sync.
@@ -389,11 +378,11 @@ struct CommitGroup {
 }
 
 impl CommitGroup {
-    fn add(&mut self, writes: Vec<Write>, reply_sender: StoreReplySender<()>) {
+    fn add(&mut self, writes: Vec<Write>, reply: StoreReplySender<()>) {
         self.bytes +=
             writes.iter().map(|write| record::estimate_size(write).unwrap_or(0)).sum::<usize>();
         self.writes.extend(writes);
-        self.reply_senders.push(reply_sender);
+        self.reply_senders.push(reply);
     }
 
     fn commit(self, disk: &mut impl Disk, health: &watch::Sender<Health>) -> Reply {
@@ -419,8 +408,8 @@ impl CommitGroup {
             }
         });
         Box::new(move || {
-            for reply_sender in self.reply_senders {
-                drop(reply_sender.send(result.clone()));
+            for reply in self.reply_senders {
+                drop(reply.send(result.clone()));
             }
         })
     }

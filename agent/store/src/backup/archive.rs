@@ -29,10 +29,7 @@ pub(crate) fn archive_replica(
     let partial = write_partial_backup(disk, backups)?;
     let backup = publish_backup(&partial, backups, name)?;
     disk.commit(&[Write::ClearReplica])?;
-    // The replica is already archived, so a failure to prune is only a warning.
-    if let Err(error) = prune_old_backups(backups, &backup) {
-        tracing::warn!(%error, "an old backup could not be removed");
-    }
+    prune_or_warn(backups, &backup);
     Ok(backup)
 }
 
@@ -89,9 +86,7 @@ pub(crate) fn move_to_backup(
     move_files(files, folder, &backup)
         .and_then(|()| sync_parent_dir(&backups))
         .map_err(StoreError::at("move into", &backup))?;
-    if let Err(error) = prune_old_backups(&backups, &backup) {
-        tracing::warn!(%error, "an old backup could not be removed");
-    }
+    prune_or_warn(&backups, &backup);
     Ok(backup)
 }
 
@@ -116,13 +111,10 @@ pub(crate) fn move_dir_to_backups(
     name: &str,
 ) -> Result<PathBuf, StoreError> {
     let backup = publish_backup(folder, backups, name)?;
-    if let Err(error) = prune_old_backups(backups, &backup) {
-        tracing::warn!(%error, "an old backup could not be removed");
-    }
+    prune_or_warn(backups, &backup);
     Ok(backup)
 }
 
-/// Returns an unused path for a backup.
 fn unused_backup_path(backups: &Path, name: &str) -> PathBuf {
     // Prevent path traversal: the name derives from the cluster name, which any member can set.
     let name: String =
@@ -141,6 +133,13 @@ pub(crate) fn load_backups(backups: &Path) -> impl Iterator<Item = RecoveredStat
         .into_iter()
         .rev()
         .filter_map(|path| journal::read_journal_file(&path.join(journal::NAME)).ok())
+}
+
+/// Prunes after `new` was archived. The archive is complete by then, so a failure is only logged.
+fn prune_or_warn(backups: &Path, new: &Path) {
+    if let Err(error) = prune_old_backups(backups, new) {
+        tracing::warn!(%error, "an old backup could not be removed");
+    }
 }
 
 /// Removes all but the newest [`BACKUPS_MAX`] backups. `new` counts as the newest, whatever the

@@ -95,9 +95,6 @@ impl Backup {
     /// Reads a backup file, or the backup directory that a node created when it left, was removed
     /// or was reset, or a data directory. Damage is not an error, and is reported in
     /// [`damage`](Self::damage).
-    ///
-    /// # Errors
-    /// [`BackupReadError`].
     pub fn read(path: &Path) -> Result<Self, BackupReadError> {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => BackupReadError::Missing(path.to_owned()),
@@ -107,10 +104,12 @@ impl Backup {
             let file = open_nonblocking(&path.join(journal::NAME)).map_err(failed)?;
             let legacy_node = format_0::read_node(&path.join(key::NAME));
             let mut backup = Self::read_journal(file, path, legacy_node)?;
-            if let (None, Ok(KeyFile::Intact(key))) =
-                (&backup.key, KeyFile::read(&path.join(key::NAME)))
+            let key_file = KeyFile::read(&path.join(key::NAME));
+            if backup.key.is_none()
+                && let Ok(KeyFile::Intact(key)) = key_file
+                && Some(key.node_id()) == backup.node
             {
-                backup.key = Some(*key).filter(|key| Some(key.node_id()) == backup.node);
+                backup.key = Some(*key);
             }
             return Ok(backup);
         }
@@ -134,26 +133,33 @@ impl Backup {
     ) -> Result<Self, BackupReadError> {
         let failed = |error| BackupReadError::Failed { path: path.to_owned(), error };
         let metadata = file.metadata().map_err(failed)?;
-        let mut begin = [0; HEADER_LEN];
-        let has_header = metadata.is_file() && file.read_exact_at(&mut begin, 0).is_ok();
-        let may_be_format_0 = metadata.is_file() && Header::parse(&begin) == Header::Damaged;
+        let mut header_bytes = [0; HEADER_LEN];
+        let has_header = metadata.is_file() && file.read_exact_at(&mut header_bytes, 0).is_ok();
+        let may_be_format_0 = metadata.is_file() && Header::parse(&header_bytes) == Header::Damaged;
         let bytes = metadata.len();
         if may_be_format_0 && (legacy_node.is_some() || format_0::is_journal(&file)) {
-            let node = legacy_node;
-            let key = None;
-            let made = None;
             let (image, damage) = format_0::read_journal(&file, bytes).map_err(failed)?;
-            return Ok(Self { image, node, key, made, damage, bytes, file, format: 0, commit: 0 });
+            return Ok(Self {
+                image,
+                node: legacy_node,
+                key: None,
+                made: None,
+                damage,
+                bytes,
+                file,
+                format: 0,
+                commit: 0,
+            });
         }
-        if peerage_base::age::is_encrypted(&begin) {
+        if peerage_base::age::is_encrypted(&header_bytes) {
             let why = "it is encrypted; `peerage restore FILE --passphrase-stdin` or `age --decrypt` \
                        decrypts it";
             return Err(failed(io::Error::new(io::ErrorKind::InvalidData, why)));
         }
-        if !has_header || !Header::has_magic(&begin) {
+        if !has_header || !Header::has_magic(&header_bytes) {
             return Err(BackupReadError::Foreign(path.to_owned()));
         }
-        let header = Header::parse(&begin);
+        let header = Header::parse(&header_bytes);
         if let Header::Format(found) = header {
             return Err(BackupReadError::Format { path: path.to_owned(), found });
         }
@@ -343,9 +349,6 @@ pub struct Upload(File);
 
 impl Upload {
     /// Creates an empty upload.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn new() -> Result<Self, StoreError> {
         let file = memfd_create("backup", MemfdFlags::CLOEXEC).map_err(io::Error::from);
         file.map(|bytes| Self(bytes.into())).map_err(StoreError::at("create", Path::new(UPLOAD)))
@@ -353,9 +356,6 @@ impl Upload {
 
     /// Appends a part at offset `at`, and returns the size of the upload. The part is not written if
     /// the offset is wrong or the size limit would be exceeded.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn append(&self, at: u64, part: &[u8]) -> Result<u64, StoreError> {
         let path = Path::new(UPLOAD);
         let size = self.0.metadata().map_err(StoreError::at("write", path))?.len();
@@ -368,9 +368,6 @@ impl Upload {
     }
 
     /// Reads the backup.
-    ///
-    /// # Errors
-    /// [`BackupReadError`].
     pub fn read(&self) -> Result<Backup, BackupReadError> {
         let file = self
             .0
@@ -381,9 +378,6 @@ impl Upload {
 
     /// Writes the backup to [`backup_upload_dir`], without the node's metadata, which has the private
     /// keys and the decrypted secrets. A journal of format 0 has neither.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn save_stripped(mut self, folder: &Path) -> Result<(), StoreError> {
         let path = create_temp_dir(&folder.join(BACKUPS), RECEIVED)?;
         if !format_0::is_journal(&self.0) {
@@ -441,8 +435,7 @@ fn create_temp_dir(backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
 }
 
 fn open_for_reading(journal_path: &Path) -> Result<File, StoreError> {
-    let file = files::open_regular_file(journal_path, OpenOptions::new().read(true));
-    file.map_err(StoreError::at("open", journal_path))
+    files::open_for_reading(journal_path).map_err(StoreError::at("open", journal_path))
 }
 
 /// Removes a directory created by [`create_temp_dir`], if it exists. If that fails, the next use of the name
@@ -485,11 +478,7 @@ fn copy_journal_filtered(
     contents.meta.extend(extra_meta);
     journal::write_journal_file(to, &node, replay.commit, &contents, |source| match source {
         BackupValueSource::InMemory(value) => Ok(value.clone()),
-        BackupValueSource::InFile(located) => {
-            let mut bytes = vec![0; located.len];
-            from.read_exact_at(&mut bytes, located.at)?;
-            Ok(bytes.into())
-        }
+        BackupValueSource::InFile(located) => located.read_from(from),
     })
 }
 

@@ -139,9 +139,7 @@ fn run_on_each_backend(test: impl Fn(&dyn Fn() -> Box<dyn Disk>)) {
 
 #[test]
 fn commit_torn_at_any_byte_is_dropped_entirely() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("journal");
-    let mut disk = open_or_create_journal(dir.path());
+    let (dir, path, mut disk) = new_journal();
     disk.commit(&[put_change_op(1, 1), put_change_op(1, 2)]).unwrap();
     let whole = fs::metadata(&path).unwrap().len();
     disk.commit(&[put_change_op(2, 1), put_change_op(2, 2), set_meta_op("a", b"1")]).unwrap();
@@ -161,9 +159,7 @@ fn commit_torn_at_any_byte_is_dropped_entirely() {
 
 #[test]
 fn last_commit_with_a_missing_page_is_dropped() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("journal");
-    let mut disk = open_or_create_journal(dir.path());
+    let (dir, path, mut disk) = new_journal();
     disk.commit(&[put_change_op(1, 1)]).unwrap();
     let whole = fs::metadata(&path).unwrap().len() as usize;
     let large = Write::Meta { name: "large", value: vec![9; 40_000] };
@@ -212,8 +208,8 @@ fn corrupt_record_is_reported_and_left_out_of_version_vector() {
     assert_eq!(image.changes, vec![change_bytes(1, 1), change_bytes(2, 1)]);
     assert_eq!(image.seen, vec![(test_writer(1), 1), (test_writer(2), 9)]);
     assert!(image.meta.is_empty());
-    // Committing a lost change again repairs it. Lost metadata stays reported until `Write::Repaired`
-    // is committed.
+    // Committing a lost change again repairs it. Lost metadata stays reported until
+    // `Write::Repaired` is committed.
     disk.commit(&[put_change_op(1, 2)]).unwrap();
     assert_eq!(disk.load().unwrap().damage.changes, vec![]);
     disk.tidy().unwrap();
@@ -246,9 +242,7 @@ fn lost_change_invalidates_the_gc_watermark() {
 
 #[test]
 fn unidentified_damage_empties_the_version_vector() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("journal");
-    let mut disk = open_or_create_journal(dir.path());
+    let (dir, path, mut disk) = new_journal();
     disk.commit(&[put_change_op(1, 1), set_version_op(1, 9)]).unwrap();
     let from = fs::metadata(&path).unwrap().len();
     let seq = 2;
@@ -301,9 +295,7 @@ fn unsupported_format_error_gives_version_and_remedy() {
 fn journal_format_matches_golden_file() {
     let golden = include_str!("../golden/journal-v1.hex").split_whitespace().collect::<String>();
     let golden = data_encoding::HEXLOWER.decode(golden.as_bytes()).unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("journal");
-    let mut disk = open_or_create_journal(dir.path());
+    let (dir, path, mut disk) = new_journal();
     for commit in golden_commits() {
         disk.commit(&commit).unwrap();
     }
@@ -370,9 +362,7 @@ fn golden_commits() -> [Vec<Write>; 5] {
 
 #[test]
 fn repeated_overwrites_keep_the_file_bounded() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("journal");
-    let mut disk = open_or_create_journal(dir.path());
+    let (dir, path, mut disk) = new_journal();
     disk.commit(&[put_change_op(1, 1), set_version_op(1, 1)]).unwrap();
     for round in 0..30u8 {
         disk.commit(&[set_meta_op("large", &vec![round; 1024 * 1024])]).unwrap();
@@ -572,14 +562,6 @@ impl Disk for ScriptedDisk {
         self.memory.copy_to(path)
     }
 
-    fn tidy(&mut self) -> Result<(), StoreError> {
-        self.memory.tidy()
-    }
-
-    fn compact(&mut self) -> Result<(), StoreError> {
-        self.memory.compact()
-    }
-
     fn size_bytes(&self) -> u64 {
         self.memory.size_bytes()
     }
@@ -637,6 +619,14 @@ fn set_version_op(writer_index: u8, seq: u64) -> Write {
 
 fn set_meta_op(name: &'static str, value: &[u8]) -> Write {
     Write::Meta { name, value: value.to_vec() }
+}
+
+/// Returns a temporary directory, the path of a new journal in it, and that journal.
+fn new_journal() -> (tempfile::TempDir, std::path::PathBuf, Journal) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("journal");
+    let journal = open_or_create_journal(dir.path());
+    (dir, path, journal)
 }
 
 pub(crate) fn open_data_dir(dir: &Path) -> DataDir {
