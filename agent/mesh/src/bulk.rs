@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::Arc;
 
-use peerage_cluster::mesh::{DIAL_TIMEOUT, Path};
+use peerage_cluster::mesh::Path;
 use peerage_cluster::wire::{ALPN_BULK, Hello, HelloResponse};
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::Mesh;
 use super::paths::candidates::DialCandidate;
-use super::paths::dial::{DialError, DialTiming, STAGGER};
+use super::paths::dial::{DialError, DialTiming};
 use super::peer::router::BulkConnection;
 use super::pool::Pool;
 use super::tcp_upgrade::TcpUpgrade;
@@ -35,9 +35,6 @@ pub enum BulkRoute<'a> {
 
 impl Mesh {
     /// Opens a bulk connection to a member. The caller has checked that it is one.
-    ///
-    /// # Errors
-    /// [`DialError`].
     pub async fn dial_bulk(
         &self,
         peer: NodeId,
@@ -53,18 +50,16 @@ impl Mesh {
                     Some(Path::Direct(address)) => Some(Address::from(address)),
                     _ => None,
                 };
-                current
-                    .into_iter()
-                    .chain(pool.known_addresses(peer))
-                    .map(DialCandidate::from)
-                    .collect()
+                let addresses = current.into_iter().chain(pool.known_addresses(peer));
+                addresses.map(DialCandidate::from).collect()
             }
         };
         if matches!(route, BulkRoute::Any) {
             candidates.extend(pool.relay_candidates(peer, None));
         }
-        let timing = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
-        let connection = pool.dialler.race_candidates(peer, ALPN_BULK, &candidates, timing).await?;
+
+        let race = pool.dialler.race_candidates(peer, ALPN_BULK, &candidates, DialTiming::DEFAULT);
+        let connection = race.await?;
         let response = timeout(HELLO_TIMEOUT, send_hello(&connection, &hello)).await;
         if let HelloResponse::Refusal(refusal) = response.map_err(|_| HelloError::TooSlow)?? {
             return Err(DialError::Refused(refusal));

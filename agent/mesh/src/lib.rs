@@ -85,9 +85,6 @@ pub struct Mesh {
 impl Mesh {
     /// Starts the mesh. It accepts connections immediately and dials on demand. Needs a tokio
     /// runtime.
-    ///
-    /// # Errors
-    /// A socket error.
     pub fn start(
         keypair: &Keypair,
         underlay: Underlay,
@@ -132,9 +129,6 @@ impl Mesh {
     }
 
     /// Returns the address that the mesh listens on.
-    ///
-    /// # Errors
-    /// A socket error.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         self.pool.dialler.endpoint.local_addr()
     }

@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_base::task::spawn;
-use peerage_cluster::mesh::DIAL_TIMEOUT;
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
 
 use super::Mesh;
 use super::paths::candidates::DialCandidate;
-use super::paths::dial::{DialError, DialTiming, STAGGER};
+use super::paths::dial::{DialError, DialTiming};
 use super::pool::Pool;
 
 /// Timeout for checking that an existing connection is still alive.
@@ -45,13 +44,12 @@ impl Pool {
         addresses: &[Address],
     ) -> Result<(), DialError> {
         let candidates = DialCandidate::from_addresses(addresses);
-        let timing = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
-        let connection = self.race_to_member(id, &candidates, timing).await?;
+        let connection = self.race_to_member(id, &candidates, DialTiming::DEFAULT).await?;
         // Any existing connection has just failed to respond, so the new one replaces it.
-        let silent = self.peer(id).map(|peer| peer.connection_id);
-        let hello_result = self.exchange_hellos(id, connection, silent).await;
+        let unresponsive_connection = self.peer(id).map(|peer| peer.connection_id);
+        let hello_result = self.exchange_hellos(id, connection, unresponsive_connection).await;
         if let Err(DialError::Refused(refusal)) = &hello_result {
-            self.gate.on_refused(id, refusal.clone());
+            self.gate.refused(id, refusal.clone());
         }
         self.install_connection(hello_result?);
         Ok(())

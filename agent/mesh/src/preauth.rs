@@ -74,11 +74,9 @@ impl PreauthLimiter {
         is_from_member: impl Fn() -> bool,
     ) -> Option<(PreauthPermit, Arc<PreauthGuard>)> {
         let source = Source::from(address);
-        let pool = lock_ignoring_poison(&self.handshakes).begin(
-            source,
-            &is_from_member,
-            self.start.elapsed(),
-        )?;
+        let mut handshakes = lock_ignoring_poison(&self.handshakes);
+        let pool = handshakes.begin(source, &is_from_member, self.start.elapsed())?;
+        drop(handshakes);
         let guard =
             PreauthGuard { handshakes: self.handshakes.clone(), source, pool: Some(pool).into() };
         // During a flood the shared slots are evicted quickly, so a caller from a member's address
@@ -156,9 +154,10 @@ impl SlotPool {
     fn acquire_slot(self: &Arc<Self>, source: Source) -> Option<PreauthPermit> {
         let mut state = self.lock();
         let taken = state.slots.take(source)?;
-        if let Some(end) = taken.instead_of.and_then(|slot_id| state.cancel_tokens.remove(&slot_id))
+        if let Some(evicted_slot) = taken.instead_of
+            && let Some(token) = state.cancel_tokens.remove(&evicted_slot)
         {
-            end.cancel();
+            token.cancel();
         }
         let eviction_token = CancellationToken::new();
         state.cancel_tokens.insert(taken.place, eviction_token.clone());
@@ -221,14 +220,11 @@ impl PendingJoin {
     pub async fn wait_for_join_permit(self) -> Option<JoinTurn> {
         let Self { permit, joins, guard } = self;
         guard.mark_authenticated();
-        let held = joins.slots.clone().try_acquire_owned().ok()?;
+        let queue_slot = joins.slots.clone().try_acquire_owned().ok()?;
         drop(permit);
-        let service_permit =
-            timeout(JOIN_QUEUE_TIMEOUT, joins.service_permits.clone().acquire_owned())
-                .await
-                .ok()?
-                .ok()?;
-        Some(JoinTurn { _queue_slot: held, _service_permit: service_permit })
+        let turn = joins.service_permits.clone().acquire_owned();
+        let service_permit = timeout(JOIN_QUEUE_TIMEOUT, turn).await.ok()?.ok()?;
+        Some(JoinTurn { _queue_slot: queue_slot, _service_permit: service_permit })
     }
 }
 
@@ -240,6 +236,15 @@ mod tests {
 
     fn test_ip(n: u8) -> IpAddr {
         IpAddr::from([10, 0, 0, n])
+    }
+
+    fn admit_from_source(
+        limiter: &PreauthLimiter,
+        n: usize,
+        is_member: bool,
+    ) -> Option<PreauthPermit> {
+        let address = IpAddr::from([10, 1, (n / 256) as u8, (n % 256) as u8]);
+        limiter.admit_handshake(address, || is_member).map(|(permit, _)| permit)
     }
 
     /// One or two addresses must not be able to lock everybody else out by taking all slots.
@@ -286,10 +291,7 @@ mod tests {
     #[tokio::test]
     async fn flood_from_many_sources_does_not_lock_others_out() {
         let limiter = PreauthLimiter::new();
-        let enter = |n: usize, is_member| {
-            let address = IpAddr::from([10, 1, (n / 256) as u8, (n % 256) as u8]);
-            limiter.admit_handshake(address, || is_member).map(|(permit, _)| permit)
-        };
+        let enter = |n, is_member| admit_from_source(&limiter, n, is_member);
         let unauthenticated: Vec<_> = (0..UNPROVEN_MAX).map(|n| enter(n, false).unwrap()).collect();
         assert!(enter(0, false).is_none(), "it has as many as anybody");
         assert!(enter(1, true).is_some(), "there are places for where members are reached");
@@ -307,10 +309,7 @@ mod tests {
     #[tokio::test]
     async fn flood_does_not_evict_members() {
         let limiter = PreauthLimiter::new();
-        let enter = |n: usize, is_member| {
-            let address = IpAddr::from([10, 1, (n / 256) as u8, (n % 256) as u8]);
-            limiter.admit_handshake(address, || is_member).map(|(permit, _)| permit)
-        };
+        let enter = |n, is_member| admit_from_source(&limiter, n, is_member);
         let mut unauthenticated: Vec<_> = (0..UNPROVEN_MAX / 2).map(|n| enter(n, false)).collect();
         let early = enter(2_000, true).unwrap();
         unauthenticated.extend((UNPROVEN_MAX / 2..UNPROVEN_MAX).map(|n| enter(n, false)));

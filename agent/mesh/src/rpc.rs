@@ -50,13 +50,9 @@ impl Mesh {
         let peer = self.pool.peer(peer).ok_or(RpcError::NotConnected)?;
         let sent = Instant::now();
         let exchange = async {
-            let opened = peer.open_session(kind).await;
-            send_request_and_read_response(
-                opened.map_err(|_: OpenError| RpcError::NoAnswer)?,
-                kind,
-                request,
-            )
-            .await
+            let streams =
+                peer.open_session(kind).await.map_err(|_: OpenError| RpcError::NoAnswer)?;
+            send_request_and_read_response(streams, kind, request).await
         };
         let response = timeout(time_limit, exchange).await.unwrap_or(Err(RpcError::NoAnswer))?;
         Ok((response, sent.elapsed()))
@@ -64,9 +60,6 @@ impl Mesh {
 
     /// Like [`Mesh::request`], but dials first if there is no connection. The caller must apply a
     /// timeout.
-    ///
-    /// # Errors
-    /// [`RpcError`].
     pub async fn dial_and_request(
         &self,
         peer: NodeId,
@@ -118,9 +111,6 @@ impl Mesh {
 
 /// Writes the response to a request from [`Mesh::request`] or [`Mesh::dial_and_request`] and finishes the
 /// stream.
-///
-/// # Errors
-/// A stream error.
 pub async fn write_response(
     send: &mut SendStream,
     kind: StreamKind,

@@ -9,7 +9,6 @@ use peerage_types::links::canonical;
 
 use super::relay::RelayPath;
 
-/// A candidate path for dialling a node.
 #[derive(Debug, Clone)]
 pub(crate) enum DialCandidate {
     /// An IP address, with the name that resolved to it, if any.

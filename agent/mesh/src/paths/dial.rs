@@ -57,7 +57,7 @@ pub enum DialError {
     #[error("{0} (see /etc/hosts and the DNS of this host)")]
     Unresolved(UnresolvedNameError),
     /// No address responded correctly.
-    #[error("no answer at {} within {after:.1?}", AttemptsDisplay(.tried))]
+    #[error("no answer at {} within {after:.1?}", describe_attempts(.tried))]
     Unreachable {
         /// Each address or name, with its outcome.
         tried: Vec<(String, String)>,
@@ -67,7 +67,7 @@ pub enum DialError {
     /// A host with a different key responded, and no other address reached the node. If the
     /// responding host was this node itself, this error is used only when the node has no other
     /// address.
-    #[error("{}", WrongKeyDisplay { at, found, is_self: *is_self })]
+    #[error("{}", describe_wrong_key(at, found, *is_self))]
     WrongKey {
         /// The path that was dialled.
         at: Path,
@@ -138,43 +138,29 @@ impl From<HelloError> for DialError {
     }
 }
 
-struct WrongKeyDisplay<'a> {
-    at: &'a Path,
-    found: &'a NodeId,
-    is_self: bool,
-}
-
-impl std::fmt::Display for WrongKeyDisplay<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { at, found, is_self } = self;
-        match is_self {
-            true => f.write_str("that address belongs to this host"),
-            false => {
-                write!(f, "the host {at:#} is node {}, not the expected node", found.short())
-            }
-        }
+fn describe_wrong_key(at: &Path, found: &NodeId, is_self: bool) -> String {
+    if is_self {
+        return "that address belongs to this host".to_owned();
     }
+    format!("the host {at:#} is node {}, not the expected node", found.short())
 }
 
-struct AttemptsDisplay<'a>(&'a [(String, String)]);
-
-impl std::fmt::Display for AttemptsDisplay<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for (index, (address, error)) in self.0.iter().enumerate() {
-            let comma = if index == 0 { "" } else { ", " };
-            write!(f, "{comma}{address} ({error})")?;
-        }
-        Ok(())
-    }
+fn describe_attempts(attempts: &[(String, String)]) -> String {
+    let attempts = attempts.iter().map(|(address, error)| format!("{address} ({error})"));
+    attempts.collect::<Vec<_>>().join(", ")
 }
 
-/// Timing of a dial race.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DialTiming {
     /// Timeout for the whole race.
     pub(crate) timeout: Duration,
     /// Delay between the last direct address and the first relay.
     pub(crate) relay_delay: Duration,
+}
+
+impl DialTiming {
+    /// The timing for a node that has no connection.
+    pub(crate) const DEFAULT: Self = Self { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
 }
 
 /// The endpoint and configuration for outgoing connections.
@@ -200,7 +186,6 @@ enum AttemptOutcome {
     Resolved(Vec<SocketAddr>),
 }
 
-/// The state of a started candidate.
 enum CandidateState {
     Pending,
     /// The name resolved to addresses, which become candidates themselves.
@@ -229,16 +214,14 @@ impl DialRace {
     /// Starts the next candidate. Skips duplicate addresses, and names beyond the lookup limit.
     fn start_next_candidate(&mut self) -> Option<(usize, DialCandidate)> {
         while let Some(candidate) = self.queued.pop_front() {
-            let is_new = match &candidate {
-                DialCandidate::Direct(address, _) => !self.has_tried_address(*address),
-                DialCandidate::Named(..) => self.names_left > 0,
-                DialCandidate::Relay(_) => true,
-            };
-            if is_new {
-                self.names_left -= usize::from(matches!(candidate, DialCandidate::Named(..)));
-                self.started.push((candidate.clone(), CandidateState::Pending));
-                return Some((self.started.len() - 1, candidate));
+            match &candidate {
+                DialCandidate::Direct(address, _) if self.has_tried_address(*address) => continue,
+                DialCandidate::Named(..) if self.names_left == 0 => continue,
+                DialCandidate::Named(..) => self.names_left -= 1,
+                DialCandidate::Direct(..) | DialCandidate::Relay(_) => {}
             }
+            self.started.push((candidate.clone(), CandidateState::Pending));
+            return Some((self.started.len() - 1, candidate));
         }
         None
     }
@@ -251,11 +234,11 @@ impl DialRace {
     }
 
     /// Queues the addresses that a name resolved to, ahead of the other candidates.
-    fn on_resolved(&mut self, index: usize, to: Vec<SocketAddr>) {
+    fn on_resolved(&mut self, index: usize, addresses: Vec<SocketAddr>) {
         let (candidate, state) = &mut self.started[index];
         *state = CandidateState::Resolved;
         if let DialCandidate::Named(name, _) = candidate {
-            for address in to.into_iter().rev() {
+            for address in addresses.into_iter().rev() {
                 self.queued.push_front(DialCandidate::Direct(address, Some(name.clone())));
             }
         }
@@ -268,10 +251,8 @@ impl DialRace {
     /// Invalidates the cached addresses of the resolved names after a failed race, since they may
     /// be stale.
     fn invalidate_resolved_names(&self, resolver: &Resolver) {
-        let resolved =
-            self.started.iter().filter(|(_, state)| matches!(state, CandidateState::Resolved));
-        for (candidate, _) in resolved {
-            if let DialCandidate::Named(name, _) = candidate {
+        for started in &self.started {
+            if let (DialCandidate::Named(name, _), CandidateState::Resolved) = started {
                 resolver.report_unreachable(name);
             }
         }
@@ -281,10 +262,9 @@ impl DialRace {
     fn into_error(self, after: Duration) -> DialError {
         let mut tried = Vec::new();
         let mut wrong_key = None;
-        let mut only = None;
-        for (candidate, state) in
-            self.started.into_iter().chain(self.queued.into_iter().map(with_pending_state))
-        {
+        let mut last_error = None;
+        let queued = self.queued.into_iter().map(|candidate| (candidate, CandidateState::Pending));
+        for (candidate, state) in self.started.into_iter().chain(queued) {
             // Relay candidates are left out of the error, because their placeholder addresses mean
             // nothing to an operator.
             let Some(label) = candidate.display_address() else { continue };
@@ -297,28 +277,26 @@ impl DialRace {
                     tried.push((label, error.to_string()));
                     match &error {
                         DialError::WrongKey { is_self: false, .. } => wrong_key = Some(error),
-                        _ => only = Some(error),
+                        _ => last_error = Some(error),
                     }
                 }
             }
         }
-        match (wrong_key, only) {
-            (Some(wrong_key), _) => wrong_key,
-            // With only one address, its error is the complete explanation.
-            (
-                None,
-                Some(
-                    only
-                    @ (DialError::WrongKey { .. } | DialError::Unresolved(_) | DialError::Full),
-                ),
-            ) if tried.len() == 1 => only,
-            _ => DialError::Unreachable { tried, after },
+        if let Some(error) = wrong_key {
+            return error;
         }
+        // With only one address, these errors are the complete explanation.
+        if tried.len() == 1
+            && let Some(error) = last_error
+            && matches!(
+                error,
+                DialError::WrongKey { .. } | DialError::Unresolved(_) | DialError::Full
+            )
+        {
+            return error;
+        }
+        DialError::Unreachable { tried, after }
     }
-}
-
-fn with_pending_state(candidate: DialCandidate) -> (DialCandidate, CandidateState) {
-    (candidate, CandidateState::Pending)
 }
 
 /// Describes a candidate that has no result yet.
@@ -344,8 +322,7 @@ impl Dialler {
     ) -> Result<Connection, DialError> {
         let candidates =
             DialCandidate::from_addresses(&addresses[..addresses.len().min(ADDRESSES_MAX)]);
-        let timing = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
-        self.race_candidates(peer, alpn, &candidates, timing).await
+        self.race_candidates(peer, alpn, &candidates, DialTiming::DEFAULT).await
     }
 
     /// Like [`Self::race_addresses`], over arbitrary candidates: best first, relays last. A name is resolved
@@ -366,22 +343,23 @@ impl Dialler {
         let mut attempts = FuturesUnordered::new();
         attempts
             .extend(race.start_next_candidate().map(|next| self.try_candidate(peer, alpn, next)));
-        let ended = tokio::time::timeout(timing.timeout, async {
+        let outcome = tokio::time::timeout(timing.timeout, async {
             loop {
                 let is_relay = matches!(race.queued.front(), Some(DialCandidate::Relay(_)));
-                let stagger =
-                    if is_relay && !relay_started { timing.relay_delay } else { STAGGER };
+                let stagger = if is_relay && !relay_started { timing.relay_delay } else { STAGGER };
                 let next = tokio::select! {
                     biased;
                     Some((index, result)) = attempts.next() => {
                         match result {
                             Ok(AttemptOutcome::Connected(connection)) => return Some(connection),
-                            Ok(AttemptOutcome::Resolved(to)) => race.on_resolved(index, to),
+                            Ok(AttemptOutcome::Resolved(ips)) => race.on_resolved(index, ips),
                             Err(error) => race.on_failed(index, error),
                         }
                         race.start_next_candidate()
                     }
-                    () = tokio::time::sleep(stagger), if !race.queued.is_empty() => race.start_next_candidate(),
+                    () = tokio::time::sleep(stagger), if !race.queued.is_empty() => {
+                        race.start_next_candidate()
+                    }
                     else => return None,
                 };
                 relay_started |= matches!(next, Some((_, DialCandidate::Relay(_))));
@@ -389,13 +367,11 @@ impl Dialler {
             }
         })
         .await;
-        match ended {
-            Ok(Some(reached)) => Ok(reached),
-            Ok(None) | Err(_) => {
-                race.invalidate_resolved_names(&self.resolver);
-                Err(race.into_error(started.elapsed()))
-            }
+        if let Ok(Some(connection)) = outcome {
+            return Ok(connection);
         }
+        race.invalidate_resolved_names(&self.resolver);
+        Err(race.into_error(started.elapsed()))
     }
 
     async fn try_candidate(
@@ -415,26 +391,22 @@ impl Dialler {
                 self.handshake(peer, alpn, *address, at, &transport).await
             }
             DialCandidate::Named(name, port) => {
-                let found = self.resolver.resolve(name).await;
-                let resolved =
-                    found.map(|ips| ips.into_iter().map(|ip| (ip, *port).into()).collect());
-                return (
-                    index,
-                    resolved.map(AttemptOutcome::Resolved).map_err(DialError::Unresolved),
-                );
+                let outcome = match self.resolver.resolve(name).await {
+                    Ok(ips) => Ok(ips.into_iter().map(|ip| (ip, *port).into()).collect()),
+                    Err(error) => Err(DialError::Unresolved(error)),
+                };
+                return (index, outcome.map(AttemptOutcome::Resolved));
             }
             DialCandidate::Relay(relay_path) => {
                 let at = Path::Through(relay_path.through);
+                let handshake =
+                    self.handshake(peer, alpn, relay_path.address, at, &self.relay_transport);
                 tokio::select! {
                     biased;
                     () = relay_path.refused.notified() => {
                         Err(DialError::Lost("the relay node cannot reach it".to_owned()))
                     }
-                    result =
-                        self.handshake(peer, alpn, relay_path.address, at, &self.relay_transport) =>
-                    {
-                        result
-                    }
+                    result = handshake => result,
                 }
             }
         };

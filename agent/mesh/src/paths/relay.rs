@@ -71,7 +71,6 @@ pub(crate) struct OutboundRelayPacket {
     pub(crate) bytes: Bytes,
 }
 
-/// The relay paths of this node.
 pub(crate) struct RelayPaths {
     /// Whether the socket is IPv6, so that QUIC expects IPv4-mapped addresses.
     is_ipv6: bool,
@@ -108,8 +107,8 @@ impl RelayPaths {
             SocketAddrV4::new(v4, PORT).into()
         };
         let refused = Notify::new();
-        let used = Mutex::new(Instant::now());
-        let relay_path = Arc::new(RelayPath { peer, through, address, refused, last_used: used });
+        let last_used = Mutex::new(Instant::now());
+        let relay_path = Arc::new(RelayPath { peer, through, address, refused, last_used });
         table.by_number.insert(number, relay_path.clone());
         table.by_ends.insert((peer, through), number);
         Some(relay_path)
@@ -211,8 +210,8 @@ impl RelaySocket {
     ) -> io::Result<(Arc<Self>, mpsc::Receiver<OutboundRelayPacket>)> {
         let (outbound, packets) = mpsc::channel(PACKETS_MAX);
         let (inbound, injected) = mpsc::channel(PACKETS_MAX);
-        let mapped = socket.local_addr()?.is_ipv6();
-        let relays = Arc::new(RelayPaths { is_ipv6: mapped, table: Mutex::default(), inbound });
+        let is_ipv6 = socket.local_addr()?.is_ipv6();
+        let relays = Arc::new(RelayPaths { is_ipv6, table: Mutex::default(), inbound });
         Ok((Arc::new(Self { socket, relays, outbound, injected: Mutex::new(injected) }), packets))
     }
 }

@@ -14,7 +14,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of polls that must see a new ACK before a connection that timed out counts as recovered.
 const ACKS_TO_RECOVER: u32 = 2;
 
-/// The ACK state of one connection.
 #[derive(Debug)]
 pub(crate) struct AckState {
     connection: Connection,
@@ -30,7 +29,6 @@ pub(crate) struct AckState {
 }
 
 impl AckState {
-    /// Creates the state for a new connection.
     pub(crate) fn new(connection: &Connection) -> Self {
         Self {
             connection: connection.clone(),
@@ -42,7 +40,6 @@ impl AckState {
         }
     }
 
-    /// Records a send.
     pub(crate) fn record_send(&self) {
         self.sends.fetch_add(1, Ordering::Relaxed);
     }
@@ -69,10 +66,10 @@ impl AckState {
 
     /// Returns the numbers of sends, ack-eliciting frames and ACKs so far.
     pub(crate) fn send_and_ack_counts(&self) -> Counts {
-        let handed_over = self.send_count();
+        let sends = self.send_count();
         let stats = self.connection.stats();
-        let questions = stats.frame_tx.datagram + stats.frame_tx.stream + stats.frame_tx.ping;
-        Counts { handed_over, questions, answers: stats.frame_rx.acks }
+        let ack_eliciting = stats.frame_tx.datagram + stats.frame_tx.stream + stats.frame_tx.ping;
+        Counts { handed_over: sends, questions: ack_eliciting, answers: stats.frame_rx.acks }
     }
 
     /// Returns the number of ACKs received. Only ACKs are counted, because other packets from the
@@ -94,8 +91,8 @@ impl AckState {
     }
 
     /// Sets whether the peer is presumed dead.
-    pub(crate) fn set_abandoned(&self, dead: bool) {
-        self.abandoned.store(dead, Ordering::Release);
+    pub(crate) fn set_abandoned(&self, is_abandoned: bool) {
+        self.abandoned.store(is_abandoned, Ordering::Release);
     }
 
     /// Whether the peer is presumed dead.
@@ -106,16 +103,16 @@ impl AckState {
     /// Waits until ACKs resume (`true`) or the connection closes (`false`). Several ACKs are
     /// required, because a peer that receives nothing can still retransmit an old one.
     pub(crate) async fn wait_for_recovery(&self) -> bool {
-        let mut acks = self.ack_count();
-        let mut times = 0;
+        let mut last_count = self.ack_count();
+        let mut polls_with_ack = 0;
         while self.connection.close_reason().is_none() {
             sleep(POLL_INTERVAL).await;
-            let now = self.ack_count();
-            if now != acks {
-                acks = now;
-                times += 1;
+            let count = self.ack_count();
+            if count != last_count {
+                last_count = count;
+                polls_with_ack += 1;
             }
-            if times == ACKS_TO_RECOVER {
+            if polls_with_ack == ACKS_TO_RECOVER {
                 return true;
             }
         }

@@ -26,7 +26,6 @@ pub(crate) const FALLBACK_BYTES_MAX: usize = 500;
 /// Maximum total size of the small frames that are queued during an MTU black hole, in bytes.
 pub(crate) const FALLBACK_QUEUE_BYTES_MAX: usize = 64 * 1024;
 
-/// The MTU black-hole state of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct BlackHoleState {
     /// Whether a monitor task is running.
@@ -83,7 +82,6 @@ impl BlackHoleState {
         self.monitored.store(false, Ordering::Release);
     }
 
-    /// Pauses the sending of large data.
     pub(crate) fn pause_large_data(&self) {
         self.paused.send_replace(true);
     }
@@ -93,7 +91,6 @@ impl BlackHoleState {
         self.reported_since.send_replace(Some(since));
     }
 
-    /// Resumes the sending of large data.
     pub(crate) fn resume_large_data(&self) {
         self.reported_since.send_replace(None);
         self.paused.send_replace(false);
@@ -129,16 +126,27 @@ pub(crate) async fn send_small_payload(
     let Ok(Ok(mut stream)) = timeout(send_timeout, connection.open_uni()).await else {
         return false;
     };
-    let sent = async {
+    send_or_cancel(&mut stream, kind, bytes, send_timeout).await
+}
+
+/// Writes `bytes` as the stream's only payload, and returns whether the peer acknowledged it in
+/// time. If not, resets the stream.
+pub(crate) async fn send_or_cancel(
+    stream: &mut SendStream,
+    kind: StreamKind,
+    bytes: Bytes,
+    time_limit: Duration,
+) -> bool {
+    let send = async {
         stream.write_all_chunks(&mut [kind_byte(kind), bytes]).await.is_ok()
             && stream.finish().is_ok()
             && stream.stopped().await.is_ok()
     };
-    let arrived = timeout(send_timeout, sent).await.unwrap_or(false);
-    if !arrived {
-        cancel_stream(&mut stream);
+    let is_acked = timeout(time_limit, send).await.unwrap_or(false);
+    if !is_acked {
+        cancel_stream(stream);
     }
-    arrived
+    is_acked
 }
 
 /// Waits until the stream's data is acknowledged. Resets the stream if an MTU black hole is

@@ -56,7 +56,6 @@ pub(super) struct Peer {
     pub(super) connection_id: u64,
     /// The id of the older connection that this one replaces, if any.
     pub(super) supersedes: Option<u64>,
-    /// ACK tracking for this connection.
     pub(super) ack_state: AckState,
     /// MTU black-hole state: whether large packets reach the peer.
     pub(super) black_hole: Arc<BlackHoleState>,
@@ -75,7 +74,6 @@ impl Peer {
         id: NodeId,
         connection: Connection,
         hello_outcome: HelloOutcome,
-        dialled: bool,
         counters: Arc<Counters>,
         relays: Arc<RelayPaths>,
     ) -> Self {
@@ -86,9 +84,9 @@ impl Peer {
             id,
             connection_id: derive_connection_id(&connection),
             ack_state: AckState::new(&connection),
+            dialled: connection.side().is_client(),
             connection,
             hello: hello_outcome.hello,
-            dialled,
             connected_at: Instant::now(),
             supersedes: hello_outcome.supersedes,
             black_hole: Arc::default(),
@@ -158,9 +156,9 @@ impl Peer {
     pub(super) fn send_message(&self, kind: StreamKind, bytes: Bytes) {
         if self.black_hole.is_large_data_paused() {
             let is_sent = self.try_send_small_payload(kind, bytes);
-            let count =
+            let counter =
                 if is_sent { &self.counters.messages_out } else { &self.counters.messages_dropped };
-            return count.add(1);
+            return counter.add(1);
         }
         let is_large = bytes.len() > SMALL_BYTES_MAX;
         let Ok(permit) = self.message_permits.clone().try_acquire_owned() else {
@@ -176,6 +174,7 @@ impl Peer {
                 stream.write_all_chunks(&mut [kind_byte(kind), bytes]).await?;
                 // `finish` fails only on a closed stream, and this one was just opened.
                 let _ = stream.finish();
+                // Only a large message counts as in flight until it is acknowledged.
                 if !is_large {
                     permit.take();
                 }
@@ -228,8 +227,8 @@ impl Peer {
     /// Returns whether this peer can be used for relaying: it supports relaying, is connected
     /// directly, is responsive and has no MTU black hole.
     pub(super) fn can_relay(&self) -> bool {
-        let is_sound = !self.is_suspect() && !self.black_hole.is_large_data_paused();
-        self.hello.carries && self.path().is_direct() && is_sound
+        let is_healthy = !self.is_suspect() && !self.black_hole.is_large_data_paused();
+        self.hello.carries && self.path().is_direct() && is_healthy
     }
 
     /// Returns whether an ACK timed out on this connection and none has arrived since.
@@ -291,7 +290,6 @@ impl Peer {
         self.connection.close(VarInt::from_u32(code.number()), message.as_bytes());
     }
 
-    /// Converts a connection error to a [`DisconnectReason`].
     pub(super) fn disconnect_reason(&self, error: &ConnectionError) -> DisconnectReason {
         match (error, self.closed_with.get().cloned()) {
             (ConnectionError::LocallyClosed, Some((code, message))) => {

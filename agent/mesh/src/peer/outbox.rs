@@ -103,7 +103,6 @@ impl Outbox {
         }
     }
 
-    /// Wakes the writer task.
     pub(crate) fn wake_writer(&self) {
         self.frames_available.notify_one();
     }
@@ -120,9 +119,11 @@ impl Outbox {
         let mut kept_bytes = 0;
         queue.frames.retain(|frame| {
             let size = PREFIX_BYTES + frame.len();
-            let keeps = size <= FALLBACK_BYTES_MAX && kept_bytes + size <= FALLBACK_QUEUE_BYTES_MAX;
-            kept_bytes += if keeps { size } else { 0 };
-            keeps
+            let fits = size <= FALLBACK_BYTES_MAX && kept_bytes + size <= FALLBACK_QUEUE_BYTES_MAX;
+            if fits {
+                kept_bytes += size;
+            }
+            fits
         });
         queue.bytes = kept_bytes;
         (before - queue.frames.len()) as u64
@@ -172,7 +173,7 @@ async fn write_frames_during_black_hole(
         if outbox.is_empty() {
             tokio::select! {
                 () = black_hole.wait_until_resumed() => {}
-                come = outbox.wait_for_frames(connection) => come?,
+                result = outbox.wait_for_frames(connection) => result?,
             }
             continue;
         }
@@ -205,12 +206,13 @@ pub(crate) async fn write_frames(
             write_frames_during_black_hole(&connection, &outbox, &black_hole, &counters).await?;
             let mut stream = connection.open_uni().await?;
             let _ = stream.set_priority(PUSH_PRIORITY);
-            let held = tokio::select! {
+            tokio::select! {
                 biased;
-                () = black_hole.wait_until_paused() => Ok(()),
-                Err(error) = write_push_stream(&connection, &outbox, &mut stream) => Err(error),
-            };
-            held?;
+                () = black_hole.wait_until_paused() => {}
+                Err(error) = write_push_stream(&connection, &outbox, &mut stream) => {
+                    return Err(error);
+                }
+            }
             cancel_stream(&mut stream);
             counters.frames_dropped.add(outbox.retain_small_frames());
         }

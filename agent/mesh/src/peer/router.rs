@@ -313,9 +313,9 @@ impl InboundDispatcher {
                 Ok(Some(bytes)) => {
                     self.counters.frames_in.add(1);
                     let count = (1 + bytes.len() / BYTES_PER_PERMIT).min(PERMITS_PER_PEER) as u32;
-                    let place = self.frame_permits.clone().acquire_many_owned(count).await;
-                    let Ok(place) = place else { return };
-                    if queue.send(Frame { from: self.from, bytes, place }).await.is_err() {
+                    let permit = self.frame_permits.clone().acquire_many_owned(count).await;
+                    let Ok(permit) = permit else { return };
+                    if queue.send(Frame { from: self.from, bytes, place: permit }).await.is_err() {
                         return stop_stream(&mut recv, StreamCode::UnknownKind);
                     }
                 }
@@ -331,7 +331,7 @@ impl InboundDispatcher {
         }
     }
 
-    async fn handle_bi_stream(self, mut send: SendStream, mut recv: RecvStream) {
+    async fn handle_bi_stream(self, send: SendStream, mut recv: RecvStream) {
         let kind = match timeout(MESSAGE_TIMEOUT, recv.read_u8()).await {
             Ok(Ok(byte)) => StreamKind::from_byte(byte),
             Ok(Err(_)) => return,
@@ -347,14 +347,13 @@ impl InboundDispatcher {
             Ok(reservation) => reservation.send(Session { from: self.from, send, recv }),
             Err(_) => {
                 self.counters.sessions_refused.add(1);
-                let _ = send.reset(StreamCode::Busy.number().into());
-                stop_stream(&mut recv, StreamCode::Busy);
+                refuse_session(send, recv, StreamCode::Busy);
             }
         }
     }
 }
 
-/// Reads the rest of a stream. Returns `None` if it exceeds `bound` bytes.
+/// Reads the rest of a stream. Returns `None` if it exceeds `max_bytes`.
 ///
 /// Uses ordered reads, like the read of the kind byte. quinn's `read_to_end` is unordered, and the
 /// two must not be mixed on one stream (quinn-proto 0.11.19): after a duplicated packet it returns
@@ -364,14 +363,14 @@ async fn read_to_end_bounded(
     recv: &mut RecvStream,
     max_bytes: usize,
 ) -> Result<Option<Bytes>, ReadError> {
-    let mut whole = BytesMut::new();
-    while let Some(chunk) = recv.read_chunk(max_bytes + 1 - whole.len(), true).await? {
-        whole.extend_from_slice(&chunk.bytes);
-        if whole.len() > max_bytes {
+    let mut message = BytesMut::new();
+    while let Some(chunk) = recv.read_chunk(max_bytes + 1 - message.len(), true).await? {
+        message.extend_from_slice(&chunk.bytes);
+        if message.len() > max_bytes {
             return Ok(None);
         }
     }
-    Ok(Some(whole.freeze()))
+    Ok(Some(message.freeze()))
 }
 
 /// Stops a receive stream, ignoring the error if it is already closed.

@@ -10,16 +10,13 @@ use peerage_base::task::spawn;
 use peerage_cluster::wire::{ALPN_BULK, ALPN_JOIN, ALPN_MEMBER, CloseCode, RefusalCode};
 use peerage_types::id::NodeId;
 use peerage_types::links::canonical;
-use quinn::{Connection, Incoming, ServerConfig, VarInt};
+use quinn::{Connection, Incoming, ServerConfig};
 use tokio::time::timeout;
 
 use super::Pool;
-use crate::peer::Peer;
 use crate::peer::router::IncomingJoin;
 use crate::preauth::{PreauthGuard, PreauthLimiter, PreauthPermit};
-use crate::wire::endpoint::{
-    AcceptConfig, RECEIVE_WINDOW_BYTES, SESSIONS_PER_PEER_MAX, STREAMS_IN_PER_PEER_MAX,
-};
+use crate::wire::endpoint::AcceptConfig;
 use crate::wire::hello::{HELLO_TIMEOUT, HelloError, accept_hello};
 use crate::wire::tls;
 
@@ -38,8 +35,8 @@ pub(crate) async fn accept_connections(pool: Arc<Pool>, accept_config: AcceptCon
     let endpoint = pool.dialler.endpoint.clone();
     while let Some(incoming) = endpoint.accept().await {
         let address = canonical(incoming.remote_address()).ip();
-        let is_proven = incoming.remote_address_validated();
-        if !is_proven && limiter.needs_address_validation(address) && incoming.may_retry() {
+        let is_validated = incoming.remote_address_validated();
+        if !is_validated && limiter.needs_address_validation(address) && incoming.may_retry() {
             // `may_retry` was checked above, so this cannot fail.
             let _ = incoming.retry();
             continue;
@@ -50,26 +47,16 @@ pub(crate) async fn accept_connections(pool: Arc<Pool>, accept_config: AcceptCon
         let is_relayed = pool.relays.by_address(incoming.remote_address()).is_some();
         let admitted =
             limiter.admit_handshake(address, || is_relayed || pool.gate.is_member_address(address));
-        match admitted.filter(|_| has_capacity) {
-            Some((permit, guard)) => {
-                pool.counters.handshakes_in.add(1);
-                let settings = accept_config.for_connection(guard.clone(), &incoming);
-                let handshake = complete_inbound_handshake(
-                    pool.clone(),
-                    limiter.clone(),
-                    incoming,
-                    settings,
-                    permit,
-                    guard,
-                );
-                spawn(handshake);
-            }
-            None => {
-                pool.counters.handshakes_shed.add(1);
-                tracing::debug!(%address, "a handshake was turned away: too many");
-                incoming.refuse();
-            }
-        }
+        let Some((permit, guard)) = admitted.filter(|_| has_capacity) else {
+            pool.counters.handshakes_shed.add(1);
+            tracing::debug!(%address, "a handshake was turned away: too many");
+            incoming.refuse();
+            continue;
+        };
+        pool.counters.handshakes_in.add(1);
+        let config = accept_config.for_connection(guard.clone(), &incoming);
+        let limiter = limiter.clone();
+        spawn(complete_inbound_handshake(pool.clone(), limiter, incoming, config, permit, guard));
     }
 }
 
@@ -77,12 +64,12 @@ async fn complete_inbound_handshake(
     pool: Arc<Pool>,
     limiter: Arc<PreauthLimiter>,
     incoming: Incoming,
-    settings: Arc<ServerConfig>,
+    config: Arc<ServerConfig>,
     permit: PreauthPermit,
     guard: Arc<PreauthGuard>,
 ) {
     let remote = canonical(incoming.remote_address());
-    let connecting = async { incoming.accept_with(settings)?.await };
+    let connecting = async { incoming.accept_with(config)?.await };
     let connected = permit.run_until_evicted(timeout(HANDSHAKE_TIMEOUT, connecting));
     let connection = match connected.await {
         Some(Ok(Ok(connection))) => connection,
@@ -107,13 +94,7 @@ async fn complete_inbound_handshake(
     }
 }
 
-/// Raises the flow-control limits of an accepted peer to those of a member.
-fn raise_flow_control_limits(connection: &Connection) {
-    connection.set_receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES));
-    connection.set_max_concurrent_bi_streams(SESSIONS_PER_PEER_MAX.into());
-    connection.set_max_concurrent_uni_streams(STREAMS_IN_PER_PEER_MAX.into());
-}
-
+/// Runs the hello exchange with a caller that claims to be a member, and hands on its connection.
 async fn accept_member(
     pool: &Arc<Pool>,
     connection: Connection,
@@ -121,16 +102,8 @@ async fn accept_member(
     permit: PreauthPermit,
     guard: &PreauthGuard,
 ) {
-    let hello_result = permit
-        .run_until_evicted(accept_hello(
-            &connection,
-            peer,
-            &pool.key,
-            &*pool.gate,
-            raise_flow_control_limits,
-        ))
-        .await;
-    let Some(hello_result) = hello_result else {
+    let exchange = accept_hello(&connection, peer, &pool.key, &*pool.gate);
+    let Some(hello_result) = permit.run_until_evicted(exchange).await else {
         let reason = b"too many callers have not said who they are, try again";
         return connection.close(CloseCode::Busy.number().into(), reason);
     };
@@ -152,35 +125,30 @@ async fn accept_member(
                 connection.close(CloseCode::TooSlow.number().into(), b"looked for long enough");
             }
         }
-        Ok(hello_outcome) => pool.install_connection(Peer::new(
-            peer,
-            connection,
-            hello_outcome,
-            false,
-            pool.counters.clone(),
-            pool.relays.clone(),
-        )),
-        Err(error) => {
-            pool.counters.refused.add(1);
-            let remote = pool.relays.path_for_address(connection.remote_address());
-            let id = peer;
-            let peer = peer.short();
-            match error {
-                // The peer dropped this connection for another one or stopped, or this node is not
-                // in a cluster.
-                HelloError::Connection(_) | HelloError::Standalone => {
-                    tracing::debug!(%peer, %remote, %error, "a peer disconnected before authenticating");
-                }
-                // This node has left its cluster, and the dialling member does not know that yet.
-                HelloError::RefusedHere(refusal) if refusal.code == RefusalCode::Standalone => {
-                    tracing::debug!(%peer, %remote, %refusal, "this node is not in a cluster");
-                }
-                _ => {
-                    let log_line = pool.refusals.record((id, error.to_string()));
-                    if let Some(repeated) = log_line {
-                        tracing::info!("{peer} at {remote} was rejected: {error}{repeated}");
-                    }
-                }
+        Ok(hello_outcome) => {
+            pool.install_connection(pool.new_peer(peer, connection, hello_outcome))
+        }
+        Err(error) => report_failed_hello(pool, &connection, peer, error),
+    }
+}
+
+fn report_failed_hello(pool: &Pool, connection: &Connection, id: NodeId, error: HelloError) {
+    pool.counters.refused.add(1);
+    let remote = pool.relays.path_for_address(connection.remote_address());
+    let peer = id.short();
+    match error {
+        // The peer dropped this connection for another one or stopped, or this node is not in a
+        // cluster.
+        HelloError::Connection(_) | HelloError::Standalone => {
+            tracing::debug!(%peer, %remote, %error, "a peer disconnected before authenticating");
+        }
+        // This node has left its cluster, and the dialling member does not know that yet.
+        HelloError::RefusedHere(refusal) if refusal.code == RefusalCode::Standalone => {
+            tracing::debug!(%peer, %remote, %refusal, "this node is not in a cluster");
+        }
+        _ => {
+            if let Some(repeated) = pool.refusals.record((id, error.to_string())) {
+                tracing::info!("{peer} at {remote} was rejected: {error}{repeated}");
             }
         }
     }
@@ -199,19 +167,21 @@ async fn accept_join(
     let Some(pending_join) = limiter.admit_join_connection(remote.ip(), guard) else {
         return connection.close(busy, b"too many nodes join at once, try again");
     };
-    let end = pending_join.eviction_token();
+    let evicted = pending_join.eviction_token();
     let incoming_join = IncomingJoin { connection: connection.clone(), peer, remote, pending_join };
     if pool.router.enqueue_join(incoming_join).is_err() {
         return connection.close(busy, b"joining is not served here now");
     }
     pool.counters.joins_in.add(1);
-    let over = async {
+    let ended = async {
         tokio::select! {
             _ = connection.closed() => {}
-            () = end.cancelled() => connection.close(busy, b"too many nodes join at once, try again"),
+            () = evicted.cancelled() => {
+                connection.close(busy, b"too many nodes join at once, try again");
+            }
         }
     };
-    if timeout(JOIN_TIME_MAX, over).await.is_err() {
+    if timeout(JOIN_TIME_MAX, ended).await.is_err() {
         tracing::debug!(peer = %peer.short(), %remote, "a join took too long and was closed");
         connection.close(CloseCode::TooSlow.number().into(), b"the join took too long");
     }

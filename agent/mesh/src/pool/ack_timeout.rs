@@ -25,10 +25,7 @@ impl Pool {
 async fn monitor_acks(pool: Arc<Pool>, peer: Arc<Peer>) {
     let ack_state = &peer.ack_state;
     loop {
-        let send_count = match wait_until_acked(&pool, &peer).await {
-            Some(send_count) => send_count,
-            None => return,
-        };
+        let Some(send_count) = wait_until_acked(&pool, &peer).await else { return };
         ack_state.stop_monitor();
         // A send that happened just before `stop_monitor` did not start a new monitor task. In that
         // case this task must keep running.

@@ -46,8 +46,8 @@ impl Pool {
     /// which returned ICMP port unreachable.
     fn on_port_unreachable(&self, address: SocketAddr) {
         let (peers, dialled): (Vec<Arc<Peer>>, Vec<NodeId>) = {
-            let table = self.read_state();
-            (table.peers.values().cloned().collect(), table.dials.keys().copied().collect())
+            let state = self.read_state();
+            (state.peers.values().cloned().collect(), state.dials.keys().copied().collect())
         };
         let peers = peers.iter().filter(|peer| peer.path().address() == Some(address));
         let dialled = dialled.into_iter().filter(|id| {
@@ -56,8 +56,7 @@ impl Pool {
         });
         for peer in peers.map(|peer| peer.id).chain(dialled) {
             tracing::debug!(peer = %peer.short(), %address, "its port refused");
-            // Sending fails only if there are no subscribers, which is fine.
-            let _ = self.events.send(Event::Refused { peer, address });
+            self.emit(Event::Refused { peer, address });
         }
     }
 }

@@ -37,13 +37,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::pending::{Outgoing, PendingDial};
 use super::paths::candidates::DialCandidate;
-use super::paths::dial::{Addresses, DialError, DialTiming, Dialler, STAGGER};
+use super::paths::dial::{Addresses, DialError, DialTiming, Dialler};
 use super::paths::relay::RelayPaths;
 use super::peer::Peer;
 use super::peer::router::Router;
 use super::peer::stats::{Counters, Event};
-use crate::wire::gate::AnyGate;
-use super::wire::hello::initiate_hello;
+use super::wire::gate::DynGate;
+use super::wire::hello::{HelloOutcome, initiate_hello};
 
 /// Maximum number of concurrent dials of each kind. Initial dials, failovers and path upgrades have
 /// separate limits, so that many offline nodes cannot delay a failover.
@@ -60,14 +60,11 @@ const RELAYS_TRIED_MAX: usize = 3;
 /// Delay before relays are tried, if no other member is known to reach the node.
 const RELAY_DELAY: Duration = Duration::from_secs(2);
 
-/// Timing for dialling a node that has no connection.
-const DIAL: DialTiming = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
-
 pub(super) struct Pool {
     pub(super) own_id: NodeId,
     pub(super) key: Keypair,
     pub(super) dialler: Dialler,
-    pub(super) gate: Arc<dyn AnyGate>,
+    pub(super) gate: Arc<dyn DynGate>,
     pub(super) addresses: Arc<dyn Addresses>,
     pub(super) router: Arc<Router>,
     pub(super) counters: Arc<Counters>,
@@ -113,22 +110,21 @@ pub(super) struct DialPermit<'t>(Option<SemaphorePermit<'t>>);
 impl DialPermit<'_> {
     /// Releases all permits but one.
     fn release_extra_permits(&mut self) {
-        if let Some(held) = &mut self.0 {
-            drop(held.split(held.num_permits().saturating_sub(1)));
+        if let Some(permits) = &mut self.0 {
+            drop(permits.split(permits.num_permits().saturating_sub(1)));
         }
     }
 
-    /// Runs the dial `work` under this permit. If it takes longer than a normal handshake, all
-    /// permits but one are released, because the dial then only waits for a silent host and uses no
-    /// CPU.
-    pub(super) async fn run_dial<T>(&mut self, work: impl Future<Output = T>) -> T {
-        let mut work = pin!(work);
+    /// Runs `dial` under this permit. If it takes longer than a normal handshake, all permits but
+    /// one are released, because the dial then only waits for a silent host and uses no CPU.
+    pub(super) async fn run_dial<T>(&mut self, dial: impl Future<Output = T>) -> T {
+        let mut dial = pin!(dial);
         tokio::select! {
             biased;
-            done = &mut work => done,
+            result = &mut dial => result,
             () = sleep(HANDSHAKE_USUAL) => {
                 self.release_extra_permits();
-                work.await
+                dial.await
             }
         }
     }
@@ -138,7 +134,7 @@ impl Pool {
     pub(super) fn new(
         key: Keypair,
         dialler: Dialler,
-        gate: Arc<dyn AnyGate>,
+        gate: Arc<dyn DynGate>,
         addresses: Arc<dyn Addresses>,
         router: Arc<Router>,
         events: broadcast::Sender<Event>,
@@ -186,13 +182,13 @@ impl Pool {
             self.expect_ack(&peer);
             return outgoing.send_to(&peer);
         }
-        let mut table = self.write_state();
+        let mut state = self.write_state();
         // The node may have connected since the check above.
-        if let Some(peer) = table.peers.get(&id).cloned() {
+        if let Some(peer) = state.peers.get(&id).cloned() {
             self.expect_ack(&peer);
             return outgoing.send_to(&peer);
         }
-        match self.ensure_dial(&mut table, id, false) {
+        match self.ensure_dial(&mut state, id, false) {
             Ok(dial) => dial.buffer_outgoing(outgoing, &self.counters),
             Err(_) => {
                 outgoing.count_as_dropped(&self.counters);
@@ -209,12 +205,12 @@ impl Pool {
         skip_backoff: bool,
     ) -> Result<Arc<Peer>, DialError> {
         let connected = {
-            let mut table = self.write_state();
-            if let Some(peer) = table.peers.get(&id) {
+            let mut state = self.write_state();
+            if let Some(peer) = state.peers.get(&id) {
                 return Ok(peer.clone());
             }
             let (waiter, connected) = oneshot::channel();
-            self.ensure_dial(&mut table, id, skip_backoff)?.waiters.push(waiter);
+            self.ensure_dial(&mut state, id, skip_backoff)?.waiters.push(waiter);
             connected
         };
         connected.await.unwrap_or(Err(DialError::Stopped))
@@ -222,10 +218,10 @@ impl Pool {
 
     /// Starts dialling a node unless it is connected or in backoff.
     pub(super) fn dial_in_background(self: &Arc<Self>, id: NodeId) {
-        let mut table = self.write_state();
-        if !table.peers.contains_key(&id) {
+        let mut state = self.write_state();
+        if !state.peers.contains_key(&id) {
             // The result is ignored: an error only means that the node cannot be dialled right now.
-            let _ = self.ensure_dial(&mut table, id, false);
+            let _ = self.ensure_dial(&mut state, id, false);
         }
     }
 
@@ -233,10 +229,10 @@ impl Pool {
     /// not use relays itself. Otherwise each relay would dial in turn, until all members were
     /// dialling a dead node.
     pub(super) fn dial_for_relaying(self: &Arc<Self>, id: NodeId) {
-        let mut table = self.write_state();
-        let is_new = !table.peers.contains_key(&id) && !table.dials.contains_key(&id);
-        let is_due = is_new && !table.routes.is_backing_off(id, self.now());
-        if is_due && let Ok(dial) = self.ensure_dial(&mut table, id, false) {
+        let mut state = self.write_state();
+        let is_new = !state.peers.contains_key(&id) && !state.dials.contains_key(&id);
+        let is_due = is_new && !state.routes.is_backing_off(id, self.now());
+        if is_due && let Ok(dial) = self.ensure_dial(&mut state, id, false) {
             dial.is_for_relaying = true;
         }
     }
@@ -244,19 +240,19 @@ impl Pool {
     /// Returns the pending dial of an unconnected node, starting one if there is none.
     pub(super) fn ensure_dial<'t>(
         self: &Arc<Self>,
-        table: &'t mut PoolState,
+        state: &'t mut PoolState,
         id: NodeId,
         skip_backoff: bool,
     ) -> Result<&'t mut PendingDial, DialError> {
-        if table.stopped {
+        if state.stopped {
             return Err(DialError::Stopped);
         }
         if id == self.own_id {
             return Err(DialError::Own);
         }
-        if !table.dials.contains_key(&id) {
-            table.routes.begin_dial(id, skip_backoff, self.now()).map_err(|held| {
-                match (held, table.errors.get(&id)) {
+        if !state.dials.contains_key(&id) {
+            state.routes.begin_dial(id, skip_backoff, self.now()).map_err(|delay| {
+                match (delay, state.errors.get(&id)) {
                     (DialDelay::Resting(wait), Some(last)) => {
                         DialError::Resting { wait, last: last.clone() }
                     }
@@ -265,10 +261,10 @@ impl Pool {
                     }
                 }
             })?;
-            let dial_token = table.dials.entry(id).or_default().token.clone();
+            let dial_token = state.dials.entry(id).or_default().token.clone();
             self.spawn_dial(id, dial_token);
         }
-        let dial = table.dials.entry(id).or_default();
+        let dial = state.dials.entry(id).or_default();
         if std::mem::take(&mut dial.is_for_relaying) {
             self.relays_due.notify_waiters();
         }
@@ -315,8 +311,8 @@ impl Pool {
     /// it continue would cost both nodes a second handshake.
     async fn wait_until_dial_is_over(&self, id: NodeId, dial_token: &Arc<()>) {
         let in_progress = {
-            let table = self.read_state();
-            let dial = table.dials.get(&id).filter(|_| !table.is_dial_over(id, dial_token));
+            let state = self.read_state();
+            let dial = state.dials.get(&id).filter(|_| !state.is_dial_over(id, dial_token));
             dial.map(|dial| dial.in_progress.subscribe())
         };
         if let Some(mut in_progress) = in_progress {
@@ -339,33 +335,37 @@ impl Pool {
         addresses: &[Address],
     ) -> Result<Connection, DialError> {
         self.count_dial_and_check_membership()?;
-        let direct = DialCandidate::from_addresses(addresses);
-        let direct = self.dialler.race_candidates(id, ALPN_MEMBER, &direct, DIAL);
-        let failed = Notify::new();
+        let candidates = DialCandidate::from_addresses(addresses);
+        let direct =
+            self.dialler.race_candidates(id, ALPN_MEMBER, &candidates, DialTiming::DEFAULT);
+        let direct_failed = Notify::new();
+        // The relays start at the first of three signals: a hint, a timeout or the direct failure.
         let relayed = async {
-            let heard = async {
+            let hinted = async {
                 self.wait_for_relay_condition(|| self.is_reachable_via_relay(id)).await;
                 sleep(self.relay_delay()).await;
             };
             tokio::select! {
-                () = heard => {}
+                () = hinted => {}
                 () = self.sleep_while_overloaded(self.relay_delay_without_hint(id)) => {}
-                () = failed.notified() => {}
+                () = direct_failed.notified() => {}
             }
             self.wait_for_relay_condition(|| self.is_dial_for_own_traffic(id)).await;
-            self.dialler
-                .race_candidates(id, ALPN_MEMBER, &self.relay_candidates(id, None), DIAL)
-                .await
+            let relays = self.relay_candidates(id, None);
+            self.dialler.race_candidates(id, ALPN_MEMBER, &relays, DialTiming::DEFAULT).await
         };
+
         let mut direct = pin!(direct);
         let mut relayed = pin!(relayed);
         tokio::select! {
             biased;
             reached = &mut direct => match reached {
-                Err(direct) if !addresses.is_empty() && self.should_try_relays(id) => {
-                    failed.notify_one();
-                    let relayed = timeout(DIAL_TIMEOUT, relayed).await;
-                    relayed.ok().and_then(Result::ok).ok_or(direct)
+                Err(direct_error) if !addresses.is_empty() && self.should_try_relays(id) => {
+                    direct_failed.notify_one();
+                    match timeout(DIAL_TIMEOUT, relayed).await {
+                        Ok(Ok(connection)) => Ok(connection),
+                        _ => Err(direct_error),
+                    }
                 }
                 reached => reached,
             },
@@ -379,8 +379,8 @@ impl Pool {
     /// Returns the delay before relays are tried if no other member is known to reach the node. It
     /// is shorter after a failed dial.
     fn relay_delay_without_hint(&self, id: NodeId) -> Duration {
-        let failed = self.read_state().routes.has_failed(id);
-        if failed { self.relay_delay() } else { RELAY_DELAY }
+        let has_failed = self.read_state().routes.has_failed(id);
+        if has_failed { self.relay_delay() } else { RELAY_DELAY }
     }
 
     /// Waits until `condition` returns true. It is re-checked each time `relays_due` is notified.
@@ -426,7 +426,6 @@ impl Pool {
         self.lock_ack_timeout().relay_delay(self.overload_factor.load(Ordering::Relaxed))
     }
 
-    /// Returns the ACK timeout for this round-trip time.
     pub(super) fn ack_timeout_for(&self, rtt: Duration) -> Duration {
         self.lock_ack_timeout().timeout(rtt, self.overload_factor.load(Ordering::Relaxed))
     }
@@ -471,10 +470,12 @@ impl Pool {
         connection: Connection,
         supersedes: Option<u64>,
     ) -> Result<Peer, DialError> {
-        let hello_result = initiate_hello(&connection, id, supersedes, &*self.gate).await?;
-        let counters = self.counters.clone();
-        let relays = self.relays.clone();
-        Ok(Peer::new(id, connection, hello_result, true, counters, relays))
+        let outcome = initiate_hello(&connection, id, supersedes, &*self.gate).await?;
+        Ok(self.new_peer(id, connection, outcome))
+    }
+
+    fn new_peer(&self, id: NodeId, connection: Connection, outcome: HelloOutcome) -> Peer {
+        Peer::new(id, connection, outcome, self.counters.clone(), self.relays.clone())
     }
 
     /// Returns a node's addresses, best first.
@@ -489,11 +490,11 @@ impl Pool {
         id: NodeId,
         except: Option<NodeId>,
     ) -> Vec<DialCandidate> {
-        let others =
+        let usable =
             self.peers().into_iter().filter(|peer| Some(peer.id) != except && peer.can_relay());
-        let others = others.map(|other| other.id).collect();
-        let through = self.read_state().routes.order_relays(id, others, &mut rand::rng());
-        let relays = through.into_iter().filter_map(|other| self.relays.get_or_insert(id, other));
+        let usable = usable.map(|peer| peer.id).collect();
+        let ranked = self.read_state().routes.order_relays(id, usable, &mut rand::rng());
+        let relays = ranked.into_iter().filter_map(|relay| self.relays.get_or_insert(id, relay));
         relays.take(RELAYS_TRIED_MAX).map(DialCandidate::Relay).collect()
     }
 
@@ -510,38 +511,42 @@ impl Pool {
         self.counters.dials_failed.add(1);
         tracing::debug!(peer = %id.short(), %error, "a dial failed");
         if let DialError::Refused(refusal) = &error {
-            self.gate.on_refused(id, refusal.clone());
+            self.gate.refused(id, refusal.clone());
         }
-        let mut table = self.write_state();
-        if table.is_dial_over(id, dial_token) {
+        let mut state = self.write_state();
+        if state.is_dial_over(id, dial_token) {
             return;
         }
-        table.routes.dial_failed(id, error.failure_kind(), self.now(), rand::random());
+        state.routes.dial_failed(id, error.failure_kind(), self.now(), rand::random());
         if matches!(error, DialError::Unreachable { .. })
-            && table.routes.retry_dial_if_node_returned(id, self.now())
+            && state.routes.retry_dial_if_node_returned(id, self.now())
         {
             return self.spawn_dial(id, dial_token.clone());
         }
-        match table.routes.has_failed(id) {
-            true => table.errors.insert(id, Arc::new(error.clone())),
-            false => table.errors.remove(&id),
+        match state.routes.has_failed(id) {
+            true => state.errors.insert(id, Arc::new(error.clone())),
+            false => state.errors.remove(&id),
         };
-        let Some(dial) = table.dials.remove(&id) else { return };
+        let Some(dial) = state.dials.remove(&id) else { return };
         if dial.is_for_relaying {
             // This dial tried only direct paths. The node could still be reachable through a relay,
             // so it is not reported as unreachable.
-            return table.routes.record_relay_dial_failure(id);
+            return state.routes.record_relay_dial_failure(id);
         }
         dial.fail_waiters(&error, &self.counters);
+        self.emit(Event::Unreachable { peer: id, addresses, error });
+    }
+
+    fn emit(&self, event: Event) {
         // Sending fails only if there are no subscribers, which is fine.
-        let _ = self.events.send(Event::Unreachable { peer: id, addresses, error });
+        let _ = self.events.send(event);
     }
 
     /// Prevents new dials and fails the pending ones.
     pub(super) fn stop(&self) {
-        let mut table = self.write_state();
-        table.stopped = true;
-        for (_, dial) in table.dials.drain() {
+        let mut state = self.write_state();
+        state.stopped = true;
+        for (_, dial) in state.dials.drain() {
             dial.fail_waiters(&DialError::Stopped, &self.counters);
         }
     }

@@ -37,14 +37,14 @@ impl Pool {
         self.check_path_locked(&mut self.write_state(), id);
     }
 
-    pub(crate) fn check_path_locked(self: &Arc<Self>, table: &mut PoolState, id: NodeId) {
-        let Some(peer) = table.peers.get(&id).filter(|_| !table.stopped) else { return };
-        match table.path_managers.get(&id) {
+    pub(crate) fn check_path_locked(self: &Arc<Self>, state: &mut PoolState, id: NodeId) {
+        let Some(peer) = state.peers.get(&id).filter(|_| !state.stopped) else { return };
+        match state.path_managers.get(&id) {
             Some(wake) => wake.notify_one(),
-            None if self.path_action(table, peer) == PathAction::Nothing => {}
+            None if self.path_action(state, peer) == PathAction::Nothing => {}
             None => {
                 let wake = Arc::new(Notify::new());
-                table.path_managers.insert(id, wake.clone());
+                state.path_managers.insert(id, wake.clone());
                 spawn(manage_path(self.clone(), id, wake));
             }
         }
@@ -80,9 +80,9 @@ impl Pool {
 
     /// Clears the dial backoff of a node that is known to be online again.
     pub(crate) fn reset_backoff(&self, id: NodeId) {
-        let mut table = self.write_state();
-        table.routes.reset_backoff(id);
-        if let Some(peer) = table.peers.get(&id) {
+        let mut state = self.write_state();
+        state.routes.reset_backoff(id);
+        if let Some(peer) = state.peers.get(&id) {
             peer.ack_state.set_abandoned(false);
         }
     }
@@ -97,8 +97,8 @@ impl Pool {
         }
     }
 
-    fn path_action(&self, table: &PoolState, peer: &Peer) -> PathAction {
-        table.routes.path_action(
+    fn path_action(&self, state: &PoolState, peer: &Peer) -> PathAction {
+        state.routes.path_action(
             peer.id,
             peer.path_condition(),
             self.addresses.of(peer.id),
@@ -109,15 +109,17 @@ impl Pool {
     /// Returns the peer, the action that its path needs, and the number of consecutive path
     /// failures. If no action is needed, deregisters the path manager task and returns `None`.
     fn next_path_action(&self, id: NodeId) -> Option<(Arc<Peer>, PathAction, u32)> {
-        let mut table = self.write_state();
-        let peer = table.peers.get(&id).filter(|_| !table.stopped);
-        match peer.map(|peer| (peer, self.path_action(&table, peer))) {
-            None | Some((_, PathAction::Nothing)) => {
-                table.path_managers.remove(&id);
-                None
+        let mut state = self.write_state();
+        if !state.stopped
+            && let Some(peer) = state.peers.get(&id)
+        {
+            let action = self.path_action(&state, peer);
+            if action != PathAction::Nothing {
+                return Some((peer.clone(), action, state.routes.flap_count(id)));
             }
-            Some((peer, action)) => Some((peer.clone(), action, table.routes.flap_count(id))),
         }
+        state.path_managers.remove(&id);
+        None
     }
 
     /// Exchanges hellos on a new connection and replaces the old one with it. Returns whether that
@@ -171,11 +173,10 @@ impl Pool {
         self.replace_connection(old, dial_result).await
     }
 
-    /// Returns all candidates for a peer except the current path.
     fn candidates_except_current(&self, peer: &Peer) -> Vec<DialCandidate> {
         let path = peer.path();
         let candidates = self.failover_candidates(peer, path.relay());
-        candidates.into_iter().filter(|way| way.path() != Some(path)).collect()
+        candidates.into_iter().filter(|candidate| candidate.path() != Some(path)).collect()
     }
 
     fn failover_candidates(

@@ -18,10 +18,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Pool;
 use crate::peer::Peer;
-use crate::peer::black_hole::{SMALL_BYTES_MAX, cancel_stream};
+use crate::peer::black_hole::{SMALL_BYTES_MAX, send_or_cancel};
 use crate::peer::stats::Event;
 use crate::wire::congestion_observer::AckObserver;
-use crate::wire::frames::kind_byte;
 
 /// Interval for checking whether in-flight large data has stalled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -34,35 +33,25 @@ impl Peer {
     /// one acknowledged full packet is enough.
     async fn send_padding_probe(&self, bytes: usize, time_limit: Duration) -> bool {
         let Some(observer) = AckObserver::for_connection(&self.connection) else { return true };
-        let confirmed = observer.acked_count();
+        let acked_before = observer.acked_count();
         let Ok(Ok(mut stream)) = timeout(time_limit, self.connection.open_uni()).await else {
             return false;
         };
-        let arrived = async {
-            let filling = Bytes::from(vec![0; bytes]);
-            stream.write_all_chunks(&mut [kind_byte(StreamKind::Trial), filling]).await.is_ok()
-                && stream.finish().is_ok()
-                && stream.stopped().await.is_ok()
-        };
+        let padding = Bytes::from(vec![0; bytes]);
         // A peer that does not know this stream kind stops the stream, which also proves delivery.
-        let arrived = timeout(time_limit, arrived).await.unwrap_or(false);
-        if !arrived {
-            cancel_stream(&mut stream);
-        }
-        arrived || (bytes > SMALL_BYTES_MAX && observer.acked_count() > confirmed)
+        let is_acked = send_or_cancel(&mut stream, StreamKind::Trial, padding, time_limit).await;
+        is_acked || (bytes > SMALL_BYTES_MAX && observer.acked_count() > acked_before)
     }
 
-    fn packets_received(&self) -> u64 {
-        self.connection.stats().udp_rx.datagrams
+    fn large_data_unacked_since(&self) -> Option<Instant> {
+        AckObserver::for_connection(&self.connection)?.unacked_since().map(Instant::from_std)
     }
 }
 
 impl Pool {
     /// Starts a black-hole monitor if large data is in flight to the peer and none is running.
     pub(crate) fn ensure_black_hole_monitor(self: &Arc<Self>, peer: &Arc<Peer>) {
-        let waits = AckObserver::for_connection(&peer.connection)
-            .is_some_and(|observer| observer.unacked_since().is_some());
-        if waits && peer.black_hole.try_start_monitor() {
+        if peer.large_data_unacked_since().is_some() && peer.black_hole.try_start_monitor() {
             spawn(monitor_black_hole(self.clone(), peer.clone()));
         }
     }
@@ -85,15 +74,13 @@ async fn monitor_black_hole(pool: Arc<Pool>, peer: Arc<Peer>) {
 /// Waits until the in-flight large data is acknowledged or stalls. Returns when the stall began, or
 /// `None` if the data arrived or the connection closed.
 async fn detect_stall(pool: &Pool, peer: &Peer) -> Option<Instant> {
-    let waits_since =
-        || Some(Instant::from_std(AckObserver::for_connection(&peer.connection)?.unacked_since()?));
     let mut detector = BlackHoleDetector::default();
-    let start = waits_since()?;
+    let start = peer.large_data_unacked_since()?;
     loop {
-        let since = waits_since()?;
+        let since = peer.large_data_unacked_since()?;
         let wait = UnackedPeriod { since: since.saturating_duration_since(start) };
         let now = start.elapsed();
-        let packets_received = peer.packets_received();
+        let packets_received = peer.connection.stats().udp_rx.datagrams;
         if detector.poll_stalled(now, Some(wait), packets_received, pool.black_hole_timeout(peer)) {
             return Some(since);
         }
@@ -115,30 +102,32 @@ async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, si
     set_small_only(peer, true);
     pool.counters.stalls.add(1);
     tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "nothing large gets through");
+
+    // A small probe that arrives while a large one is lost tells a black hole from a dead path.
     let mut probes = BlackHoleProbes::new(Duration::ZERO);
     let mut closed = pin!(peer.connection.closed());
     loop {
         let time_limit = pool.black_hole_timeout(peer);
         black_hole.set_send_timeout(time_limit * 2);
-        let mut small = false;
-        let mut large = false;
-        let trial = async {
+        let mut small_arrived = false;
+        let mut large_arrived = false;
+        let probe = async {
             let _send_guard = black_hole.lock_send().await;
-            small = peer.send_padding_probe(1, time_limit * 2).await;
-            large = small && peer.send_padding_probe(LARGE_PROBE_BYTES, time_limit).await;
+            small_arrived = peer.send_padding_probe(1, time_limit * 2).await;
+            large_arrived =
+                small_arrived && peer.send_padding_probe(LARGE_PROBE_BYTES, time_limit).await;
         };
         tokio::select! {
-            () = trial => {}
+            () = probe => {}
             _ = &mut closed => return,
         }
-        set_small_only(peer, !large);
-        if large {
+        set_small_only(peer, !large_arrived);
+        if large_arrived {
             break;
         }
-        if probes.record_failure(since.elapsed(), small) {
+        if probes.record_failure(since.elapsed(), small_arrived) {
             black_hole.mark_reported(since);
-            // Sending fails only if there are no subscribers, which is fine.
-            let _ = pool.events.send(Event::Stalled { peer: peer.id });
+            pool.emit(Event::Stalled { peer: peer.id });
             pool.check_path(peer.id);
         }
         tokio::select! {
@@ -146,13 +135,14 @@ async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, si
             _ = &mut closed => return,
         }
     }
+
     if probes.is_first() {
         // The first probe succeeded, so this was a false alarm.
         pool.lock_ack_timeout().widen();
     }
     tracing::debug!(peer = %peer.id.short(), "what is large gets through again");
     black_hole.resume_large_data();
-    let _ = pool.events.send(Event::Released { peer: peer.id });
+    pool.emit(Event::Released { peer: peer.id });
 }
 
 fn set_small_only(peer: &Peer, small_only: bool) {

@@ -26,9 +26,7 @@ async fn pair_with_black_hole(network: &TestMeshNetwork) -> (Node, Node) {
 
 #[tokio::test(start_paused = true)]
 async fn ethernet_mtu_is_found_with_one_probe() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (_network, [a, b]) = start_members();
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let peer = a.mesh.pool.peer(b.id).unwrap();
     let path = || peer.connection.stats().path;

@@ -21,8 +21,7 @@ struct BulkPair {
 impl BulkPair {
     /// Connects two members over a path that drops UDP payloads beyond `mtu`.
     async fn connect(mtu: usize) -> Self {
-        let network = TestMeshNetwork::start();
-        let dialler = network.start_member(1);
+        let (network, [dialler]) = start_members();
         let start_with_free_tcp_port = |number| {
             let node = network.start_member(number);
             let socket = TcpSocket::new_v4().unwrap();
@@ -151,9 +150,7 @@ async fn narrow_path_behind_a_jumbo_route_gets_packets_that_fit() {
 
 #[tokio::test(start_paused = true)]
 async fn bulk_connection_is_separate_from_the_pooled_one() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
+    let (_network, [a, mut b]) = start_members();
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let dialled = with_timeout(a.mesh.dial_bulk(b.id, BulkRoute::Direct)).await.unwrap();
     let accepted = with_timeout(b.bulk.recv()).await.unwrap();
@@ -169,9 +166,7 @@ async fn bulk_connection_is_separate_from_the_pooled_one() {
 
 #[tokio::test(start_paused = true)]
 async fn bulk_connection_needs_a_member_and_a_permitted_address() {
-    let network = TestMeshNetwork::start();
-    let mut a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [mut a, b]) = start_members();
     let non_member = network.start_non_member(9);
     let error = with_timeout(non_member.mesh.dial_bulk(a.id, BulkRoute::Direct)).await.unwrap_err();
     assert!(matches!(error, DialError::Refused(_)), "{error:?}");

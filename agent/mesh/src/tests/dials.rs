@@ -6,10 +6,7 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn wrong_key_is_rejected_in_the_handshake() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
-    let c = network.start_member(3);
+    let (network, [a, b, c]) = start_members();
     let address = c.address();
     network.set_socket_addrs(b.id, vec![address]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
@@ -25,9 +22,7 @@ async fn wrong_key_is_rejected_in_the_handshake() {
 
 #[tokio::test(start_paused = true)]
 async fn dial_ends_when_the_node_connects() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [a, b]) = start_members();
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     network.set_socket_addrs(b.id, vec![silent.local_addr().unwrap()]);
     let running_dials = || crate::pool::DIALS_MAX - a.mesh.pool.dials.available_permits();
@@ -43,8 +38,7 @@ async fn dial_ends_when_the_node_connects() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_host_limits_concurrent_dials() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
+    let (network, [a]) = start_members();
     // This socket is never read, so dials to it hang.
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let others: Vec<NodeId> = (10..20).map(|n| Keypair::from_seed([n; 32]).node_id()).collect();
@@ -68,10 +62,7 @@ async fn slow_host_limits_concurrent_dials() {
 
 #[tokio::test(start_paused = true)]
 async fn backoff_grows_and_is_reset_by_a_connection() {
-    let network = TestMeshNetwork::start();
-    let mut a = network.start_member(1);
-    let b = network.start_member(2);
-    let other = network.start_member(3);
+    let (network, [mut a, b, other]) = start_members();
     // Pointing b's address at a node with another key makes each dial fail at once, without a
     // timeout.
     network.set_socket_addrs(b.id, vec![other.address()]);
@@ -121,8 +112,7 @@ async fn backoff_grows_and_is_reset_by_a_connection() {
     })
     .await;
     network.set_socket_addrs(c.id, vec![c.address()]);
-    with_timeout(c.mesh.connect(a.id)).await.unwrap();
-    wait_until("a knows c", || a.mesh.is_connected(c.id)).await;
+    c.connect_to(&a).await;
     a.mesh.close(c.id, CloseCode::Done, "");
     wait_until("a forgets c", || !a.mesh.is_connected(c.id)).await;
     with_timeout(a.mesh.open(c.id, StreamKind::Sync)).await.unwrap();
@@ -132,9 +122,7 @@ async fn backoff_grows_and_is_reset_by_a_connection() {
 /// must not be reported as unreachable because of that.
 #[tokio::test(start_paused = true)]
 async fn dial_started_before_a_restart_is_retried() {
-    let network = TestMeshNetwork::start();
-    let mut a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [mut a, b]) = start_members();
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let dead = Keypair::from_seed([3; 32]).node_id();
     for node in [b.id, dead] {
@@ -168,8 +156,7 @@ async fn dual_stack_socket_reports_ipv4_addresses() {
 
 #[tokio::test(start_paused = true)]
 async fn dial_to_self_or_unknown_node_fails() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
+    let (_network, [a]) = start_members();
     assert!(matches!(with_timeout(a.mesh.connect(a.id)).await, Err(DialError::Own)));
     let unknown = NodeId([9; 32]);
     assert!(matches!(with_timeout(a.mesh.connect(unknown)).await, Err(DialError::NoAddress)));

@@ -7,9 +7,7 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn peers_exchange_all_kinds_of_traffic() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
+    let (_network, [a, mut b]) = start_members();
 
     a.mesh.send_datagram(b.id, Bytes::from_static(b"ping"));
     let datagram = with_timeout(b.datagrams.recv()).await.unwrap();
@@ -51,9 +49,7 @@ async fn peers_exchange_all_kinds_of_traffic() {
 
 #[tokio::test(start_paused = true)]
 async fn unknown_stream_kind_only_fails_that_stream() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
+    let (_network, [a, mut b]) = start_members();
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let connection = a.mesh.pool.peer(b.id).unwrap().connection.clone();
     let unknown = VarInt::from_u32(StreamCode::UnknownKind.number());
@@ -88,9 +84,7 @@ async fn unknown_stream_kind_only_fails_that_stream() {
 
 #[tokio::test(start_paused = true)]
 async fn full_queues_drop_or_refuse_without_blocking() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
+    let (_network, [a, mut b]) = start_members();
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     for _ in 0..QUEUE + 10 {
         a.mesh.send_datagram(b.id, Bytes::from_static(b"x"));
@@ -124,9 +118,7 @@ async fn full_queues_drop_or_refuse_without_blocking() {
 
 #[tokio::test(start_paused = true)]
 async fn oversized_payloads_are_not_sent() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
+    let (_network, [a, mut b]) = start_members();
     let long = vec![0; StreamKind::Push.frame_bytes_max() + 1];
     assert!(!a.mesh.push(b.id, long.into()));
     a.mesh.send_message(b.id, StreamKind::Vitals, vec![0; 65 * 1024].into());
@@ -139,10 +131,7 @@ async fn oversized_payloads_are_not_sent() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_peer_is_disconnected_without_affecting_others() {
-    let network = TestMeshNetwork::start();
-    let mut a = network.start_member(1);
-    let mut slow = network.start_member(2);
-    let mut good = network.start_member(3);
+    let (_network, [mut a, mut slow, mut good]) = start_members();
     with_timeout(a.mesh.connect(slow.id)).await.unwrap();
     with_timeout(a.mesh.connect(good.id)).await.unwrap();
     let _ = (a.events.try_recv(), a.events.try_recv(), slow.events.recv().await);

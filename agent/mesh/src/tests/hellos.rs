@@ -4,12 +4,9 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn clock_offset_is_measured_on_both_sides() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (_network, [a, b]) = start_members();
     b.gate.modify_hello(|hello| hello.wall_ms += 5000);
-    with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
+    a.connect_to(&b).await;
     let ahead = a.mesh.peer(b.id).unwrap().clock_ahead_ms.unwrap();
     let behind = b.mesh.peer(a.id).unwrap().clock_ahead_ms.unwrap();
     assert!((4000..=6000).contains(&ahead), "{ahead}");
@@ -19,20 +16,16 @@ async fn clock_offset_is_measured_on_both_sides() {
 /// A joining node delays incoming hellos. The delay must not be mistaken for clock skew.
 #[tokio::test(start_paused = true)]
 async fn delayed_hello_gives_no_clock_sample() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (_network, [a, b]) = start_members();
     *b.gate.hello_delay.lock().unwrap() = Duration::from_millis(1500);
-    with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
+    a.connect_to(&b).await;
     assert_eq!(a.mesh.peer(b.id).unwrap().clock_ahead_ms, None);
     assert_eq!(b.mesh.peer(a.id).unwrap().clock_ahead_ms, None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn non_member_is_rejected_and_its_data_dropped() {
-    let network = TestMeshNetwork::start();
-    let mut a = network.start_member(1);
+    let (network, [mut a]) = start_members();
     let non_member = network.start_non_member(9);
 
     let error = with_timeout(non_member.mesh.connect(a.id)).await.unwrap_err();
@@ -63,9 +56,7 @@ async fn non_member_is_rejected_and_its_data_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn missing_or_malformed_hello_closes_the_connection() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (_network, [a, b]) = start_members();
     let silent = b.connect_without_hello(&a).await;
     let claims = b.connect_without_hello(&a).await;
     let (mut send, _recv) = claims.open_bi().await.unwrap();
@@ -88,9 +79,7 @@ async fn missing_or_malformed_hello_closes_the_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn connection_closed_during_the_hello_reports_the_reason() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (_network, [a, b]) = start_members();
     *b.gate.hello_delay.lock().unwrap() = BOUND;
     let close_during_hello = async {
         wait_until("b reads the hello", || b.gate.hellos_read.load(Ordering::Relaxed) > 0).await;
@@ -104,9 +93,7 @@ async fn connection_closed_during_the_hello_reports_the_reason() {
 
 #[tokio::test(start_paused = true)]
 async fn other_cluster_and_standalone_nodes_are_rejected() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [a, b]) = start_members();
     let refused_with =
         async |from: &Node, to: &Node| match with_timeout(from.mesh.connect(to.id)).await {
             Err(DialError::Refused(refusal)) => refusal.code,

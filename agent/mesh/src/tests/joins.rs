@@ -5,8 +5,7 @@ use crate::preauth::UNVERIFIED_JOINS_MAX;
 
 #[tokio::test(start_paused = true)]
 async fn join_connections_are_isolated_and_limited() {
-    let network = TestMeshNetwork::start();
-    let mut seed = network.start_member(1);
+    let (network, [mut seed]) = start_members();
     let joiner = network.start_non_member(9);
     *joiner.gate.hello.lock().unwrap() = None;
     let at = [seed.address().into()];

@@ -166,7 +166,20 @@ impl TestMeshNetwork {
     }
 }
 
+/// Starts a network with `N` members, numbered from 1.
+fn start_members<const N: usize>() -> (TestMeshNetwork, [Node; N]) {
+    let network = TestMeshNetwork::start();
+    let members = std::array::from_fn(|index| network.start_member(index as u8 + 1));
+    (network, members)
+}
+
 impl Node {
+    /// Connects to `other`, and waits until both sides see the connection.
+    async fn connect_to(&self, other: &Self) {
+        with_timeout(self.mesh.connect(other.id)).await.unwrap();
+        wait_until("both know", || other.mesh.is_connected(self.id)).await;
+    }
+
     fn address(&self) -> SocketAddr {
         self.mesh.local_address().unwrap()
     }
@@ -200,7 +213,7 @@ impl TestGate {
     }
 }
 
-impl Gate for TestGate {
+impl Gate for Arc<TestGate> {
     async fn settled(&self) {
         self.hellos_read.fetch_add(1, Ordering::Relaxed);
         let wait = *self.hello_delay.lock().unwrap();

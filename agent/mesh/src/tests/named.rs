@@ -8,9 +8,7 @@ fn named_address(name: &str, node: &Node) -> Address {
 
 #[tokio::test(start_paused = true)]
 async fn name_is_resolved_again_after_its_address_changes() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [a, b]) = start_members();
     network.names.set("b.lan", &["127.0.0.1"]);
     network.set_addresses(b.id, vec![named_address("b.lan", &b)]);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -36,9 +34,7 @@ async fn name_is_resolved_again_after_its_address_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_lookup_does_not_delay_other_addresses() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [a, b]) = start_members();
     network.names.set_latency(Duration::from_secs(3600));
     network.set_addresses(b.id, vec![named_address("b.lan", &b), b.address().into()]);
     let before = Instant::now();
@@ -49,9 +45,7 @@ async fn slow_lookup_does_not_delay_other_addresses() {
 
 #[tokio::test(start_paused = true)]
 async fn unresolvable_name_is_reported() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [a, b]) = start_members();
     network.set_addresses(b.id, vec![named_address("b.lan", &b)]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
     assert!(matches!(error, DialError::Unresolved(_)), "{error:?}");
@@ -72,8 +66,7 @@ async fn unresolvable_name_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn joiner_dials_its_seed_by_name() {
-    let network = TestMeshNetwork::start();
-    let seed = network.start_member(1);
+    let (network, [seed]) = start_members();
     let joiner = network.start_non_member(9);
     // Nothing listens on the name's first address.
     network.names.set("seed.lan", &["127.0.0.9", "127.0.0.1"]);
@@ -96,9 +89,7 @@ async fn joiner_dials_its_seed_by_name() {
 /// That must not be reported as the member having a different key.
 #[tokio::test(start_paused = true)]
 async fn dial_reaching_own_host_is_not_reported_as_wrong_key() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [a, b]) = start_members();
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
     network.faults.block_address(nowhere);
     for addresses in [vec![a.address(), nowhere], vec![nowhere, a.address()]] {

@@ -10,8 +10,7 @@ const SEND_EVERY: Duration = Duration::from_millis(20);
 
 #[tokio::test(start_paused = true)]
 async fn traffic_fails_over_and_returns_to_the_best_address() {
-    let network = TestMeshNetwork::start();
-    let mut a = network.start_member(1);
+    let (network, [mut a]) = start_members();
     let mut b = network.member_with_two_addresses(2);
     let [best, second] = network.addresses_of(&b);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -39,8 +38,7 @@ async fn traffic_fails_over_and_returns_to_the_best_address() {
 
 #[tokio::test(start_paused = true)]
 async fn connection_upgrades_to_the_best_address() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
+    let (network, [a]) = start_members();
     let b = network.member_with_two_addresses(2);
     let [best, second] = network.addresses_of(&b);
     network.faults.block_address(best);
@@ -52,8 +50,7 @@ async fn connection_upgrades_to_the_best_address() {
 
 #[tokio::test(start_paused = true)]
 async fn connection_follows_changed_address_priority() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
+    let (network, [a]) = start_members();
     let b = network.member_with_two_addresses(2);
     let [best, second] = network.addresses_of(&b);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -71,8 +68,7 @@ async fn simultaneous_failovers_end_in_one_connection() {
         let b = network.member_with_two_addresses(2 * round + 2);
         let [best_of_a, _] = network.addresses_of(&a);
         let [best_of_b, _] = network.addresses_of(&b);
-        with_timeout(a.mesh.connect(b.id)).await.unwrap();
-        wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
+        a.connect_to(&b).await;
         network.faults.block_address(best_of_a);
         network.faults.block_address(best_of_b);
         let mut a = a;
@@ -103,16 +99,13 @@ async fn simultaneous_failovers_end_in_one_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn moved_node_is_dialled_at_its_hello_address() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [a, b]) = start_members();
     // b's roster address is unreachable, but b knows a's address.
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
     network.set_socket_addrs(b.id, vec![nowhere]);
     network.faults.block_address(nowhere);
     b.gate.modify_hello(|hello| hello.addresses = vec![b.address().into()]);
-    with_timeout(b.mesh.connect(a.id)).await.unwrap();
-    wait_until("a knows b", || a.mesh.is_connected(b.id)).await;
+    b.connect_to(&a).await;
     a.mesh.close(b.id, CloseCode::Done, "");
     wait_until("a forgets b", || !a.mesh.is_connected(b.id)).await;
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -121,9 +114,7 @@ async fn moved_node_is_dialled_at_its_hello_address() {
 
 #[tokio::test(start_paused = true)]
 async fn timely_ack_stops_the_ack_monitor_without_redialling() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
+    let (_network, [a, mut b]) = start_members();
     assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
     let looked_at = || a.mesh.pool.peer(b.id).unwrap().ack_state.is_monitored();
     assert!(looked_at(), "what was sent is looked at");
@@ -134,9 +125,7 @@ async fn timely_ack_stops_the_ack_monitor_without_redialling() {
 
 #[tokio::test(start_paused = true)]
 async fn presumed_dead_peer_is_closed_only_if_unresponsive() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [a, b]) = start_members();
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     a.mesh.abandon(b.id);
     assert!(a.mesh.peer(b.id).is_some_and(|peer| !peer.doubted));
@@ -185,7 +174,6 @@ impl TestMeshNetwork {
     }
 }
 
-/// Returns the current path from one node to another.
 pub(super) fn current_path(from: &Node, to: &Node) -> Option<Path> {
     from.mesh.peer(to.id).map(|peer| peer.path)
 }

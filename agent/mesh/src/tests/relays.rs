@@ -11,14 +11,10 @@ const MOVED_WITHIN: Duration = Duration::from_secs(6);
 
 #[tokio::test(start_paused = true)]
 async fn partitioned_pair_uses_a_relay_until_healed() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
-    let mut c = network.start_member(3);
+    let (network, [a, mut b, mut c]) = start_members();
     connect_to_all(&c, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
-    with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
+    a.connect_to(&b).await;
     assert_eq!(current_path(&a, &b), Some(Path::Through(c.id)));
     assert_eq!(current_path(&b, &a), Some(Path::Through(c.id)));
 
@@ -63,14 +59,10 @@ async fn partitioned_pair_uses_a_relay_until_healed() {
 
 #[tokio::test(start_paused = true)]
 async fn relayed_connection_reports_its_relay() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
-    let c = network.start_member(3);
+    let (network, [a, b, c]) = start_members();
     connect_to_all(&c, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
-    with_timeout(a.mesh.connect(b.id)).await.unwrap();
-    wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
+    a.connect_to(&b).await;
 
     let spoke_from = |node: NodeId| b.gate.source_addresses.lock().unwrap()[&node];
     let relayed = spoke_from(a.id);
@@ -84,13 +76,9 @@ async fn relayed_connection_reports_its_relay() {
 #[tokio::test(start_paused = true)]
 async fn one_way_partition_fails_over_to_a_relay() {
     for a_is_cut in [true, false] {
-        let network = TestMeshNetwork::start();
-        let mut a = network.start_member(1);
-        let mut b = network.start_member(2);
-        let c = network.start_member(3);
+        let (network, [mut a, mut b, c]) = start_members();
         connect_to_all(&c, &[&a, &b]).await;
-        with_timeout(a.mesh.connect(b.id)).await.unwrap();
-        wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
+        a.connect_to(&b).await;
         let (from, to) = if a_is_cut { (&a, &b) } else { (&b, &a) };
         network.faults.block_one_way(from.address(), to.address());
         assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
@@ -105,9 +93,7 @@ async fn one_way_partition_fails_over_to_a_relay() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_relay_is_replaced_by_another() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
+    let (network, [a, mut b]) = start_members();
     let between = [network.start_member(3), network.start_member(4)];
     for other in &between {
         connect_to_all(other, &[&a, &b]).await;
@@ -131,11 +117,7 @@ async fn dead_relay_is_replaced_by_another() {
 
 #[tokio::test(start_paused = true)]
 async fn relay_that_cannot_reach_the_peer_is_skipped() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
-    let useless = network.start_member(3);
-    let useful = network.start_member(4);
+    let (network, [a, b, useless, useful]) = start_members();
     connect_to_all(&useless, &[&a]).await;
     connect_to_all(&useful, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
@@ -151,11 +133,7 @@ async fn relay_that_cannot_reach_the_peer_is_skipped() {
 /// all members were endlessly dialling a dead node.
 #[tokio::test(start_paused = true)]
 async fn relay_does_not_chain_through_other_relays() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
-    let c = network.start_member(3);
-    let d = network.start_member(4);
+    let (network, [a, b, c, d]) = start_members();
     connect_to_all(&c, &[&a, &d]).await;
     connect_to_all(&d, &[&b]).await;
     network.faults.block_between(c.address(), b.address());
@@ -189,11 +167,7 @@ async fn relay_does_not_chain_through_other_relays() {
 
 #[tokio::test(start_paused = true)]
 async fn relaying_is_single_hop_and_members_only() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
-    let c = network.start_member(3);
-    let d = network.start_member(4);
+    let (network, [a, b, c, d]) = start_members();
     // The only route is a - c - d - b, which needs two relays.
     connect_to_all(&c, &[&a, &d]).await;
     connect_to_all(&d, &[&b]).await;
@@ -220,10 +194,7 @@ async fn relaying_is_single_hop_and_members_only() {
 
 #[tokio::test(start_paused = true)]
 async fn relay_flood_is_dropped_without_blocking_other_traffic() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
-    let mut c = network.start_member(3);
+    let (network, [a, mut b, mut c]) = start_members();
     connect_to_all(&c, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
     a.mesh.suggest_relay(b.id, c.id);
@@ -243,10 +214,7 @@ async fn relay_flood_is_dropped_without_blocking_other_traffic() {
 
 #[tokio::test(start_paused = true)]
 async fn node_without_relay_support_is_not_used() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let b = network.start_member(2);
-    let old = network.start_member(3);
+    let (network, [a, b, old]) = start_members();
     old.gate.modify_hello(|hello| hello.carries = false);
     connect_to_all(&old, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
@@ -332,7 +300,6 @@ async fn relay_cannot_read_the_traffic() {
 /// Connects `node` to each of `others`, and waits until both sides see the connection.
 async fn connect_to_all(node: &Node, others: &[&Node]) {
     for other in others {
-        with_timeout(node.mesh.connect(other.id)).await.unwrap();
-        wait_until("both know", || other.mesh.is_connected(node.id)).await;
+        node.connect_to(other).await;
     }
 }

@@ -41,9 +41,7 @@ async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
 
 #[tokio::test(start_paused = true)]
 async fn killed_and_restarted_peer_is_reached_immediately() {
-    let network = TestMeshNetwork::start();
-    let mut a = network.start_member(1);
-    let b = network.start_member(2);
+    let (network, [mut a, b]) = start_members();
     let id = b.id;
     let address = b.address();
     with_timeout(a.mesh.connect(id)).await.unwrap();
@@ -88,11 +86,8 @@ async fn killed_and_restarted_peer_is_reached_immediately() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_newer_agent_run_replaces_a_connection() {
-    let network = TestMeshNetwork::start();
-    let mut a = network.start_member(1);
-    let b = network.start_member(2);
-    with_timeout(b.mesh.connect(a.id)).await.unwrap();
-    wait_until("a knows b", || a.mesh.is_connected(b.id)).await;
+    let (network, [mut a, b]) = start_members();
+    b.connect_to(&a).await;
 
     // Two agents with b's key now connect: first one with a higher start counter (`boot`), then the
     // original with its lower one.
@@ -112,9 +107,7 @@ async fn only_a_newer_agent_run_replaces_a_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn close_reason_reaches_the_peer() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
+    let (_network, [a, mut b]) = start_members();
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert!(matches!(with_timeout(b.events.recv()).await, Ok(Event::Connected { .. })));
     a.mesh.close(b.id, CloseCode::Removed, "removed by an operator");
@@ -142,9 +135,7 @@ async fn close_reason_reaches_the_peer() {
 
 #[tokio::test(start_paused = true)]
 async fn dropped_connection_is_not_a_graceful_leave() {
-    let network = TestMeshNetwork::start();
-    let a = network.start_member(1);
-    let mut b = network.start_member(2);
+    let (_network, [a, mut b]) = start_members();
     let connection = a.connect_without_hello(&b).await;
     let dial = initiate_hello(&connection, b.id, None, &*a.mesh.pool.gate);
     with_timeout(dial).await.unwrap();

@@ -34,7 +34,6 @@ impl Batching {
         self.load.store(load, Ordering::Relaxed);
     }
 
-    /// Whether batching is currently enabled.
     pub(crate) fn is_enabled(&self) -> bool {
         self.load.load(Ordering::Relaxed) >= BATCHING_LOAD
     }

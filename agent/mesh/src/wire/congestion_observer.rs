@@ -33,7 +33,6 @@ pub fn widen_window_for_snapshot(connection: &Connection) {
     }
 }
 
-/// Factory for the observing congestion controller.
 #[derive(Debug, Default)]
 pub(crate) struct ObservedCubicFactory {
     cubic: Arc<CubicConfig>,
@@ -62,7 +61,7 @@ impl ControllerFactory for ObservedCubicFactory {
 pub(crate) struct AckObserver {
     /// When the oldest full-size packet that still awaits an ACK was sent. Any full-size ACK resets
     /// it.
-    waits_since: Mutex<Option<Instant>>,
+    unacked_since: Mutex<Option<Instant>>,
     acked_full_packets: AtomicU64,
     /// Whether a packet was lost during the current wait for a full-size ACK.
     has_lost_packet: AtomicBool,
@@ -144,7 +143,7 @@ impl AckObserver {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.waits_since.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unacked_since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -140,9 +140,6 @@ impl Underlay {
     }
 
     /// Returns the bound address, including a kernel-assigned port.
-    ///
-    /// # Errors
-    /// A socket error.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
@@ -221,6 +218,13 @@ fn restrict_for_preauth(mut config: TransportConfig) -> TransportConfig {
         .max_concurrent_uni_streams(0u32.into())
         .receive_window(VarInt::from_u32(UNPROVEN_WINDOW_BYTES));
     config
+}
+
+/// Undoes [`restrict_for_preauth`] for a peer whose hello was accepted.
+pub(super) fn raise_flow_control_limits(connection: &quinn::Connection) {
+    connection.set_receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES));
+    connection.set_max_concurrent_bi_streams(SESSIONS_PER_PEER_MAX.into());
+    connection.set_max_concurrent_uni_streams(STREAMS_IN_PER_PEER_MAX.into());
 }
 
 /// Returns the QUIC transport config. Without `mtu_discovery`, packets are at most 1200 bytes.

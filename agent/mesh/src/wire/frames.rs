@@ -10,7 +10,6 @@ use peerage_cluster::wire::StreamKind;
 use quinn::{ConnectionError, ReadError, WriteError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Size of the length prefix.
 pub(crate) const PREFIX_BYTES: usize = 4;
 
 /// Minimum step by which the read buffer grows, in bytes. Once more has arrived, the step is
@@ -84,7 +83,7 @@ fn length_prefix(frame: &[u8]) -> [u8; PREFIX_BYTES] {
     u32::try_from(frame.len()).expect("bounds of frames are far below 4 GiB").to_be_bytes()
 }
 
-/// Writes one frame of at most `bound` bytes and leaves the stream open.
+/// Writes one frame of at most `max_bytes` and leaves the stream open.
 ///
 /// # Errors
 /// [`FrameError::TooLong`] before anything is written, or a stream error.
@@ -104,7 +103,7 @@ where
     stream.write_all(frame).await.map_err(FrameError::Stream)
 }
 
-/// Reads one frame of at most `bound` bytes. Returns `None` if the stream ends at a frame boundary.
+/// Reads one frame of at most `max_bytes`. Returns `None` if the stream ends at a frame boundary.
 ///
 /// # Errors
 /// [`FrameError`]; a partially read frame is lost.

@@ -3,9 +3,8 @@
 //! The mesh knows nothing of the roster. The hello exchange calls the [`Gate`] on both ends.
 
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
-use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use peerage_cluster::wire::{Hello, Refusal, RefusalCode};
 use peerage_types::id::NodeId;
 
@@ -59,33 +58,6 @@ impl Gate for ClosedGate {
     fn refused(&self, _peer: NodeId, _refusal: Refusal) {}
 }
 
-impl<G: Gate> Gate for Arc<G> {
-    fn is_member_address(&self, address: IpAddr) -> bool {
-        G::is_member_address(self, address)
-    }
-
-    fn settled(&self) -> impl Future<Output = ()> + Send {
-        G::settled(self)
-    }
-
-    fn hello(&self) -> Option<Hello> {
-        G::hello(self)
-    }
-
-    fn judge(
-        &self,
-        peer: NodeId,
-        hello: &Hello,
-        remote: SocketAddr,
-    ) -> impl Future<Output = Verdict> + Send {
-        G::judge(self, peer, hello, remote)
-    }
-
-    fn refused(&self, peer: NodeId, refusal: Refusal) {
-        G::refused(self, peer, refusal);
-    }
-}
-
 /// The decision of a [`Gate`] about a peer.
 #[derive(Debug, Clone)]
 pub enum Verdict {
@@ -95,26 +67,23 @@ pub enum Verdict {
     Refuse(Refusal),
 }
 
-/// [`Gate`] as a trait object, so that the pool need not know the type of its gate.
-pub(crate) trait AnyGate: Send + Sync {
-    fn wait_until_ready<'a>(&'a self) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+/// [`Gate`] with its futures boxed, which makes it dyn-compatible. Every gate implements it, so the
+/// pool can store one without being generic.
+pub(crate) trait DynGate: Send + Sync {
+    fn settled(&self) -> BoxFuture<'_, ()>;
     fn hello(&self) -> Option<Hello>;
-    fn authorize_peer<'a>(
+    fn judge<'a>(
         &'a self,
         peer: NodeId,
         hello: &'a Hello,
         remote: SocketAddr,
-    ) -> Pin<Box<dyn Future<Output = Verdict> + Send + 'a>>;
-    fn on_refused(&self, peer: NodeId, refusal: Refusal);
+    ) -> BoxFuture<'a, Verdict>;
+    fn refused(&self, peer: NodeId, refusal: Refusal);
     fn is_member_address(&self, address: IpAddr) -> bool;
 }
 
-impl<G: Gate> AnyGate for G {
-    fn is_member_address(&self, address: IpAddr) -> bool {
-        Gate::is_member_address(self, address)
-    }
-
-    fn wait_until_ready<'a>(&'a self) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+impl<G: Gate> DynGate for G {
+    fn settled(&self) -> BoxFuture<'_, ()> {
         Box::pin(Gate::settled(self))
     }
 
@@ -122,16 +91,20 @@ impl<G: Gate> AnyGate for G {
         Gate::hello(self)
     }
 
-    fn authorize_peer<'a>(
+    fn judge<'a>(
         &'a self,
         peer: NodeId,
         hello: &'a Hello,
         remote: SocketAddr,
-    ) -> Pin<Box<dyn Future<Output = Verdict> + Send + 'a>> {
+    ) -> BoxFuture<'a, Verdict> {
         Box::pin(Gate::judge(self, peer, hello, remote))
     }
 
-    fn on_refused(&self, peer: NodeId, refusal: Refusal) {
+    fn refused(&self, peer: NodeId, refusal: Refusal) {
         Gate::refused(self, peer, refusal);
+    }
+
+    fn is_member_address(&self, address: IpAddr) -> bool {
+        Gate::is_member_address(self, address)
     }
 }

@@ -16,12 +16,13 @@ use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use peerage_types::links::canonical;
 use peerage_types::time::HumanDuration;
-use quinn::{Connection, ConnectionError};
-use tokio::time::Instant;
+use quinn::{Connection, ConnectionError, SendStream};
+use tokio::time::{Instant, timeout};
 
 use super::disconnect::DisconnectReason;
+use super::endpoint::raise_flow_control_limits;
 use super::frames::{FrameError, read_frame, write_frame};
-use super::gate::{AnyGate, Verdict};
+use super::gate::{DynGate, Verdict};
 
 /// Timeout for the exchange, from the end of the TLS handshake.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,17 +94,18 @@ pub(crate) async fn initiate_hello(
     connection: &Connection,
     peer: NodeId,
     supersedes: Option<u64>,
-    gate: &dyn AnyGate,
+    gate: &dyn DynGate,
 ) -> Result<HelloOutcome, HelloError> {
-    let exchange = async {
+    run_exchange(connection, async {
         let ours = gate.hello().ok_or(HelloError::Standalone)?;
         let ours = Hello { supersedes, ..ours };
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         let theirs = match send_hello(connection, &ours).await? {
             HelloResponse::Hello(hello) => hello,
             HelloResponse::Refusal(refusal) => return Err(HelloError::RefusedByPeer(refusal)),
         };
-        let processing_delay = sent.elapsed().saturating_sub(connection.rtt());
+
+        let processing_delay = sent_at.elapsed().saturating_sub(connection.rtt());
         let clock_ahead_ms =
             clock_ahead_ms(&ours, &theirs, one_way_delay_ms(connection), processing_delay);
         match check_version_and_authorize(connection, peer, &theirs, gate).await {
@@ -112,13 +114,8 @@ pub(crate) async fn initiate_hello(
             }
             Verdict::Refuse(refusal) => Err(HelloError::RefusedHere(refusal)),
         }
-    };
-    let result = tokio::time::timeout(HELLO_TIMEOUT, exchange).await;
-    let result = result.unwrap_or(Err(HelloError::TooSlow));
-    if let Err(error) = &result {
-        close_with_error(connection, error);
-    }
-    result
+    })
+    .await
 }
 
 /// Sends a hello on a new connection and reads the response.
@@ -137,16 +134,16 @@ pub(crate) async fn accept_hello(
     connection: &Connection,
     peer: NodeId,
     key: &Keypair,
-    gate: &dyn AnyGate,
-    raise_limits: fn(&Connection),
+    gate: &dyn DynGate,
 ) -> Result<HelloOutcome, HelloError> {
-    let exchange = async {
+    run_exchange(connection, async {
         let (mut send, mut recv) = connection.accept_bi().await?;
-        let hello = read_frame(&mut recv, HELLO_BYTES_MAX).await?.ok_or(FrameError::CutShort)?;
-        let theirs = Hello::decode(&hello);
+        let frame = read_frame(&mut recv, HELLO_BYTES_MAX).await?.ok_or(FrameError::CutShort)?;
+        let theirs = Hello::decode(&frame);
         let received_at = Instant::now();
-        gate.wait_until_ready().await;
+        gate.settled().await;
         let processing_delay = received_at.elapsed();
+
         let ours = gate.hello();
         let verdict = match (&theirs, &ours) {
             (Err(error), _) => {
@@ -160,46 +157,50 @@ pub(crate) async fn accept_hello(
             // explains to the peer how this node's last membership ended.
             (Ok(theirs), _) => check_version_and_authorize(connection, peer, theirs, gate).await,
         };
-        match (verdict, theirs, ours) {
-            (Verdict::Welcome, Ok(theirs), Some(ours)) => {
-                let clock_ahead_ms =
-                    clock_ahead_ms(&ours, &theirs, -one_way_delay_ms(connection), processing_delay);
-                let starts = ours.boot_id().zip(theirs.beside);
-                let word = starts.map(|(own, other)| DuplicateIdentityProof::sign(key, own, other));
-                let response = HelloResponse::Hello(Hello { word, ..ours }).encode();
-                // Raise the flow-control limits before responding, because the peer can send more
-                // data as soon as it reads the response.
-                raise_limits(connection);
-                write_frame(&mut send, &response, HELLO_BYTES_MAX).await?;
-                // This fails only if the stream is already closed.
-                let _ = send.finish();
-                let supersedes = theirs.supersedes;
-                Ok(HelloOutcome { hello: Arc::new(theirs), clock_ahead_ms, supersedes })
-            }
-            (Verdict::Refuse(refusal), _, _) => {
-                let response = HelloResponse::Refusal(refusal.clone()).encode();
-                write_frame(&mut send, &response, HELLO_BYTES_MAX).await?;
-                let _ = send.finish();
-                // If the connection were closed at once, the close could overtake the refusal.
-                let _ = tokio::time::timeout(REFUSAL_LINGER, send.stopped()).await;
-                Err(HelloError::RefusedHere(refusal))
-            }
-            (Verdict::Welcome, _, _) => Err(HelloError::Standalone),
+        if let Verdict::Refuse(refusal) = verdict {
+            send_response(&mut send, &HelloResponse::Refusal(refusal.clone())).await?;
+            // If the connection were closed at once, the close could overtake the refusal.
+            let _ = timeout(REFUSAL_LINGER, send.stopped()).await;
+            return Err(HelloError::RefusedHere(refusal));
         }
-    };
-    let result = tokio::time::timeout(HELLO_TIMEOUT, exchange).await;
-    let result = result.unwrap_or(Err(HelloError::TooSlow));
-    if let Err(error) = &result {
-        close_with_error(connection, error);
-    }
-    result
+        let (Ok(theirs), Some(ours)) = (theirs, ours) else { return Err(HelloError::Standalone) };
+
+        let clock_ahead_ms =
+            clock_ahead_ms(&ours, &theirs, -one_way_delay_ms(connection), processing_delay);
+        // The peer may ask for a signed statement about another agent that has this node's key.
+        let boots = ours.boot_id().zip(theirs.beside);
+        let proof = boots.map(|(own, other)| DuplicateIdentityProof::sign(key, own, other));
+        // Raise the flow-control limits before responding, because the peer can send more data as
+        // soon as it reads the response.
+        raise_flow_control_limits(connection);
+        send_response(&mut send, &HelloResponse::Hello(Hello { word: proof, ..ours })).await?;
+        let supersedes = theirs.supersedes;
+        Ok(HelloOutcome { hello: Arc::new(theirs), clock_ahead_ms, supersedes })
+    })
+    .await
+}
+
+async fn send_response(send: &mut SendStream, response: &HelloResponse) -> Result<(), FrameError> {
+    write_frame(send, &response.encode(), HELLO_BYTES_MAX).await?;
+    // This fails only if the stream is already closed.
+    let _ = send.finish();
+    Ok(())
+}
+
+/// Runs one side of the exchange within [`HELLO_TIMEOUT`], and closes the connection if it fails.
+async fn run_exchange(
+    connection: &Connection,
+    exchange: impl Future<Output = Result<HelloOutcome, HelloError>>,
+) -> Result<HelloOutcome, HelloError> {
+    let result = timeout(HELLO_TIMEOUT, exchange).await.unwrap_or(Err(HelloError::TooSlow));
+    result.inspect_err(|error| close_with_error(connection, error))
 }
 
 async fn check_version_and_authorize(
     connection: &Connection,
     peer: NodeId,
     theirs: &Hello,
-    gate: &dyn AnyGate,
+    gate: &dyn DynGate,
 ) -> Verdict {
     if theirs.wire_version < WIRE_VERSION_OLDEST {
         let message = format!(
@@ -214,7 +215,7 @@ async fn check_version_and_authorize(
             format!("{} runs version {version}, which is too old: {UPGRADE_PATH}", theirs.name);
         return refusal_verdict(RefusalCode::Version, message);
     }
-    gate.authorize_peer(peer, theirs, canonical(connection.remote_address())).await
+    gate.judge(peer, theirs, canonical(connection.remote_address())).await
 }
 
 fn refusal_verdict(code: RefusalCode, message: impl Into<String>) -> Verdict {

@@ -93,9 +93,6 @@ pub(crate) struct IcmpAwareSocket {
 
 impl IcmpAwareSocket {
     /// Wraps a bound socket. Needs a tokio runtime.
-    ///
-    /// # Errors
-    /// A socket error.
     pub(crate) fn new(socket: std::net::UdpSocket, refusals: Refusals) -> io::Result<Self> {
         // `IP_RECVERR` delivers ICMP errors. Without it, dead peers are detected only by timeouts.
         let v4 = setsockopt(&socket, sockopt::Ipv4RecvErr, &true);
@@ -135,18 +132,18 @@ fn read_icmp_error(socket: &UdpSocket) -> io::Result<Option<SocketAddr>> {
     let mut control = [0; ERROR_BYTES_MAX];
     // The contents of the refused packet are not needed, only its address.
     let mut packet = [0; 1];
-    let mut into = [IoSliceMut::new(&mut packet)];
+    let mut buffers = [IoSliceMut::new(&mut packet)];
     let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
     let error =
-        recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut into, Some(&mut control), flags)?;
+        recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut buffers, Some(&mut control), flags)?;
     let is_refusal = error.cmsgs()?.any(|message| {
-        let what = match message {
-            ControlMessageOwned::Ipv4RecvErr(what, _)
-            | ControlMessageOwned::Ipv6RecvErr(what, _) => what,
+        let details = match message {
+            ControlMessageOwned::Ipv4RecvErr(details, _)
+            | ControlMessageOwned::Ipv6RecvErr(details, _) => details,
             _ => return false,
         };
-        let from_network = [SO_EE_ORIGIN_ICMP, SO_EE_ORIGIN_ICMP6].contains(&what.ee_origin);
-        from_network && what.ee_errno == nix::libc::ECONNREFUSED as u32
+        let from_network = [SO_EE_ORIGIN_ICMP, SO_EE_ORIGIN_ICMP6].contains(&details.ee_origin);
+        from_network && details.ee_errno == nix::libc::ECONNREFUSED as u32
     });
     Ok(error.address.filter(|_| is_refusal).and_then(|address| {
         let v4 = address.as_sockaddr_in().map(|v4| SocketAddrV4::from(*v4).into());
@@ -161,22 +158,18 @@ impl AsyncUdpSocket for IcmpAwareSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         self.batching.record_sent_packet(transmit.segment_size.unwrap_or(transmit.contents.len()));
-        for _ in 1..SEND_TRIES_MAX {
+        let mut tries = 1;
+        let result = loop {
             match self.state.try_send((&*self.io).into(), transmit) {
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => {}
-                result => {
-                    self.is_send_buffer_full.store(result.is_err(), Ordering::Relaxed);
-                    return result;
+                Ok(()) => break Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break Err(error),
+                Err(_) if tries < SEND_TRIES_MAX => tries += 1,
+                // The last try has failed too, so the packet counts as lost.
+                Err(error) => {
+                    self.send_errors.log_send_error(transmit.destination, &error);
+                    break Ok(());
                 }
             }
-        }
-        // If the last try fails too, the packet counts as lost.
-        let result = match self.state.try_send((&*self.io).into(), transmit) {
-            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                self.send_errors.log_send_error(transmit.destination, &error);
-                Ok(())
-            }
-            result => result,
         };
         self.is_send_buffer_full.store(result.is_err(), Ordering::Relaxed);
         result
@@ -188,15 +181,15 @@ impl AsyncUdpSocket for IcmpAwareSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut waiting = self.readiness.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readiness = self.readiness.lock().unwrap_or_else(PoisonError::into_inner);
         let mut errors = 0;
         loop {
-            let ready = waiting.get_or_insert_with(|| {
+            let ready = readiness.get_or_insert_with(|| {
                 let io = self.io.clone();
                 Box::pin(async move { io.ready(Interest::READABLE | Interest::ERROR).await })
             });
             let ready = ready!(ready.as_mut().poll(cx));
-            *waiting = None;
+            *readiness = None;
             if ready?.is_error() {
                 self.drain_error_queue();
             }
@@ -304,7 +297,6 @@ mod tests {
         buffer[..meta[0].len].to_vec()
     }
 
-    /// Returns an address with a closed port.
     fn closed_port_address(ip: impl Into<std::net::IpAddr>) -> SocketAddr {
         std::net::UdpSocket::bind(SocketAddr::new(ip.into(), 0)).unwrap().local_addr().unwrap()
     }

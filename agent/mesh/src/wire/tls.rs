@@ -46,7 +46,6 @@ pub(crate) struct WrongKeyError {
     pub(crate) found: NodeId,
 }
 
-/// This node's TLS identity.
 #[derive(Clone)]
 pub(crate) struct Identity {
     provider: Arc<CryptoProvider>,
@@ -68,7 +67,6 @@ impl Identity {
         Ok(Self { provider: Arc::new(provider), key, own_id: keypair.node_id() })
     }
 
-    /// Whether `node` is this node itself.
     pub(crate) fn is_self(&self, node: NodeId) -> bool {
         self.own_id == node
     }
@@ -147,7 +145,6 @@ pub(crate) fn tcp_peer_node_id(session: &rustls::CommonState) -> Option<NodeId> 
     node_id_from_spki(session.peer_certificates()?.first()?)
 }
 
-/// Returns the ALPN protocol of an established connection.
 pub(crate) fn negotiated_alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
     let data = connection.handshake_data()?;
     data.downcast::<quinn::crypto::rustls::HandshakeData>().ok()?.protocol
