@@ -44,7 +44,7 @@ pub struct Admitter<S> {
     /// This node's replica of the cluster state.
     pub replica: ReplicaHandle,
     /// Access to the mesh.
-    pub surroundings: Arc<S>,
+    pub transport: Arc<S>,
     /// The DNS resolver.
     pub names: Resolver,
     /// Admissions in progress here, or announced by other members.
@@ -92,23 +92,24 @@ impl<S: AdmissionTransport> Admitter<S> {
             Ok(request) => request,
             Err(refusal) => return send_refusal(&mut send, refusal).await,
         };
-        let Some(_served) = self.pending.try_register_joiner(joiner, connection.remote_address())
+        let Some(_serving) = self.pending.try_register_joiner(joiner, connection.remote_address())
         else {
             let cause = "another host with this node's key is being admitted right now".to_owned();
             return send_refusal(&mut send, Refusal::Busy(cause)).await;
         };
         let attempt = JoinAttempt { request, joiner, binding, remote: connection.remote_address() };
         if attempt.request.only_looks {
-            return match self.dry_run_join(&attempt, pending_join).await {
+            match self.dry_run_join(&attempt, pending_join).await {
                 Ok(member) => {
-                    write_member_frame(&mut send, &MemberFrame::Welcome { member }).await?;
-                    let _ = send.finish();
-                    let _ = timeout(FRAME_TIMEOUT, connection.closed()).await;
-                    Ok(())
+                    write_member_frame(&mut send, &MemberFrame::Welcome { member }).await?
                 }
-                Err(refusal) => send_refusal(&mut send, refusal).await,
-            };
+                Err(refusal) => return send_refusal(&mut send, refusal).await,
+            }
+            let _ = send.finish();
+            let _ = timeout(FRAME_TIMEOUT, connection.closed()).await;
+            return Ok(());
         }
+
         match self.admit_joiner(connection, &mut send, &mut recv, &attempt, pending_join).await {
             Ok(validated) => {
                 info!(name = %validated.name, node = %joiner.short(), "admitted");
@@ -144,6 +145,7 @@ impl<S: AdmissionTransport> Admitter<S> {
         Ok(self.roster().name_of(&self.me))
     }
 
+    /// Checks the joiner, sends it the replica, waits until it is ready, and writes its admission.
     async fn admit_joiner(
         &self,
         connection: &Connection,
@@ -170,18 +172,8 @@ impl<S: AdmissionTransport> Admitter<S> {
 
         let skips_batching = validated.terms.needs_usage_query(self.me);
         let batch_ticket = (!skips_batching).then(|| self.pending.batch.add_joiner());
-        let member = self.roster().name_of(&self.me);
         widen_window_for_snapshot(connection);
-        write_member_frame(send, &MemberFrame::Welcome { member }).await?;
-        let (ReplicaSnapshot { changes, vector, tallies, floor }, gc_rounds_at_snapshot) =
-            self.replica.read(|replica| (replica.snapshot(), replica.gc_round_count())).await?;
-        for changes in chunks(&changes) {
-            write_member_frame(send, &MemberFrame::Changes(changes)).await?;
-        }
-        for part in watermark_fragments(&floor) {
-            write_member_frame(send, &MemberFrame::Floor(part)).await?;
-        }
-        write_member_frame(send, &MemberFrame::Done(ProvenVector { vector, tallies })).await?;
+        let gc_rounds_at_snapshot = self.send_welcome_and_snapshot(send).await?;
         if read_joiner_frame(recv).await? != JoinerFrame::Ready {
             return Err(AdmissionError::Joiner("sent an unexpected message").into());
         }
@@ -189,7 +181,9 @@ impl<S: AdmissionTransport> Admitter<S> {
         if let Some(batch_ticket) = batch_ticket {
             batch_ticket.wait_for_batch(join_batch_delay(self.roster().count())).await;
             // Stop if the joining node closed the connection during the wait.
-            connection.close_reason().map_or(Ok(()), Err)?;
+            if let Some(reason) = connection.close_reason() {
+                return Err(reason.into());
+            }
         }
         if !validated.already {
             // Check again right before the write, because another member could have admitted a node
@@ -201,22 +195,49 @@ impl<S: AdmissionTransport> Admitter<S> {
             .write_admission(validated, attempt, &observed_addresses, gc_rounds_at_snapshot)
             .await?;
 
-        // The removal of the replaced member is sent too, so that the joining node sees that the
-        // name is now its own.
-        let records =
-            [Some(joiner), validated.replaces].map(|node| node.map(|id| member_path(&id)));
+        self.send_admission(send, joiner, validated.replaces).await?;
+        Ok(validated)
+    }
+
+    /// Sends the whole replica. Returns the number of GC rounds that it reflects.
+    async fn send_welcome_and_snapshot(
+        &self,
+        send: &mut SendStream,
+    ) -> Result<u64, AdmissionError> {
+        let member = self.roster().name_of(&self.me);
+        write_member_frame(send, &MemberFrame::Welcome { member }).await?;
+        let (ReplicaSnapshot { changes, vector, tallies, floor }, gc_rounds) =
+            self.replica.read(|replica| (replica.snapshot(), replica.gc_round_count())).await?;
+        for changes in chunks(&changes) {
+            write_member_frame(send, &MemberFrame::Changes(changes)).await?;
+        }
+        for part in watermark_fragments(&floor) {
+            write_member_frame(send, &MemberFrame::Floor(part)).await?;
+        }
+        write_member_frame(send, &MemberFrame::Done(ProvenVector { vector, tallies })).await?;
+        Ok(gc_rounds)
+    }
+
+    /// Sends the joiner's roster record as the last frame. That of the replaced member is sent too,
+    /// so that the joiner sees that the name is now its own.
+    async fn send_admission(
+        &self,
+        send: &mut SendStream,
+        joiner: NodeId,
+        replaced: Option<NodeId>,
+    ) -> Result<(), AdmissionError> {
+        let paths = Vec::from_iter([joiner].iter().chain(&replaced).map(member_path));
         let admission = self.replica.read(move |replica| {
-            let documents = records.iter().flatten().filter_map(|path| replica.document(path));
+            let documents = paths.iter().filter_map(|path| replica.document(path));
             let history = documents.flat_map(|document| document.history());
             history.map(|(change, _)| change.clone()).collect::<Vec<_>>()
         });
         let changes = chunks(&admission.await?).flatten().collect();
         write_member_frame(send, &MemberFrame::Admitted(changes)).await?;
         let _ = send.finish();
-        Ok(validated)
+        Ok(())
     }
 
-    /// Returns the current roster.
     pub(super) fn roster(&self) -> Arc<Roster> {
         self.replica.views().borrow().roster.clone()
     }
@@ -231,7 +252,7 @@ impl<S: AdmissionTransport> Admitter<S> {
             me: self.me,
             datacenter: self.datacenter,
             wall_ms: self.clock.now().wall_ms,
-            clock_off: self.surroundings.clock_off(),
+            clock_off: self.transport.clock_off(),
         }
     }
 
@@ -242,7 +263,7 @@ impl<S: AdmissionTransport> Admitter<S> {
         attempt: &JoinAttempt,
     ) -> Result<Vec<SocketAddr>, Refusal> {
         let JoinAttempt { request, joiner, remote, .. } = attempt;
-        let transport = self.surroundings.clone();
+        let transport = self.transport.clone();
         let joiner = *joiner;
         let reached = dial_back(&request.addresses, *remote, &self.names, move |address| {
             let transport = transport.clone();
@@ -305,7 +326,7 @@ impl<S: AdmissionTransport> Admitter<S> {
             }
             Ok((validated, edits))
         });
-        let (validated, _) = transaction.await.map_err(|why| match why {
+        let (validated, _) = transaction.await.map_err(|error| match error {
             TransactionError::Decided(refusal) => AdmitAbort::Refused(refusal),
             TransactionError::Failed(failure) => AdmitAbort::Failed(AdmissionError::Own(failure)),
         })?;

@@ -24,7 +24,6 @@ pub(super) struct AdmissionBatch {
 pub(super) struct BatchTicket<'a>(&'a AdmissionBatch);
 
 impl AdmissionBatch {
-    /// Adds a joiner to the batch.
     pub(super) fn add_joiner(&self) -> BatchTicket<'_> {
         self.unready_count.fetch_add(1, Ordering::Relaxed);
         BatchTicket(self)
@@ -63,7 +62,7 @@ mod tests {
 
     /// Simulates a joining node that needs `needs_ms` to get ready. Returns the milliseconds until
     /// the batch releases it.
-    async fn measure_release_delay_ms(batch: &AdmissionBatch, needs_ms: u64) -> u128 {
+    async fn released_after_ms(batch: &AdmissionBatch, needs_ms: u64) -> u128 {
         let ticket = batch.add_joiner();
         let begun = Instant::now();
         sleep(Duration::from_millis(needs_ms)).await;
@@ -76,13 +75,13 @@ mod tests {
         let batch = &AdmissionBatch::default();
         assert_eq!(
             join!(
-                measure_release_delay_ms(batch, 10),
-                measure_release_delay_ms(batch, 50),
-                measure_release_delay_ms(batch, 30)
+                released_after_ms(batch, 10),
+                released_after_ms(batch, 50),
+                released_after_ms(batch, 30)
             ),
             (50, 50, 50)
         );
-        assert_eq!(measure_release_delay_ms(batch, 10).await, 10);
+        assert_eq!(released_after_ms(batch, 10).await, 10);
     }
 
     #[tokio::test(start_paused = true)]
@@ -90,13 +89,13 @@ mod tests {
         let batch = &AdmissionBatch::default();
         assert_eq!(
             join!(
-                measure_release_delay_ms(batch, 10),
-                measure_release_delay_ms(batch, 60),
-                measure_release_delay_ms(batch, 900)
+                released_after_ms(batch, 10),
+                released_after_ms(batch, 60),
+                released_after_ms(batch, 900)
             ),
             (110, 110, 900)
         );
-        let fails = timeout(Duration::from_millis(40), measure_release_delay_ms(batch, 900));
-        assert_eq!(join!(measure_release_delay_ms(batch, 10), fails).0, 40);
+        let fails = timeout(Duration::from_millis(40), released_after_ms(batch, 900));
+        assert_eq!(join!(released_after_ms(batch, 10), fails).0, 40);
     }
 }

@@ -59,15 +59,17 @@ where
     let mut dialling = JoinSet::new();
     let mut names_left = NAMES_MAX;
     for address in advertised.iter().take(ADDRESSES_MAX).cloned() {
-        let may_resolve = address.name().is_none() || names_left > 0;
-        names_left -= usize::from(address.name().is_some() && may_resolve);
-        if may_resolve {
-            let resolver = resolver.clone();
-            let dial = dial.clone();
-            dialling.spawn(async move {
-                (DialBackCandidate::Advertised, dial_advertised(address, resolver, dial).await)
-            });
+        if address.name().is_some() {
+            if names_left == 0 {
+                continue;
+            }
+            names_left -= 1;
         }
+        let resolver = resolver.clone();
+        let dial = dial.clone();
+        dialling.spawn(async move {
+            (DialBackCandidate::Advertised, dial_advertised(address, resolver, dial).await)
+        });
     }
     for source in sources.iter().copied() {
         let dial = dial.clone();
@@ -77,18 +79,22 @@ where
             (DialBackCandidate::Observed(source), outcome)
         });
     }
+
+    // Wait for the first response, and then briefly for the remaining source addresses.
     let mut is_reached = false;
     let mut responding_sources = Vec::new();
-    let mut open = sources.len();
+    let mut sources_pending = sources.len();
     let mut causes = UnreachableError { observed: sources.first().copied(), ..Default::default() };
-    let mut until = None;
-    while !(is_reached && open == 0) {
-        let next = match until {
-            Some(until) => timeout_at(until, dialling.join_next()).await.unwrap_or(None),
+    let mut deadline = None;
+    while !(is_reached && sources_pending == 0) {
+        let next = match deadline {
+            Some(deadline) => timeout_at(deadline, dialling.join_next()).await.unwrap_or(None),
             None => dialling.join_next().await,
         };
         let Some(Ok((candidate, outcome))) = next else { break };
-        open -= usize::from(candidate != DialBackCandidate::Advertised);
+        if candidate != DialBackCandidate::Advertised {
+            sources_pending -= 1;
+        }
         match (candidate, outcome) {
             (DialBackCandidate::Advertised, Ok(())) => is_reached = true,
             (DialBackCandidate::Observed(source), Ok(())) => {
@@ -103,20 +109,23 @@ where
             }
             (DialBackCandidate::Observed(_), Err(_)) => {}
         }
-        if is_reached && until.is_none() {
-            until = Some(Instant::now() + OBSERVED_GRACE);
+        if is_reached && deadline.is_none() {
+            deadline = Some(Instant::now() + OBSERVED_GRACE);
         }
     }
     if !is_reached {
         return Err(causes);
     }
+
     // Drop observed addresses that an advertised name resolves to, because a stored IP address
     // would go stale after a DNS change. First wait for the lookups, which can be slower than the
     // dial.
-    if let (Some(until), false) = (until, responding_sources.is_empty()) {
+    if let Some(deadline) = deadline
+        && !responding_sources.is_empty()
+    {
         let lookups = advertised.iter().filter_map(Address::name).take(NAMES_MAX);
         let lookups = futures_util::future::join_all(lookups.map(|name| resolver.resolve(name)));
-        let _too_late = timeout_at(until, lookups).await;
+        let _too_late = timeout_at(deadline, lookups).await;
     }
     let resolved = resolver.resolve_cached(advertised);
     responding_sources.retain(|source| !resolved.iter().any(|at| canonical(*at) == *source));
@@ -151,9 +160,9 @@ where
         dialling.push(async move { (at, dialled.await) });
     }
 
-    let mut silent = String::new();
+    let mut last_cause = String::new();
     while let Some((at, outcome)) = futures_util::StreamExt::next(&mut dialling).await {
-        silent = match (outcome, address.name()) {
+        last_cause = match (outcome, address.name()) {
             (Ok(()), _) => return Ok(()),
             (Err(cause), None) => cause.to_string(),
             (Err(cause), Some(name)) => {
@@ -161,7 +170,7 @@ where
             }
         };
     }
-    Err(DialBackError::Silent(silent))
+    Err(DialBackError::Silent(last_cause))
 }
 
 async fn dial_with_timeout<F>(at: SocketAddr, dial: &impl Fn(SocketAddr) -> F) -> io::Result<()>

@@ -34,20 +34,20 @@ impl<S: AdmissionTransport> Admitter<S> {
             return Ok(());
         }
         let request = InviteUsageRequest { invite: terms.invite, joiner };
-        let mut members_to_query = self.surroundings.alive();
+        let mut members_to_query = self.transport.alive();
         if terms.strict && terms.issuer != self.me {
             members_to_query.insert(terms.issuer);
         }
         let mut queries = tokio::task::JoinSet::new();
         for member in members_to_query {
-            let transport = self.surroundings.clone();
+            let transport = self.transport.clone();
             queries.spawn(async move {
                 let response = timeout(USES_TIMEOUT, transport.ask_uses(member, request)).await;
                 (member, response.ok().flatten())
             });
         }
-        let own = record_and_build_usage_response(&self.roster(), &self.pending, request);
-        let mut responses = vec![(self.me, Some(own))];
+        let own_response = record_and_build_usage_response(&self.roster(), &self.pending, request);
+        let mut responses = vec![(self.me, Some(own_response))];
         while let Some(Ok(response)) = queries.join_next().await {
             responses.push(response);
         }
@@ -69,7 +69,9 @@ impl<S: AdmissionTransport> Admitter<S> {
         // When nodes join concurrently, pending joins with a lower node id count as uses, so every
         // member picks the same winner. The winner's join can still fail, so the loser gets a
         // retryable refusal instead of "used up".
-        used.extend(responses.iter().flat_map(|a| &a.pending).filter(|id| **id < joiner));
+        used.extend(
+            responses.iter().flat_map(|response| &response.pending).filter(|id| **id < joiner),
+        );
         check_uses_left(terms, used.len()).map_err(|_| {
             Refusal::Busy("other nodes are joining with the same Join Information right now".into())
         })
@@ -89,9 +91,6 @@ fn record_and_build_usage_response(
 }
 
 /// Serves a use-count query on a stream.
-///
-/// # Errors
-/// [`AdmissionError`].
 pub async fn serve_invite_usage_query(
     roster: &Roster,
     pending: &PendingAdmissions,

@@ -89,6 +89,10 @@ pub enum JoinError {
 }
 
 impl JoinError {
+    fn broke_off(cause: impl ToString) -> Self {
+        Self::BrokeOff(cause.to_string())
+    }
+
     /// Whether another seed might admit this node.
     fn is_seed_specific(&self) -> bool {
         match self {
@@ -125,9 +129,8 @@ struct FailedJoinRound {
 impl FailedJoinRound {
     fn combine_with(self, next: Self) -> Self {
         let is_transient = self.is_transient || next.is_transient;
-        let error =
-            if next.error.informativeness() >= self.error.informativeness() { next } else { self }
-                .error;
+        let prefers_next = next.error.informativeness() >= self.error.informativeness();
+        let error = if prefers_next { next.error } else { self.error };
         Self { error, is_transient }
     }
 }
@@ -212,7 +215,7 @@ impl Joiner {
         secret: &Secret,
         dialler: &impl Dialler,
     ) -> Result<Admission, JoinError> {
-        let until = Instant::now() + BUSY_FOR;
+        let deadline = Instant::now() + BUSY_FOR;
         let invitation = &information.invitation;
         loop {
             let round = self.try_seeds(invitation, dialler, |connection| async move {
@@ -222,7 +225,7 @@ impl Joiner {
                 Ok(admission) => return Ok(admission),
                 Err(failed_round) => failed_round,
             };
-            if !failed_round.is_transient || Instant::now() > until {
+            if !failed_round.is_transient || Instant::now() > deadline {
                 return Err(failed_round.error);
             }
             let wait = rand::rng().random_range(BUSY_WAIT_MS);
@@ -315,10 +318,9 @@ impl Joiner {
             replace: self.replace,
             only_looks: is_dry_run,
         };
-        let (mut send, mut recv) =
-            connection.open_bi().await.map_err(|e| JoinError::BrokeOff(e.to_string()))?;
+        let (mut send, mut recv) = connection.open_bi().await.map_err(JoinError::broke_off)?;
         write_joiner_frame(&mut send, &JoinerFrame::Request(request)).await?;
-        let name_of_seed = describe_seed_by_address(connection);
+        let name_of_seed = format!("the node at {}", canonical(connection.remote_address()));
         match read_member_frame(&mut recv).await? {
             MemberFrame::Welcome { member } => Ok(SeedSession { seed: member, send, recv }),
             other => Err(unexpected_frame_error(other, &name_of_seed)),
@@ -336,33 +338,19 @@ impl Joiner {
         let SeedSession { seed, mut send, mut recv } =
             self.send_join_request(invitation, secret, connection, false).await?;
         self.steps.record(JoinProgress::WELCOME, &seed);
-        let mut changes = Vec::new();
-        let mut gc_watermark = Vec::new();
-        let ProvenVector { vector, tallies } = loop {
-            match read_member_frame(&mut recv).await? {
-                MemberFrame::Changes(some) => changes.extend(verify_received_changes(some)?),
-                MemberFrame::Floor(part) => gc_watermark.extend_from_slice(&part),
-                MemberFrame::Done(seen) => break seen,
-                other => return Err(unexpected_frame_error(other, &seed)),
-            }
-        };
-        let gc_watermark =
-            GcWatermark::decode(&gc_watermark).map_err(|e| JoinError::BrokeOff(e.to_string()))?;
-        let snapshot = ReplicaSnapshot { changes, vector, tallies, floor: gc_watermark };
-        if !snapshot.is_complete() {
-            return Err(JoinError::BrokeOff(
-                "the admitting node sent incomplete settings".to_owned(),
-            ));
-        }
+
+        let snapshot = receive_snapshot(&mut recv, &seed).await?;
         let empty_replica = Replica::new(terms.datacenter, self.key.clone(), self.limits.clone());
         let Resync { mut replica, commit, .. } =
             empty_replica.resync_from(snapshot, self.clock.now());
         let mut outputs = Outputs { commit, ..Outputs::default() };
         self.steps.record(JoinProgress::SETTINGS, outputs.commit.ops.len().to_string());
+
         // Test that the disk has enough space before reporting ready. Once admitted, this node
         // counts as a member even if it cannot store the data.
-        let tried = self.store.probe_write(replica.bytes() + ADMISSION_RESERVE_BYTES).await;
-        tried.map_err(|error| JoinError::Disk { seed: seed.clone(), error })?;
+        let probe = self.store.probe_write(replica.bytes() + ADMISSION_RESERVE_BYTES).await;
+        probe.map_err(|error| JoinError::Disk { seed: seed.clone(), error })?;
+
         write_joiner_frame(&mut send, &JoinerFrame::Ready).await?;
         match read_member_frame(&mut recv).await? {
             MemberFrame::Admitted(changes) => {
@@ -389,17 +377,35 @@ impl Joiner {
         for change in &changes {
             outputs.extend(replica.merge(change.clone(), false, self.clock.now()));
         }
-        match changes.iter().all(|change| replica.knows(&change.dot)) {
-            false => {
-                Err(JoinError::BrokeOff("the admitting node sent incomplete settings".to_owned()))
-            }
-            true => Ok(()),
+        if !changes.iter().all(|change| replica.knows(&change.dot)) {
+            return Err(JoinError::BrokeOff("the admitting node sent incomplete settings".into()));
         }
+        Ok(())
     }
 }
 
+/// Reads and verifies the seed's copy of the replica.
+async fn receive_snapshot(recv: &mut RecvStream, seed: &str) -> Result<ReplicaSnapshot, JoinError> {
+    let mut changes = Vec::new();
+    let mut gc_watermark = Vec::new();
+    let ProvenVector { vector, tallies } = loop {
+        match read_member_frame(recv).await? {
+            MemberFrame::Changes(chunk) => changes.extend(verify_received_changes(chunk)?),
+            MemberFrame::Floor(part) => gc_watermark.extend_from_slice(&part),
+            MemberFrame::Done(vector) => break vector,
+            other => return Err(unexpected_frame_error(other, seed)),
+        }
+    };
+    let floor = GcWatermark::decode(&gc_watermark).map_err(JoinError::broke_off)?;
+    let snapshot = ReplicaSnapshot { changes, vector, tallies, floor };
+    if !snapshot.is_complete() {
+        return Err(JoinError::BrokeOff("the admitting node sent incomplete settings".into()));
+    }
+    Ok(snapshot)
+}
+
 fn verify_received_changes(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, JoinError> {
-    verify_changes(changes).map_err(|e| JoinError::BrokeOff(e.to_string()))
+    verify_changes(changes).map_err(JoinError::broke_off)
 }
 
 /// Dials all addresses of a seed concurrently.
@@ -431,13 +437,14 @@ async fn dial_seed_at(
     // A host name gets a longer limit, so that the dialler's own timeout fires first. Its error
     // lists the resolved addresses.
     let time_limit = if address.ip().is_some() { DIAL_TIMEOUT } else { 2 * DIAL_TIMEOUT };
-    let mut full = 0..FULL_TRIES;
+    let mut retries = 0;
     let dialling = async {
         loop {
             match dialler.dial(seed.node, address.clone()).await {
                 // The seed has no free handshake slot. Slots free up quickly, so retry after a
                 // short wait.
-                Err(SeedDialError::Full) if full.next().is_some() => {
+                Err(SeedDialError::Full) if retries < FULL_TRIES => {
+                    retries += 1;
                     let wait = rand::rng().random_range(BUSY_WAIT_MS);
                     tokio::time::sleep(Duration::from_millis(wait)).await;
                 }
@@ -454,10 +461,6 @@ async fn dial_seed_at(
     Err(SeedDialError::Failed(cause))
 }
 
-fn describe_seed_by_address(connection: &Connection) -> String {
-    format!("the node at {}", canonical(connection.remote_address()))
-}
-
 fn unexpected_frame_error(frame: MemberFrame, member: &str) -> JoinError {
     match frame {
         MemberFrame::Refused(refusal) => JoinError::Refused { member: member.to_owned(), refusal },
@@ -470,14 +473,14 @@ async fn write_joiner_frame(send: &mut SendStream, frame: &JoinerFrame) -> Resul
     let written = timeout(FRAME_TIMEOUT, write_frame(send, &bytes, FRAME_BYTES_MAX)).await;
     let written =
         written.map_err(|_| JoinError::BrokeOff("the admitting node stopped reading".into()))?;
-    written.map_err(|e| JoinError::BrokeOff(e.to_string()))
+    written.map_err(JoinError::broke_off)
 }
 
 async fn read_member_frame(recv: &mut RecvStream) -> Result<MemberFrame, JoinError> {
     let frame = timeout(FRAME_TIMEOUT, read_frame(recv, FRAME_BYTES_MAX))
         .await
         .map_err(|_| JoinError::BrokeOff("the admitting node stopped responding".into()))?
-        .map_err(|error| JoinError::BrokeOff(error.to_string()))?
+        .map_err(JoinError::broke_off)?
         .ok_or_else(|| JoinError::BrokeOff("the admitting node closed the connection".into()))?;
     MemberFrame::decode(&frame).map_err(|error| match error {
         DecodeError::Unknown(_) => JoinError::Newer(error),

@@ -4,7 +4,9 @@
 //! with the signed change that ended its membership. It sends the admissions that it wrote first,
 //! because members reject those once they know that its membership has ended.
 
-use peerage_cluster::roster::{Roster, admissions_by, departure_proof, member_path};
+use peerage_cluster::roster::{
+    MembershipState, Roster, admissions_by, departure_proof, member_path,
+};
 use peerage_cluster::wire::{Refusal, RefusalCode, encode_proof};
 use peerage_crdt::{Replica, SignedChange};
 use peerage_types::codec;
@@ -55,11 +57,9 @@ impl LastMembership {
 
     /// Whether the evidence shows that the node was removed.
     pub fn was_removed(&self, node: &NodeId) -> bool {
-        let end =
-            self.evidence.last().map(|bytes| SignedChange::decode_trusted(bytes.to_vec().into()));
-        end.is_some_and(|end| {
-            end.is_ok_and(|end| end.path == member_path(node) && end.set.contains_key("removed"))
-        })
+        let Some(last) = self.evidence.last() else { return false };
+        SignedChange::decode_trusted(last.to_vec().into())
+            .is_ok_and(|end| end.path == member_path(node) && end.set.contains_key("removed"))
     }
 
     /// Returns the refusal for a peer that still considers this node a member.
@@ -67,6 +67,27 @@ impl LastMembership {
         let evidence = self.evidence.clone();
         Refusal { evidence, ..Refusal::new(code, format!("the responding node {}", self.how)) }
     }
+}
+
+/// Describes how a membership ended, as a phrase that follows the node's name.
+pub(crate) fn describe_departure(roster: &Roster, state: &MembershipState) -> String {
+    let datacenter = &roster.datacenter_name;
+    match state {
+        MembershipState::Removed(ending) => {
+            let node_name = roster.name_of(&ending.by);
+            format!("was removed from {datacenter} by {} on {}", ending.who, node_name)
+        }
+        MembershipState::Left(ending) => {
+            format!("left {datacenter}: {} on {}", ending.who, roster.name_of(&ending.by))
+        }
+        MembershipState::Member => String::new(),
+    }
+}
+
+/// Returns the changes of a proof that have a valid signature.
+pub(crate) fn verify_proof(proof: &[ByteBuf]) -> impl Iterator<Item = SignedChange> {
+    let changes = proof.iter().take(PROOF_CHANGES_MAX);
+    changes.filter_map(|bytes| SignedChange::verify(bytes.as_slice().into()).ok())
 }
 
 #[cfg(test)]

@@ -48,17 +48,18 @@ impl PendingAdmissions {
         remote: SocketAddr,
     ) -> Option<ServingGuard<'_>> {
         let mut served = self.lock_served();
-        let (first, connection_count) = served.entry(joiner).or_insert((remote, 0));
-        let is_the_same = *first == remote;
-        *connection_count += usize::from(is_the_same);
-        is_the_same.then(|| ServingGuard { pending: self, joiner })
+        let (address, connection_count) = served.entry(joiner).or_insert((remote, 0));
+        if *address != remote {
+            return None;
+        }
+        *connection_count += 1;
+        Some(ServingGuard { pending: self, joiner })
     }
 
     fn lock_served(&self) -> MutexGuard<'_, BTreeMap<NodeId, (SocketAddr, usize)>> {
         self.served.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes a finished admission.
     fn remove_pending_join(&self, invite: InviteId, joiner: NodeId) {
         let mut invites = self.invites.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(joiners) = invites.get_mut(&invite) {

@@ -14,10 +14,11 @@ impl<S: AdmissionTransport> Admitter<S> {
     pub(super) async fn check_not_cloned(&self, joiner: NodeId) -> Result<(), Refusal> {
         let place = match joiner == self.me {
             true => Some("on the host that handles this join".to_owned()),
-            false => self.surroundings.lives(joiner).await,
+            false => self.transport.locate_agent(joiner).await,
         };
         let name = self.roster().name_of(&joiner);
-        place.map_or(Ok(()), |place| Err(Refusal::Copy { name, place }))
+        let Some(place) = place else { return Ok(()) };
+        Err(Refusal::Copy { name, place })
     }
 
     /// Checks that the member whose name is being taken over is offline. It must not respond, and
@@ -28,23 +29,23 @@ impl<S: AdmissionTransport> Admitter<S> {
     ) -> Result<(), Refusal> {
         let Some(replaced) = validated.replaces else { return Ok(()) };
         let presence = match replaced == self.me {
-            true => Presence::There("it is the node that handles this join".to_owned()),
-            false => self.surroundings.presence(replaced).await,
+            true => Presence::Online("it is the node that handles this join".to_owned()),
+            false => self.transport.presence(replaced).await,
         };
         let roster = self.roster();
         let name = validated.name.to_string();
         let short = replaced.short();
         let why = match presence {
-            Presence::There(why) => {
+            Presence::Online(why) => {
                 let addresses = roster.member(&replaced).map(|member| member.addresses.as_slice());
                 let addresses = addresses.unwrap_or_default().iter().map(Address::to_string);
                 let addresses = addresses.collect();
                 return Err(Refusal::NotGone { name, holder: short, why, addresses });
             }
-            Presence::Lately(why) => why,
+            Presence::Uncertain(why) => why,
             Presence::Gone => {
                 let others = roster.others(self.me).filter(|other| *other != replaced).count();
-                let alive = self.surroundings.alive().len();
+                let alive = self.transport.alive().len();
                 // Require a majority, so that neither half of an even split replaces a member.
                 if others == 0 || alive * 2 > others {
                     return Ok(());

@@ -11,9 +11,6 @@ use super::last_membership::LastMembership;
 
 /// Rejects a joining node because this node is not in a cluster. If this node was formerly in the
 /// requested cluster, the refusal explains how that membership ended.
-///
-/// # Errors
-/// [`AdmissionError`].
 pub async fn refuse_as_standalone(
     connection: &Connection,
     last_membership: Option<Arc<LastMembership>>,

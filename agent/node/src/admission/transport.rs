@@ -32,7 +32,7 @@ pub trait AdmissionTransport: Send + Sync + 'static {
 
     /// Checks whether an agent with this member's key is currently running. Returns a description
     /// of its location, or `None` if none responds.
-    fn lives(&self, member: NodeId) -> impl Future<Output = Option<String>> + Send;
+    fn locate_agent(&self, member: NodeId) -> impl Future<Output = Option<String>> + Send;
 
     /// Checks whether a member is online, dialling it if its state is not already known.
     fn presence(&self, member: NodeId) -> impl Future<Output = Presence> + Send;
@@ -44,7 +44,7 @@ pub enum Presence {
     /// The member is down and does not respond to a dial.
     Gone,
     /// The member does not respond but could return soon. Holds the reason for thinking so.
-    Lately(String),
+    Uncertain(String),
     /// The member is online. Holds a description of how that is known.
-    There(String),
+    Online(String),
 }

@@ -14,7 +14,6 @@ use super::{Backup, ClusterRestorePlan};
 /// into one commit.
 const DOCUMENTS_PER_BATCH: usize = COMMIT_BYTES_MAX / DOCUMENT_BYTES_MAX / 2;
 
-/// The result of [`Backup::import`].
 #[derive(Debug, Default)]
 pub(crate) struct Import {
     /// What the caller must commit.

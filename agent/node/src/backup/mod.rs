@@ -59,9 +59,6 @@ pub enum BackupError {
 impl Backup {
     /// Reads a backup file, which must be undamaged, or a node's archive directory, from which any
     /// readable data is used.
-    ///
-    /// # Errors
-    /// [`BackupError`].
     pub fn read(path: &Path) -> Result<Self, BackupError> {
         let backup = Self::of(store::Backup::read(path)?, path)?;
         if path.is_dir() { Ok(backup) } else { backup.require_undamaged(path) }
@@ -72,11 +69,11 @@ impl Backup {
     /// # Errors
     /// [`BackupError::Empty`].
     pub fn of(mut file: store::Backup, path: &Path) -> Result<Self, BackupError> {
-        let all = file.image.changes.len();
+        let total = file.image.changes.len();
         if file.format() != 0 {
             file.image.changes.retain(|bytes| SignedChange::verify(bytes.clone()).is_ok());
         }
-        let altered = all - file.image.changes.len();
+        let altered = total - file.image.changes.len();
         if altered > 0 && file.damage.is_none() {
             file.damage = Some(format!("{altered} changes have invalid signatures"));
         }

@@ -2,6 +2,7 @@
 
 use peerage_access_proto::{Access, AuditStamp, approval, succession};
 use peerage_backups::jobs::BackupJob;
+use peerage_backups::jobs::retarget::retarget_job;
 use peerage_backups::schedule::BackupSchedule;
 use peerage_cluster::roster::{Roster, is_same_name};
 use peerage_crdt::{Document, Edit, Path};
@@ -30,7 +31,8 @@ impl Backup {
         self.file.format() == 0
     }
 
-    /// Like [`restore_plan`](Self::restore_plan), with the backup's secrets replaced by `secrets`.
+    /// Returns the edits that import this backup into the new cluster of node `me`, called `name`.
+    /// The backup's secrets are replaced by `secrets`.
     pub(super) fn plan(
         &self,
         me: NodeId,
@@ -66,7 +68,7 @@ impl Backup {
         edits.extend(secrets.records);
 
         let conflicts = self.replica.conflicts().filter(|_| !self.restores_conflicts());
-        let lost = conflicts.map(|(path, conflicts)| {
+        let conflict_notes = conflicts.map(|(path, conflicts)| {
             let fields: Vec<&str> = conflicts.iter().map(|c| c.field.as_str()).collect();
             let fields = fields.join(", ");
             format!(
@@ -75,44 +77,41 @@ impl Backup {
             )
         });
         // A trial restore must not begin to write to the storage of the real cluster.
-        let schedule = BackupSchedule::of(&self.replica).map(|schedule| {
+        let schedule_note = BackupSchedule::of(&self.replica).map(|schedule| {
             format!(
                 "the schedule of backups to {}; `peerage backup-schedule set` sets it again",
                 schedule.storage
             )
         });
 
+        // For the same reason, backup jobs are restored as disabled.
         let jobs = BackupJob::all(&self.replica);
         for (id, job) in &jobs {
             let mut job = BackupJob { enabled: false, requested_ms: 0, ..job.clone() };
             if let Some(old) = old_member {
-                job = peerage_backups::jobs::retarget::retarget_job(
-                    job,
-                    &old.to_string(),
-                    &me.to_string(),
-                );
-                job = peerage_backups::jobs::retarget::retarget_job(
-                    job,
-                    &self.roster.name_of(&old),
-                    name,
-                );
+                job = retarget_job(job, &old.to_string(), &me.to_string());
+                job = retarget_job(job, &self.roster.name_of(&old), name);
             }
             edits.push(job.edit(id));
         }
         edits.extend(succession::restore_edits(&self.replica, &self.access, old_member, me));
-        let jobs = jobs.iter().filter(|job| job.1.enabled).map(|(id, _)| {
+        let job_notes = jobs.iter().filter(|(_, job)| job.enabled).map(|(id, _)| {
             format!("the backup job {id} is disabled; `peerage guest backup-job set {id} --enable` enables it")
         });
 
         // The other hosts get new IDs, or have yet to join.
-        let limited = documents_with_nodes(&self.replica)
+        let with_other_nodes = documents_with_nodes(&self.replica)
             .filter(|(_, nodes)| nodes.iter().any(|node| *node != me));
-        let nodes = limited.map(|(path, nodes)| {
+        let node_notes = with_other_nodes.map(|(path, nodes)| {
             let names = Vec::from_iter(nodes.iter().map(|node| self.roster.name_of(node))).join(",");
             format!("the nodes of {path}; when they have joined, run `peerage settings set {path} nodes={names}`")
         });
-        let lost = lost.chain(self.missing_secrets()).chain(schedule).chain(jobs).chain(nodes);
-        ClusterRestorePlan { edits, left_out: access.left_out.into_iter().chain(lost).collect() }
+
+        let mut left_out = access.left_out;
+        left_out.extend(conflict_notes);
+        left_out.extend(self.missing_secrets());
+        left_out.extend(schedule_note.into_iter().chain(job_notes).chain(node_notes));
+        ClusterRestorePlan { edits, left_out }
     }
 }
 

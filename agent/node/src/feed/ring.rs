@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Deref;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use peerage_api::monitor::events::Gap;
 use peerage_base::task::spawn;
@@ -87,7 +87,9 @@ impl<T> Deref for FeedItem<T> {
 }
 
 struct Ring<T> {
+    /// The sequence number of the next item.
     next: u64,
+    /// Each item after its sequence number and its time in Unix milliseconds, oldest first.
     items: VecDeque<(u64, u64, Arc<FeedItem<T>>)>,
     bytes: usize,
 }
@@ -110,8 +112,7 @@ pub struct Feed<T> {
 
 impl<T> Clone for Feed<T> {
     fn clone(&self) -> Self {
-        let Self { boot, weight, ring, published_count: grown } = self;
-        Self { boot: *boot, weight: *weight, ring: ring.clone(), published_count: grown.clone() }
+        Self { ring: self.ring.clone(), published_count: self.published_count.clone(), ..*self }
     }
 }
 
@@ -142,7 +143,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// Publishes a batch like [`publish_all`](Self::publish_all), but also accepts items that are
     /// built on first read.
     pub fn publish_all_lazy(&self, items: impl IntoIterator<Item = FeedItem<T>>, at_ms: u64) {
-        let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ring = self.lock_ring();
         let first = ring.next;
         for item in items {
             let number = ring.next;
@@ -170,7 +171,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
 
     /// Returns the number of items published since the agent started.
     pub fn count(&self) -> u64 {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner).next - 1
+        self.lock_ring().next - 1
     }
 
     /// Returns a watch channel of the number of published items.
@@ -180,9 +181,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
 
     /// Returns a snapshot of the ring, newest first. Iterating does not hold the lock.
     pub fn newest(&self) -> impl Iterator<Item = FeedEntry<Arc<FeedItem<T>>>> + use<T> {
-        let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        let items: Vec<_> = ring.items.iter().rev().cloned().collect();
-        drop(ring);
+        let items: Vec<_> = self.lock_ring().items.iter().rev().cloned().collect();
         let boot = self.boot;
         items.into_iter().map(move |(number, at_ms, item)| FeedEntry {
             id: format!("{boot}-{number}"),
@@ -193,8 +192,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
 
     /// Returns the cursor of the latest item.
     pub fn latest(&self) -> String {
-        let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        self.format_cursor(ring.next - 1)
+        self.format_cursor(self.count())
     }
 
     /// Subscribes to the items after the cursor `from`, or to all items in the ring if it is
@@ -208,35 +206,48 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         from: Option<&str>,
         include_future: bool,
     ) -> Result<FeedSubscription<T>, InvalidCursorError> {
-        let (mut at, mut gap) = match from {
-            None => (self.oldest_number() - 1, None),
+        let (at, gap) = match from {
+            None => (self.lock_ring().oldest_number() - 1, None),
             Some(id) => self.resume_point(id)?,
         };
-        let from =
-            gap.as_ref().map_or_else(|| self.format_cursor(at), |gap: &Gap| gap.from.clone());
+        let from = match &gap {
+            Some(gap) => gap.from.clone(),
+            None => self.format_cursor(at),
+        };
         let (sender, next) = mpsc::channel(FOLLOWER_QUEUE_MAX);
-        let feed = self.clone();
-        spawn(async move {
-            let mut grown = feed.published_count.subscribe();
-            loop {
-                grown.borrow_and_update();
-                while let Some(next) =
-                    gap.take().map(FeedMessage::Gap).or_else(|| feed.next_message_after(&mut at))
-                {
-                    if sender.send(next).await.is_err() {
-                        return;
-                    }
-                }
-                if !include_future {
+        spawn(self.clone().deliver(sender, at, gap, include_future));
+        Ok(FeedSubscription { from, next })
+    }
+
+    /// Sends a subscriber `gap`, if any, and then the items after number `at`.
+    async fn deliver(
+        self,
+        subscriber: mpsc::Sender<FeedMessage<T>>,
+        mut at: u64,
+        gap: Option<Gap>,
+        include_future: bool,
+    ) {
+        let mut published = self.published_count.subscribe();
+        if let Some(gap) = gap
+            && subscriber.send(FeedMessage::Gap(gap)).await.is_err()
+        {
+            return;
+        }
+        loop {
+            published.borrow_and_update();
+            while let Some(message) = self.next_message_after(&mut at) {
+                if subscriber.send(message).await.is_err() {
                     return;
                 }
-                tokio::select! {
-                    changed = grown.changed() => if changed.is_err() { return },
-                    () = sender.closed() => return,
-                }
             }
-        });
-        Ok(FeedSubscription { from, next })
+            if !include_future {
+                return;
+            }
+            tokio::select! {
+                changed = published.changed() => if changed.is_err() { return },
+                () = subscriber.closed() => return,
+            }
+        }
     }
 
     /// Returns the number of subscribers.
@@ -254,50 +265,54 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     fn resume_point(&self, id: &str) -> Result<(u64, Option<Gap>), InvalidCursorError> {
         let (boot, number) =
             parse_cursor(id).ok_or_else(|| InvalidCursorError(id.chars().take(64).collect()))?;
-        let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = ring.oldest_number() - 1;
+        let ring = self.lock_ring();
+        let last_evicted = ring.oldest_number() - 1;
         let from = id.to_owned();
-        let to = self.format_cursor(before);
+        let to = self.format_cursor(last_evicted);
         Ok(match number {
             _ if boot != self.boot || number >= ring.next => {
-                (before, Some(Gap::of_another_run(from, to)))
+                (last_evicted, Some(Gap::of_another_run(from, to)))
             }
-            _ if number < before => (before, Some(Gap::of_slow_reader(before - number, from, to))),
+            _ if number < last_evicted => {
+                (last_evicted, Some(Gap::of_slow_reader(last_evicted - number, from, to)))
+            }
             _ => (number, None),
         })
     }
 
-    fn oldest_number(&self) -> u64 {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner).oldest_number()
+    fn lock_ring(&self) -> MutexGuard<'_, Ring<T>> {
+        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls `visit` for each item with a sequence number above `at`, and sets `at` to the latest
     /// number. Returns `false` if some of those items were already evicted. The feed is locked
     /// during the calls.
     pub fn catch_up(&self, at: &mut u64, mut visit: impl FnMut(&T)) -> bool {
-        let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::replace(at, ring.next - 1);
-        let first = ring.items.partition_point(|(number, _, _)| *number <= before);
-        ring.items.range(first..).for_each(|(_, _, item)| visit(item));
-        ring.oldest_number() <= before + 1
+        let ring = self.lock_ring();
+        let last_visited = std::mem::replace(at, ring.next - 1);
+        let first = ring.items.partition_point(|(number, _, _)| *number <= last_visited);
+        for (_, _, item) in ring.items.range(first..) {
+            visit(item);
+        }
+        ring.oldest_number() <= last_visited + 1
     }
 
     /// Returns the item that follows sequence number `at`, or a gap if it was evicted, and advances
     /// `at`. Returns `None` if there is nothing new.
     fn next_message_after(&self, at: &mut u64) -> Option<FeedMessage<T>> {
-        let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let ring = self.lock_ring();
         if *at + 1 >= ring.next {
             return None;
         }
-        let before = ring.oldest_number() - 1;
-        if *at < before {
+        let last_evicted = ring.oldest_number() - 1;
+        if *at < last_evicted {
             let from = self.format_cursor(*at);
-            let to = self.format_cursor(before);
-            let missed = before - *at;
-            *at = before;
+            let to = self.format_cursor(last_evicted);
+            let missed = last_evicted - *at;
+            *at = last_evicted;
             return Some(FeedMessage::Gap(Gap::of_slow_reader(missed, from, to)));
         }
-        let (number, at_ms, item) = ring.items.get(usize::try_from(*at - before).ok()?)?;
+        let (number, at_ms, item) = ring.items.get(usize::try_from(*at - last_evicted).ok()?)?;
         *at = *number;
         let id = self.format_cursor(*number);
         Some(FeedMessage::Thing(FeedEntry { id, at_ms: *at_ms, thing: T::clone(item) }))

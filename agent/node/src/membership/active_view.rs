@@ -36,11 +36,11 @@ pub(super) async fn maintain_connections(members: Members, mesh: Mesh, tasks: Ta
         if is_check_due || active_view.members != before.members {
             let upkeep =
                 active_view.upkeep(members.me, &list_open_connections(&mesh, &mut activity));
-            let dials = upkeep.dial.into_iter().map(|node| (node, Duration::ZERO));
+            // A member that is expected to dial this node gets time to do so first.
+            let ours_to_dial = upkeep.dial.into_iter().map(|node| (node, Duration::ZERO));
+            let expected = upkeep.expect.into_iter().map(|node| (node, DIALLED_WITHIN));
             let mut spacing = Duration::ZERO;
-            for (node, mut wait) in
-                dials.chain(upkeep.expect.into_iter().map(|node| (node, DIALLED_WITHIN)))
-            {
+            for (node, mut wait) in ours_to_dial.chain(expected) {
                 if !before.contains(&node) {
                     if active_view.alive.contains(&node) {
                         wait += spacing;
@@ -51,7 +51,9 @@ pub(super) async fn maintain_connections(members: Members, mesh: Mesh, tasks: Ta
                     mesh.connect_in_background(node);
                 }
             }
-            upkeep.close.into_iter().for_each(|node| mesh.close(node, CloseCode::Done, "idle"));
+            for node in upkeep.close {
+                mesh.close(node, CloseCode::Done, "idle");
+            }
         }
         if is_check_due {
             next_check = Instant::now() + CHECK_INTERVAL;
@@ -72,16 +74,16 @@ fn list_open_connections(
 ) -> Vec<OpenConnection> {
     let before = std::mem::take(activity);
     let now = Instant::now();
-    let held = mesh.peers().into_iter().map(|peer| {
+    let connections = mesh.peers().into_iter().map(|peer| {
         let unchanged = before.get(&peer.peer).filter(|(carried, _)| *carried == peer.carried);
         let since = unchanged.map_or(now, |(_, since)| *since);
         activity.insert(peer.peer, (peer.carried, since));
         OpenConnection { node: peer.peer, dialled: peer.dialled, idle: peer.age.min(now - since) }
     });
-    held.collect()
+    connections.collect()
 }
 
-async fn dial_after_delay(mesh: Mesh, node: NodeId, wait: Duration) {
+pub(super) async fn dial_after_delay(mesh: Mesh, node: NodeId, wait: Duration) {
     if !wait.is_zero() {
         sleep(wait).await;
     }
@@ -92,7 +94,8 @@ async fn dial_after_delay(mesh: Mesh, node: NodeId, wait: Duration) {
 
 /// Sends a GC request to a member. Dials it if it is alive, and fails immediately if it is offline.
 pub(super) async fn send_gc_request(
-    (members, mesh): (&Members, &Mesh),
+    members: &Members,
+    mesh: &Mesh,
     peer: NodeId,
     request: &[u8],
     time_limit: Duration,

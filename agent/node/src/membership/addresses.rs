@@ -26,16 +26,16 @@ pub(super) async fn publish_addresses(
     replica: ReplicaHandle,
 ) {
     loop {
-        let now = addresses.borrow_and_update().clone();
-        if has_no_network(&members, &now) {
+        let current = addresses.borrow_and_update().clone();
+        if has_no_network(&members, &current) {
             match addresses.changed().await {
                 Ok(()) => continue,
                 Err(_) => return,
             }
         }
-        hello_state.set_addresses(&now);
-        node_meta.update(|own| own.addresses = now.iter().map(Address::to_string).collect());
-        write_addresses_to_roster(&members, &replica, &now).await;
+        hello_state.set_addresses(&current);
+        node_meta.update(|own| own.addresses = current.iter().map(Address::to_string).collect());
+        write_addresses_to_roster(&members, &replica, &current).await;
         if let Ok(Err(_)) = tokio::time::timeout(RECHECK_INTERVAL, addresses.changed()).await {
             return;
         }

@@ -104,7 +104,6 @@ pub(super) struct ClockStatusSinks {
 }
 
 impl ClockStatusSinks {
-    /// Publishes the clock status to all consumers.
     fn publish_status(&self, status: ClockSkewStatus) {
         self.status.send_replace(status);
         self.node_meta.update(|own| {
@@ -117,12 +116,15 @@ impl ClockStatusSinks {
     }
 }
 
-/// The task that monitors clock skew.
 pub(super) struct ClockSkewMonitor {
     mesh: Mesh,
     members: watch::Receiver<BTreeSet<NodeId>>,
     clock: Clock,
     skew: Skew,
+    /// The wall clock minus the monotonic clock, as of the last tick.
+    wall_offset_ms: i64,
+    /// When peers are queried next, unless the clock is stepped before.
+    next_round_at: Instant,
     clock_step_count: u64,
     /// The peers whose last clock sample could have been distorted by network delay. They are
     /// queried on the next tick.
@@ -142,20 +144,19 @@ impl ClockSkewMonitor {
         sinks: ClockStatusSinks,
         tasks: Tasks,
     ) -> Self {
-        let (measured, measurements) = mpsc::channel(MEASUREMENTS_MAX);
-        let skew = Skew::default();
-        let era = 0;
-        let unsure = BTreeSet::new();
+        let (measurement_sender, measurements) = mpsc::channel(MEASUREMENTS_MAX);
         Self {
             mesh,
             members,
+            wall_offset_ms: 0,
+            next_round_at: Instant::now(),
             clock,
-            skew,
-            clock_step_count: era,
-            peers_to_requery: unsure,
+            skew: Skew::default(),
+            clock_step_count: 0,
+            peers_to_requery: BTreeSet::new(),
             sinks,
             tasks,
-            measurement_sender: measured,
+            measurement_sender,
             measurements,
         }
     }
@@ -166,30 +167,19 @@ impl ClockSkewMonitor {
         let mut events = self.mesh.events();
         let mut step_checks = tokio::time::interval(STEP_CHECK_INTERVAL);
         step_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut offset_ms = wall_minus_monotonic_ms(self.clock.now());
-        let mut ask_at = Instant::now() + SAMPLE_INTERVAL;
+        self.wall_offset_ms = wall_minus_monotonic_ms(self.clock.now());
+        self.next_round_at = Instant::now() + SAMPLE_INTERVAL;
         for status in self.mesh.peers() {
             self.on_passive_sample(status.peer, status.clock_ahead_ms);
         }
         loop {
             tokio::select! {
-                Some(Measurements { ahead_ms, clock_step_count: era, is_round }) = self.measurements.recv() => {
-                    if era == self.clock_step_count {
-                        for (peer, ahead_ms) in ahead_ms {
-                            match is_round {
-                                true => self.record_sample(peer, ahead_ms),
-                                false => self.on_passive_sample(peer, Some(ahead_ms)),
-                            }
-                        }
-                        if is_round {
-                            self.evaluate_samples();
-                        }
-                    }
-                }
+                Some(measurements) = self.measurements.recv() => self.on_measurements(measurements),
                 event = events.recv() => match event {
                     Ok(mesh::Event::Connected { peer, .. }) => {
-                        let status = self.mesh.peer(peer);
-                        status.iter().for_each(|status| self.on_passive_sample(peer, status.clock_ahead_ms));
+                        if let Some(status) = self.mesh.peer(peer) {
+                            self.on_passive_sample(peer, status.clock_ahead_ms);
+                        }
                     }
                     Ok(_) | Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return,
@@ -198,32 +188,62 @@ impl ClockSkewMonitor {
                     Some(query) => self.serve_clock_query(query),
                     None => return,
                 },
-                _ = step_checks.tick() => {
-                    let before = std::mem::replace(&mut offset_ms, self::wall_minus_monotonic_ms(self.clock.now()));
-                    let was_set = before.abs_diff(offset_ms) >= STEP_MIN_MS;
-                    if was_set {
-                        let by_ms = offset_ms - before;
-                        let way = if by_ms < 0 { "back" } else { "forward" };
-                        let by = HumanDuration::ms(by_ms.unsigned_abs());
-                        info!("the clock of this host was set {way} by {by}");
-                        self.clock_step_count += 1;
-                        self.skew.on_clock_step();
-                    }
-                    if was_set || Instant::now() >= ask_at {
-                        ask_at = Instant::now() + SAMPLE_INTERVAL.mul_f64(rand::rng().random_range(0.8..1.2));
-                        let peers = self.mesh.peers();
-                        let asked = peers.sample(&mut rand::rng(), if was_set { SAMPLE_PEERS_AFTER_STEP } else { SAMPLE_PEERS });
-                        self.query_peer_clocks(asked.map(|status| status.peer).collect());
-                    }
-                    // Evaluate the samples once per tick. If some could have been distorted by
-                    // delay, query those peers first; their responses trigger the evaluation.
-                    match std::mem::take(&mut self.peers_to_requery) {
-                        unsure if unsure.is_empty() => self.evaluate_samples(),
-                        unsure => self.query_peer_clocks(unsure.into_iter().collect()),
-                    }
-                }
+                _ = step_checks.tick() => self.on_tick(),
             }
         }
+    }
+
+    fn on_measurements(&mut self, measurements: Measurements) {
+        let Measurements { ahead_ms, clock_step_count, is_round } = measurements;
+        if clock_step_count != self.clock_step_count {
+            return;
+        }
+        for (peer, ahead_ms) in ahead_ms {
+            match is_round {
+                true => self.record_sample(peer, ahead_ms),
+                false => self.on_passive_sample(peer, Some(ahead_ms)),
+            }
+        }
+        if is_round {
+            self.evaluate_samples();
+        }
+    }
+
+    fn on_tick(&mut self) {
+        let was_stepped = self.detect_clock_step();
+        if was_stepped || Instant::now() >= self.next_round_at {
+            let jitter = rand::rng().random_range(0.8..1.2);
+            self.next_round_at = Instant::now() + SAMPLE_INTERVAL.mul_f64(jitter);
+            let count = if was_stepped { SAMPLE_PEERS_AFTER_STEP } else { SAMPLE_PEERS };
+            let peers = self.mesh.peers();
+            let chosen = peers.sample(&mut rand::rng(), count);
+            self.query_peer_clocks(chosen.map(|status| status.peer).collect());
+        }
+
+        // If some samples could have been distorted by delay, query those peers first. Their
+        // responses trigger the evaluation.
+        let to_requery = std::mem::take(&mut self.peers_to_requery);
+        if to_requery.is_empty() {
+            self.evaluate_samples();
+        } else {
+            self.query_peer_clocks(to_requery.into_iter().collect());
+        }
+    }
+
+    /// Returns whether the clock was stepped since the last tick, and if so discards all samples.
+    fn detect_clock_step(&mut self) -> bool {
+        let offset_ms = wall_minus_monotonic_ms(self.clock.now());
+        let step_ms = offset_ms - self.wall_offset_ms;
+        self.wall_offset_ms = offset_ms;
+        if step_ms.unsigned_abs() < STEP_MIN_MS {
+            return false;
+        }
+        let way = if step_ms < 0 { "back" } else { "forward" };
+        let by = HumanDuration::ms(step_ms.unsigned_abs());
+        info!("the clock of this host was set {way} by {by}");
+        self.clock_step_count += 1;
+        self.skew.on_clock_step();
+        true
     }
 
     /// Records a clock offset taken from a peer's hello or query. If there is none because the
@@ -232,7 +252,7 @@ impl ClockSkewMonitor {
     fn on_passive_sample(&mut self, peer: NodeId, ahead_ms: Option<i64>) {
         match ahead_ms {
             Some(ahead_ms) if could_be_network_delay(ahead_ms) => {
-                _ = self.peers_to_requery.insert(peer)
+                self.peers_to_requery.insert(peer);
             }
             Some(ahead_ms) => self.record_sample(peer, ahead_ms),
             None => self.query_peer_clocks(vec![peer]),
@@ -250,9 +270,9 @@ impl ClockSkewMonitor {
         // If there is no new estimate, keep the previous one, so that an active warning can still
         // show the offset.
         let stale = before.estimate.filter(|_| level != Level::Good);
-        let now = ClockSkewStatus { estimate: self.skew.estimate().or(stale), level };
-        if now != before {
-            self.sinks.publish_status(now);
+        let status = ClockSkewStatus { estimate: self.skew.estimate().or(stale), level };
+        if status != before {
+            self.sinks.publish_status(status);
         }
     }
 
@@ -260,8 +280,8 @@ impl ClockSkewMonitor {
     fn query_peer_clocks(&self, peers: Vec<NodeId>) {
         let mesh = self.mesh.clone();
         let clock = self.clock;
-        let measured = self.measurement_sender.clone();
-        let era = self.clock_step_count;
+        let measurement_sender = self.measurement_sender.clone();
+        let clock_step_count = self.clock_step_count;
         self.tasks.spawn(async move {
             let requests = peers.into_iter().map(|peer| {
                 let mesh = mesh.clone();
@@ -270,39 +290,39 @@ impl ClockSkewMonitor {
             let answers = futures_util::future::join_all(requests).await;
             let ahead_ms = answers.into_iter().flatten().collect();
             // If the queue is full, these samples are dropped and the next round takes new ones.
-            let _ =
-                measured.try_send(Measurements { ahead_ms, clock_step_count: era, is_round: true });
+            let _ = measurement_sender.try_send(Measurements {
+                ahead_ms,
+                clock_step_count,
+                is_round: true,
+            });
         });
     }
 
     /// Responds to a clock query, and takes a sample from the query's timestamp.
     fn serve_clock_query(&self, query: Session) {
         let Session { from, mut send, mut recv } = query;
-        let way = self.mesh.peer(from).map_or(Duration::ZERO, |peer| peer.rtt / 2);
+        let one_way_delay = self.mesh.peer(from).map_or(Duration::ZERO, |peer| peer.rtt / 2);
         let clock = self.clock;
-        let measured = self.measurement_sender.clone();
-        let era = self.clock_step_count;
+        let measurement_sender = self.measurement_sender.clone();
+        let clock_step_count = self.clock_step_count;
         self.tasks.spawn(async move {
             let kind = StreamKind::Clock;
             let exchange = async {
                 let query = read_frame(&mut recv, kind.frame_bytes_max()).await?;
-                let now = clock.now();
-                let answer = ClockReading { wall_ms: now.wall_ms };
+                let answer = ClockReading { wall_ms: clock.now().wall_ms };
                 write_response(&mut send, kind, &answer.encode()).await?;
                 // An empty query has no timestamp and is only a liveness probe.
-                let theirs = query.and_then(|q| ClockReading::decode(&q).ok());
-                Ok::<_, mesh::FrameError>(
-                    theirs.map(|t| peer_clock_ahead_ms(answer, t.wall_ms, way).saturating_neg()),
-                )
+                let Some(Ok(theirs)) = query.map(|query| ClockReading::decode(&query)) else {
+                    return Ok(None);
+                };
+                let we_are_ahead_ms = peer_clock_ahead_ms(answer, theirs.wall_ms, one_way_delay);
+                Ok::<_, mesh::FrameError>(Some(we_are_ahead_ms.saturating_neg()))
             };
             match timeout(RESPONSE_TIMEOUT, exchange).await {
                 Ok(Ok(Some(ahead_ms))) => {
                     let ahead_ms = vec![(from, ahead_ms)];
-                    let _ = measured.try_send(Measurements {
-                        ahead_ms,
-                        clock_step_count: era,
-                        is_round: false,
-                    });
+                    let sample = Measurements { ahead_ms, clock_step_count, is_round: false };
+                    let _ = measurement_sender.try_send(sample);
                 }
                 Ok(Ok(None)) => {}
                 other => debug!(peer = %from.short(), ?other, "a clock query failed"),

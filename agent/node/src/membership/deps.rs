@@ -21,9 +21,7 @@ use super::node_meta::host::HostSampler;
 use crate::feed::{Feed, FeedEvent};
 use crate::notices::Notices;
 
-/// The dependencies needed to start a membership.
-pub struct MembershipDeps<D> {
-    /// This node's key.
+pub(crate) struct MembershipDeps<D> {
     pub key: Keypair,
     /// The number of this run of the agent. It increases with each start.
     pub boot: u64,
@@ -33,29 +31,21 @@ pub struct MembershipDeps<D> {
     pub machine: Option<Vec<u8>>,
     /// The version of the agent.
     pub version: String,
-    /// A watch channel of this node's addresses, best first.
+    /// This node's addresses, best first.
     pub addresses: watch::Receiver<Vec<Address>>,
     /// Maximum number of members that this node keeps connections to.
     pub connections: usize,
-    /// The clock.
     pub clock: Clock,
-    /// Samples the host's metrics.
-    pub look: HostSampler,
-    /// Reads the state of the host's network.
+    pub host_sampler: HostSampler,
     pub network: NetworkStateFn,
-    /// The replica, as loaded from disk.
+    /// The replica, as loaded from `disk`.
     pub replica: Replica,
-    /// The storage that persists the replica.
     pub disk: Arc<D>,
-    /// The mesh.
     pub mesh: Mesh,
-    /// The queues of incoming mesh traffic.
     pub inbound: Inbound,
     /// The feed for settings changes.
     pub changes: Feed<SignedChange>,
-    /// The feed for events.
-    pub happenings: Feed<FeedEvent>,
-    /// This node's notices: conditions that need an operator.
+    pub events: Feed<FeedEvent>,
     pub notices: Notices,
     /// The channel on which the membership reports that this node is no longer a member or that its
     /// disk has failed.
@@ -63,7 +53,6 @@ pub struct MembershipDeps<D> {
 }
 
 impl<D> MembershipDeps<D> {
-    /// Returns this node's initial metadata.
     pub(super) fn initial_node_meta(&self) -> NodeMeta {
         NodeMeta {
             features: Some(Features::current()),

@@ -8,14 +8,14 @@ use peerage_cluster::roster::MembershipState;
 #[derive(Debug, Clone)]
 pub enum MembershipEnd {
     /// The roster says that the node was removed or has left.
-    Standing(MembershipState),
+    Departed(MembershipState),
     /// Another host with this node's key is alive, and was started before this one.
-    Twin {
+    DuplicateIdentity {
         /// The member that reported the duplicate identity.
         by: String,
         /// That member's explanation.
         cause: String,
     },
     /// The disk has failed permanently.
-    Disk(Arc<str>),
+    DiskFailed(Arc<str>),
 }

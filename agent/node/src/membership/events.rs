@@ -7,16 +7,11 @@ use crate::feed::{Feed, FeedEvent};
 /// The sink for membership events.
 #[derive(Clone)]
 pub struct EventSink {
-    feed: Feed<FeedEvent>,
-    clock: Clock,
+    pub(super) feed: Feed<FeedEvent>,
+    pub(super) clock: Clock,
 }
 
 impl EventSink {
-    /// Creates a sink that timestamps events with `clock`.
-    pub(super) fn new(feed: Feed<FeedEvent>, clock: Clock) -> Self {
-        Self { feed, clock }
-    }
-
     /// Publishes an event with the current time.
     pub(super) fn publish(&self, event: FeedEvent) {
         self.feed.publish(event, self.clock.now().wall_ms);

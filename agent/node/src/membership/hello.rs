@@ -40,9 +40,9 @@ impl HelloState {
     pub(super) async fn refresh_from_roster(&self) {
         let me = self.me;
         let roster = self.replica.views().borrow().roster.clone();
-        let objects = roster.member(&me).and_then(Member::pending_removal).is_some();
+        let is_removal_pending = roster.member(&me).and_then(Member::pending_removal).is_some();
         let proof = self.replica.read(move |replica| {
-            let objection = refutation_of(replica, &me).filter(|_| objects);
+            let objection = refutation_of(replica, &me).filter(|_| is_removal_pending);
             let chain = admission_chain(replica, &me, PROOF_LINKS);
             objection.into_iter().chain(chain).collect::<Vec<_>>()
         });
@@ -53,7 +53,6 @@ impl HelloState {
         });
     }
 
-    /// Sets the advertised addresses.
     pub(super) fn set_addresses(&self, addresses: &[Address]) {
         self.hello.send_modify(|hello| hello.addresses = addresses.to_vec());
     }

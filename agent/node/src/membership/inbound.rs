@@ -46,22 +46,22 @@ pub struct Inbound {
 }
 
 pub(super) async fn forward_datagrams(
-    from: SharedReceiver<Datagram>,
+    queue: SharedReceiver<Datagram>,
     to: mpsc::Sender<ReceivedDatagram>,
 ) {
-    let mut from = from.lock().await;
-    while let Some(Datagram { from, bytes }) = from.recv().await {
+    let mut queue = queue.lock().await;
+    while let Some(Datagram { from, bytes }) = queue.recv().await {
         // A full queue loses datagrams, as a network would.
         let _ = to.try_send(ReceivedDatagram { from, bytes });
     }
 }
 
 pub(super) async fn forward_messages(
-    from: SharedReceiver<Message>,
+    queue: SharedReceiver<Message>,
     to: mpsc::Sender<ReceivedMessage>,
 ) {
-    let mut from = from.lock().await;
-    while let Some(Message { from, bytes }) = from.recv().await {
+    let mut queue = queue.lock().await;
+    while let Some(Message { from, bytes }) = queue.recv().await {
         let _ = to.try_send(ReceivedMessage { from, bytes });
     }
 }
@@ -79,11 +79,8 @@ pub(super) async fn receive_pushes(
     while let Some(Frame { from, bytes, place: permit }) = frames.recv().await {
         // Pushes are also accepted from a peer that was just removed, as long as it can still
         // contest its removal.
-        if !members
-            .roster()
-            .member(&from)
-            .is_some_and(|peer| peer.is_current() || peer.can_refute())
-        {
+        let roster = members.roster();
+        if !roster.member(&from).is_some_and(|peer| peer.is_current() || peer.can_refute()) {
             continue;
         }
         let sessions = sessions.clone();

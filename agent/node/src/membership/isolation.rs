@@ -26,22 +26,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// some are unreachable, at the host's network interfaces.
 #[derive(Clone)]
 pub struct IsolationDetector {
-    members: Members,
-    mesh: Mesh,
-    hello_state: HelloState,
-    network: NetworkStateFn,
+    pub(super) members: Members,
+    pub(super) mesh: Mesh,
+    pub(super) hello_state: HelloState,
+    pub(super) network: NetworkStateFn,
 }
 
 impl IsolationDetector {
-    pub(super) fn new(
-        members: Members,
-        mesh: Mesh,
-        hello_state: HelloState,
-        network: NetworkStateFn,
-    ) -> Self {
-        Self { members, mesh, hello_state, network }
-    }
-
     /// Returns which members this node reaches, and whether it appears to be isolated.
     pub fn connectivity(&self) -> Connectivity {
         let statuses = self.members.statuses();
@@ -69,10 +60,10 @@ impl IsolationDetector {
     /// Returns the state of the host's network interfaces. Returns [`Network::Unknown`] without
     /// checking if all members are alive or this node uses only loopback.
     fn network_state(&self, statuses: &MemberStatuses) -> Network {
-        let is_missed = statuses.values().any(|status| status.state != State::Alive);
+        let has_absent_members = statuses.values().any(|status| status.state != State::Alive);
         // The interfaces are not checked if this node advertises only loopback addresses, because
         // it then does not depend on them.
-        if is_missed && self.hello_state.has_external_address() {
+        if has_absent_members && self.hello_state.has_external_address() {
             (self.network)()
         } else {
             Network::Unknown
@@ -86,12 +77,13 @@ pub(super) async fn update_isolation_notice(detector: IsolationDetector, notices
     loop {
         statuses.borrow_and_update();
         let isolation = detector.connectivity().isolation;
-        let is_alone = isolation.is_some();
-        let state = isolation.map(|i| notice::NoticeText::new(i.to_string(), i.hint()));
+        let is_isolated = isolation.is_some();
+        let state = isolation
+            .map(|isolation| notice::NoticeText::new(isolation.to_string(), isolation.hint()));
         notices.set(NoticeTopic::Peers, state);
         tokio::select! {
             changed = statuses.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RECHECK_INTERVAL), if is_alone => {}
+            () = tokio::time::sleep(RECHECK_INTERVAL), if is_isolated => {}
         }
     }
 }

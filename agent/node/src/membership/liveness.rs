@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -45,7 +46,7 @@ pub trait Datagrams: Send + 'static {
     fn send_datagram(&self, node: NodeId, datagram: Bytes);
 
     /// Sends a heartbeat, for which the caller checks the ACK itself.
-    fn send_beat(&self, node: NodeId, datagram: Bytes) {
+    fn send_heartbeat(&self, node: NodeId, datagram: Bytes) {
         self.send_datagram(node, datagram);
     }
 
@@ -107,12 +108,12 @@ impl LivenessHandle {
         let (health_tx, health) = watch::channel(1);
         let (events, _) = broadcast::channel(EVENTS_LEN);
         let short_digest = Arc::<AtomicU32>::default();
-        let (differing_tx, differing) = watch::channel(None);
+        let (digest_mismatch_tx, digest_mismatch) = watch::channel(None);
         let task = LivenessTask {
             core,
             active_view,
             short_digest: short_digest.clone(),
-            digest_mismatch: differing_tx,
+            digest_mismatch: digest_mismatch_tx,
             heartbeat: None,
             key,
             clock,
@@ -125,7 +126,7 @@ impl LivenessHandle {
             pending_events: Vec::new(),
         };
         spawn(task.run(members, inbox, command_rx));
-        Self { commands, statuses, health, events, short_digest, digest_mismatch: differing }
+        Self { commands, statuses, health, events, short_digest, digest_mismatch }
     }
 
     /// Sets the short replica digest that heartbeats carry.
@@ -224,29 +225,12 @@ impl<D: Datagrams> LivenessTask<D> {
             // the inbox, and their senders would otherwise be suspected wrongly.
             tokio::select! {
                 biased;
-                command = commands.recv() => match command {
-                    Some(LivenessCommand::Connected(node)) => {
-                        if let Some((_, rtt)) = self.datagrams.confirmations(node) {
-                            let outputs = self.core.on_connected(self.clock.now(), node, rtt);
-                            self.apply_outputs(outputs);
-                        }
-                    }
-                    Some(LivenessCommand::Evidence(node, evidence)) => {
-                        let outputs = self.core.on_evidence(self.clock.now(), node, evidence);
-                        self.apply_outputs(outputs);
-                    }
-                    Some(LivenessCommand::Left(node)) => {
-                        let outputs = self.core.on_peer_left(self.clock.now(), node);
-                        self.apply_outputs(outputs);
-                    }
-                    Some(LivenessCommand::Leave(done)) => {
-                        let outputs = self.core.leave(self.clock.now(), &self.key);
-                        self.apply_outputs(outputs);
-                        let _ = done.send(());
+                command = commands.recv() => {
+                    let Some(command) = command else { return };
+                    if self.handle_command(command).is_break() {
                         return;
                     }
-                    None => return,
-                },
+                }
                 Ok(()) = members.changed() => {
                     self.set_members(&members.borrow_and_update().clone());
                 }
@@ -254,16 +238,7 @@ impl<D: Datagrams> LivenessTask<D> {
                     if count == 0 {
                         return;
                     }
-                    self.core.set_replica_hash(self.short_digest.load(Ordering::Relaxed));
-                    for ReceivedDatagram { from, bytes } in batch.drain(..) {
-                        match self.core.on_datagram(self.clock.now(), from, &bytes) {
-                            Ok(outputs) => self.apply_outputs(outputs),
-                            Err(refused) => {
-                                tracing::debug!(%from, %refused, "a liveness datagram was refused");
-                            }
-                        }
-                    }
-                    self.has_unpublished_updates = true;
+                    self.handle_datagrams(&mut batch);
                     // A flood of datagrams must not starve the timers.
                     if count == BATCH_MAX {
                         self.handle_timeout_if_due();
@@ -271,38 +246,76 @@ impl<D: Datagrams> LivenessTask<D> {
                 }
                 () = sleep_until_or_forever(deadline) => self.handle_timeout_if_due(),
             }
-            let health = self.core.local_health_multiplier();
-            self.health.send_if_modified(|known| std::mem::replace(known, health) != health);
-            if *self.active_view.borrow() != *self.core.active_view() {
-                self.active_view.send_replace(self.core.active_view().clone());
+            self.publish_changes();
+        }
+    }
+
+    /// Executes a command. Breaks if the task is to end.
+    fn handle_command(&mut self, command: LivenessCommand) -> ControlFlow<()> {
+        let now = self.clock.now();
+        let outputs = match command {
+            LivenessCommand::Connected(node) => match self.datagrams.confirmations(node) {
+                Some((_, rtt)) => self.core.on_connected(now, node, rtt),
+                None => return ControlFlow::Continue(()),
+            },
+            LivenessCommand::Evidence(node, evidence) => self.core.on_evidence(now, node, evidence),
+            LivenessCommand::Left(node) => self.core.on_peer_left(now, node),
+            LivenessCommand::Leave(done) => {
+                let outputs = self.core.leave(now, &self.key);
+                self.apply_outputs(outputs);
+                let _ = done.send(());
+                return ControlFlow::Break(());
             }
-            // The statuses are published at most once per batch, because that copies a map as large
-            // as the roster.
-            if !self.pending_events.is_empty()
-                || (self.has_unpublished_updates && self.published_at.elapsed() >= REFRESH)
-            {
-                self.publish_statuses();
+        };
+        self.apply_outputs(outputs);
+        ControlFlow::Continue(())
+    }
+
+    fn handle_datagrams(&mut self, batch: &mut Vec<ReceivedDatagram>) {
+        self.core.set_replica_hash(self.short_digest.load(Ordering::Relaxed));
+        for ReceivedDatagram { from, bytes } in batch.drain(..) {
+            match self.core.on_datagram(self.clock.now(), from, &bytes) {
+                Ok(outputs) => self.apply_outputs(outputs),
+                Err(refused) => tracing::debug!(%from, %refused, "a liveness datagram was refused"),
             }
+        }
+        self.has_unpublished_updates = true;
+    }
+
+    /// Publishes whatever the last input has changed.
+    fn publish_changes(&mut self) {
+        let health = self.core.local_health_multiplier();
+        self.health.send_if_modified(|known| std::mem::replace(known, health) != health);
+        if *self.active_view.borrow() != *self.core.active_view() {
+            self.active_view.send_replace(self.core.active_view().clone());
+        }
+        // The statuses are published at most once per batch, because that copies a map as large as
+        // the roster.
+        let is_refresh_due = self.has_unpublished_updates && self.published_at.elapsed() >= REFRESH;
+        if !self.pending_events.is_empty() || is_refresh_due {
+            self.publish_statuses();
         }
     }
 
     fn handle_timeout_if_due(&mut self) {
         let now = self.clock.now();
-        if self.core.next_deadline().is_some_and(|deadline| deadline <= now.mono) {
-            if let Some((node, before)) = self.heartbeat.take()
-                && let Some((count, rtt)) = self.datagrams.confirmations(node)
-            {
-                if count == before {
-                    self.heartbeat = Some((node, before));
-                } else {
-                    let outputs = self.core.on_heartbeat_acked(now, node, rtt);
-                    self.apply_outputs(outputs);
-                }
-            }
-            self.core.set_replica_hash(self.short_digest.load(Ordering::Relaxed));
-            let outputs = self.core.on_timeout(now);
-            self.apply_outputs(outputs);
+        if self.core.next_deadline().is_none_or(|deadline| deadline > now.mono) {
+            return;
         }
+        // Any QUIC ACK since the last heartbeat was sent counts as the response to it.
+        if let Some((node, acks_before)) = self.heartbeat.take()
+            && let Some((acks, rtt)) = self.datagrams.confirmations(node)
+        {
+            if acks == acks_before {
+                self.heartbeat = Some((node, acks_before));
+            } else {
+                let outputs = self.core.on_heartbeat_acked(now, node, rtt);
+                self.apply_outputs(outputs);
+            }
+        }
+        self.core.set_replica_hash(self.short_digest.load(Ordering::Relaxed));
+        let outputs = self.core.on_timeout(now);
+        self.apply_outputs(outputs);
     }
 
     fn set_members(&mut self, members: &BTreeSet<NodeId>) {
@@ -318,7 +331,7 @@ impl<D: Datagrams> LivenessTask<D> {
         }
         if let Some((node, heartbeat)) = outputs.beat {
             self.heartbeat = self.datagrams.confirmations(node).map(|(count, _)| (node, count));
-            self.datagrams.send_beat(node, heartbeat.into());
+            self.datagrams.send_heartbeat(node, heartbeat.into());
         }
         if outputs.differs.is_some() {
             self.digest_mismatch.send_replace(outputs.differs);

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock_skew::ClockSkewStatus;
-pub use deps::MembershipDeps;
+pub(crate) use deps::MembershipDeps;
 pub use end::MembershipEnd;
 pub use events::EventSink;
 use hello::HelloState;
@@ -53,11 +53,11 @@ use peerage_types::features::Feature;
 use peerage_types::id::{DataCenterId, NodeId};
 pub use sessions::Sessions;
 pub use stalls::describe_black_hole;
-pub use start::MembershipStartup;
 use tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 
 pub use self::removal::notify::RemovalNotifier;
+pub(crate) use self::removal::rejections::has_left_cluster;
 pub use self::removal::rejections::{
     MembershipRejectionReason, MembershipRejections, RejectionReport,
 };
@@ -98,13 +98,13 @@ pub struct Membership {
     /// Detects whether this node appears to be cut off from the other members.
     pub horizon: IsolationDetector,
     /// Dials removed nodes to inform them of their removal.
-    pub calling: RemovalNotifier,
+    pub removal_notifier: RemovalNotifier,
     /// Runs tombstone GC rounds with the other members.
     pub forgetting: GcCoordinator,
     /// Tracks since when each member has been out of sync with this node.
     pub lagging: LagTracker,
     /// Publishes membership events.
-    pub chronicle: EventSink,
+    pub events: EventSink,
     liveness: LivenessHandle,
     hello_state: HelloState,
     ended: mpsc::Sender<MembershipEnd>,

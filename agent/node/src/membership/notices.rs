@@ -43,27 +43,29 @@ pub(super) async fn update_member_notices(
     notices: Notices,
 ) {
     let mut views = members.watch_views();
-    let mut circles = node_meta.watch_subset_size();
-    let mut board = notices.subscribe();
+    let mut subset_sizes = node_meta.watch_subset_size();
+    let mut notice_changes = notices.subscribe();
     loop {
         let roster = views.borrow_and_update().roster.clone();
-        let subset_size = *circles.borrow_and_update();
+        let subset_size = *subset_sizes.borrow_and_update();
         let me = roster.member(&members.me);
         let removal = me.and_then(|me| pending_removal_notice(me, &roster));
-        notices
-            .set(NoticeTopic::Removal, removal.map(|(what, to_do)| NoticeText::new(what, to_do)));
+        notices.set(
+            NoticeTopic::Removal,
+            removal.map(|(message, hint)| NoticeText::new(message, hint)),
+        );
         let clash = me.and_then(|me| name_clash(me, &roster));
-        notices.set(NoticeTopic::Name, clash.map(|clash| NoticeText::new(clash.0, clash.1)));
-        let held_back = me.and_then(|me| cannot_admit_notice(me, &roster));
-        notices.set(NoticeTopic::Invitation, held_back);
+        notices.set(NoticeTopic::Name, clash.map(|(message, hint)| NoticeText::new(message, hint)));
+        let cannot_admit = me.and_then(|me| cannot_admit_notice(me, &roster));
+        notices.set(NoticeTopic::Invitation, cannot_admit);
         let others = roster.others(members.me).count();
         notices.set(NoticeTopic::Vitals, partial_metadata_notice(others, subset_size));
-        let active = board.borrow_and_update().clone();
+        let active = notice_changes.borrow_and_update().clone();
         node_meta.share_notices(&active);
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
-            changed = circles.changed() => if changed.is_err() { return },
-            changed = board.changed() => if changed.is_err() { return },
+            changed = subset_sizes.changed() => if changed.is_err() { return },
+            changed = notice_changes.changed() => if changed.is_err() { return },
         }
     }
 }
@@ -78,10 +80,10 @@ pub(super) async fn update_settings_notices(
     let mut progress = replica.progress();
     let mut was_nearly_full = false;
     loop {
-        let now = progress.borrow_and_update().clone();
-        let shortage = now.room.nearly_full_warning(was_nearly_full);
+        let current = progress.borrow_and_update().clone();
+        let shortage = current.room.nearly_full_warning(was_nearly_full);
         was_nearly_full = shortage.is_some();
-        let shortage = shortage.map(|message| quota_notice(message, &now, &members.roster()));
+        let shortage = shortage.map(|message| quota_notice(message, &current, &members.roster()));
         notices.set(NoticeTopic::Store, shortage);
         let equivocations = progress.borrow().twice.clone();
         notices.set(
@@ -98,11 +100,10 @@ pub(super) async fn update_settings_notices(
 /// data, if there is one.
 fn quota_notice(message: String, progress: &Progress, roster: &Roster) -> NoticeText {
     let QuotaUsage { settings, records, .. } = progress.room;
-    let most = progress.largest_writer.filter(|(_, bytes)| {
-        let all = settings.total() + records.total();
-        roster.all().count() > 1 && *bytes > all / 2
+    let dominant_writer = progress.largest_writer.filter(|(_, bytes)| {
+        roster.all().count() > 1 && *bytes > (settings.total() + records.total()) / 2
     });
-    let Some((node, bytes)) = most else { return NoticeText::new(message, QUOTA_HINT) };
+    let Some((node, bytes)) = dominant_writer else { return NoticeText::new(message, QUOTA_HINT) };
     let name = roster.name_of(&node);
     let megabytes = bytes / 1_000_000;
     let refused = match progress.is_flooded {

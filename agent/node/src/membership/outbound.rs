@@ -1,5 +1,5 @@
-//! Adapters that send the failure detector's datagrams, node metadata and replica pushes over the
-//! mesh. None of them waits for a peer.
+//! The adapter that sends the failure detector's datagrams, node metadata and replica pushes over
+//! the mesh. It never waits for a peer.
 
 use std::time::Duration;
 
@@ -12,24 +12,20 @@ use super::liveness::Datagrams;
 use super::node_meta::NodeMetaTransport;
 use crate::replica::sync::Outbox;
 
-/// Sends replica pushes over the mesh.
-pub(super) struct MeshOutbox(pub(super) Mesh);
+pub(super) struct MeshTransport(pub(super) Mesh);
 
-impl Outbox for MeshOutbox {
+impl Outbox for MeshTransport {
     fn enqueue(&self, peer: NodeId, frame: Bytes) {
         self.0.push(peer, frame);
     }
 }
 
-/// Sends the failure detector's datagrams over the mesh.
-pub(super) struct MeshDatagrams(pub(super) Mesh);
-
-impl Datagrams for MeshDatagrams {
+impl Datagrams for MeshTransport {
     fn send_datagram(&self, node: NodeId, datagram: Bytes) {
         self.0.send_datagram(node, datagram);
     }
 
-    fn send_beat(&self, node: NodeId, datagram: Bytes) {
+    fn send_heartbeat(&self, node: NodeId, datagram: Bytes) {
         self.0.send_unwatched(node, datagram);
     }
 
@@ -38,10 +34,7 @@ impl Datagrams for MeshDatagrams {
     }
 }
 
-/// Sends node metadata over the mesh.
-pub(super) struct MeshMessages(pub(super) Mesh);
-
-impl NodeMetaTransport for MeshMessages {
+impl NodeMetaTransport for MeshTransport {
     fn send_message(&self, node: NodeId, message: Bytes) {
         self.0.send_message(node, StreamKind::Vitals, message);
     }

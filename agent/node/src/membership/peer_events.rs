@@ -23,7 +23,6 @@ use crate::notices::Notices;
 /// Maximum number of concurrent sessions triggered by new connections.
 const SESSIONS_MAX: usize = 8;
 
-/// The task that handles mesh events.
 pub(super) struct PeerEventHandler {
     pub(super) members: Members,
     pub(super) mesh: Mesh,
@@ -39,12 +38,11 @@ impl PeerEventHandler {
     pub(super) async fn handle_mesh_events(self) {
         let session_slots = Arc::new(Semaphore::new(SESSIONS_MAX));
         let mut events = self.mesh.events();
-        let connected = self.mesh.peers();
-        let mut sync_trigger_state = sync_trigger::ConnectSyncTrigger::new(self.members.me);
-        let connected = connected.into_iter();
-        connected.for_each(|connected| {
-            self.on_connected(connected.peer, None, &session_slots, &mut sync_trigger_state)
-        });
+        let mut trigger = sync_trigger::ConnectSyncTrigger::new(self.members.me);
+        // Subscribing came first, so no connection is missed.
+        for status in self.mesh.peers() {
+            self.on_connected(status.peer, None, &session_slots, &mut trigger);
+        }
         loop {
             let event = events.recv().await;
             if can_affect_black_holes(&event) {
@@ -52,12 +50,7 @@ impl PeerEventHandler {
             }
             match event {
                 Ok(Event::Connected { peer, hello }) => {
-                    self.on_connected(
-                        peer,
-                        hello.digest.clone(),
-                        &session_slots,
-                        &mut sync_trigger_state,
-                    );
+                    self.on_connected(peer, hello.digest.clone(), &session_slots, &mut trigger);
                 }
                 Ok(Event::Moved { peer, from, to, lossy }) => {
                     self.report_path_change(peer, from, to);
@@ -67,7 +60,7 @@ impl PeerEventHandler {
                     }
                 }
                 Ok(Event::Disconnected { peer, reason }) => {
-                    self.on_disconnected(peer, &reason, &mut sync_trigger_state)
+                    self.on_disconnected(peer, &reason, &mut trigger)
                 }
                 Ok(Event::Refused { peer, .. }) => {
                     self.liveness.report_evidence(peer, Evidence::Refused);
@@ -77,8 +70,8 @@ impl PeerEventHandler {
                 Ok(Event::Unreachable { peer, error: DialError::Unreachable { .. }, .. }) => {
                     self.liveness.report_evidence(peer, Evidence::Unreachable);
                 }
-                Ok(Event::Unreachable { .. }) => {}
-                Ok(Event::Stalled { .. }) | Err(RecvError::Lagged(_)) => {}
+                Ok(Event::Unreachable { .. } | Event::Stalled { .. })
+                | Err(RecvError::Lagged(_)) => {}
                 Ok(Event::Released { peer }) => self.spawn_sync(peer),
                 Err(RecvError::Closed) => return,
             }
@@ -92,28 +85,28 @@ impl PeerEventHandler {
         peer: NodeId,
         peer_digest: Option<String>,
         session_slots: &Arc<Semaphore>,
-        sync_trigger_state: &mut sync_trigger::ConnectSyncTrigger,
+        trigger: &mut sync_trigger::ConnectSyncTrigger,
     ) {
         if !self.members.roster().is_current(&peer) {
             // The peer was removed after its hello.
             return self.mesh.close(peer, CloseCode::Removed, "no longer a member");
         }
-        let state = self.members.status(&peer).map(|standing| standing.state);
+        let state = self.members.status(&peer).map(|status| status.state);
         let was_away = matches!(state, Some(State::Down | State::Left));
         let is_among_many = self.members.watch_active_view().borrow().is_partial;
-        let begins =
-            sync_trigger_state.on_connected(PeerConnected { peer, was_away, is_among_many });
+        let should_sync = trigger.on_connected(PeerConnected { peer, was_away, is_among_many });
         self.liveness.on_connected(peer);
         // Skip the session if the digests match. If many peers connect at once, only a few get a
         // session; the digest exchange repairs the rest.
         let sessions = self.sessions.clone();
-        let permit = begins.then(|| session_slots.clone().try_acquire_owned().ok()).flatten();
+        let permit =
+            if should_sync { session_slots.clone().try_acquire_owned().ok() } else { None };
         self.tasks.spawn(async move {
-            let same = match &peer_digest {
+            let is_in_sync = match &peer_digest {
                 Some(peer_digest) => sessions.compare_digest(peer, peer_digest.as_bytes()).await,
                 None => false,
             };
-            if !same && permit.is_some() {
+            if !is_in_sync && permit.is_some() {
                 let _ = sessions.synchronise(peer).await;
             }
         });
@@ -124,10 +117,10 @@ impl PeerEventHandler {
         &self,
         peer: NodeId,
         reason: &DisconnectReason,
-        sync_trigger_state: &mut sync_trigger::ConnectSyncTrigger,
+        trigger: &mut sync_trigger::ConnectSyncTrigger,
     ) {
         let roster = self.members.roster();
-        sync_trigger_state.retain(|node| roster.is_current(node));
+        trigger.retain(|node| roster.is_current(node));
         match reason {
             DisconnectReason::ByPeer { code: CloseCode::Shutdown | CloseCode::Leaving, .. } => {
                 self.liveness.on_peer_left(peer)
@@ -136,7 +129,7 @@ impl PeerEventHandler {
             DisconnectReason::ByPeer { code: CloseCode::Dropped, .. }
             | DisconnectReason::Silent
             | DisconnectReason::Failed(_) => {
-                sync_trigger_state.on_connection_lost(peer);
+                trigger.on_connection_lost(peer);
                 self.liveness.report_evidence(peer, Evidence::Unreachable);
             }
             // The send queue overflowed, so queued pushes are lost. Start a sync from this side,

@@ -8,8 +8,9 @@ use peerage_cluster::wire::CloseCode;
 use peerage_mesh::Mesh;
 use peerage_types::id::NodeId;
 use tokio::sync::{mpsc, watch};
-use tracing::{debug, info};
+use tracing::info;
 
+use super::active_view::dial_after_delay;
 use super::end::MembershipEnd;
 use super::events::EventSink;
 use super::hello::HelloState;
@@ -49,9 +50,9 @@ impl RosterWatcher {
                 self.events.publish(feed_event);
             }
             self.others.send_if_modified(|current| {
-                let now = roster.others(me).collect();
-                let changed = *current != now;
-                *current = now;
+                let others = roster.others(me).collect();
+                let changed = *current != others;
+                *current = others;
                 changed
             });
             self.hello_state.refresh_from_roster().await;
@@ -60,11 +61,12 @@ impl RosterWatcher {
                 self.reconnect_active_view();
             }
             self.disconnect_ex_members(&roster);
-            let is_out = roster.member(&me).is_some_and(|me| !me.is_current());
-            if is_out && !self.refuter.try_refute_removal().await {
+
+            let has_departed = roster.member(&me).is_some_and(|me| !me.is_current());
+            if has_departed && !self.refuter.try_refute_removal().await {
                 let standing = self.members.roster().member(&me).map(|me| me.standing.clone());
                 let standing = standing.unwrap_or(MembershipState::Member);
-                let _ = self.ended.send(MembershipEnd::Standing(standing)).await;
+                let _ = self.ended.send(MembershipEnd::Departed(standing)).await;
                 return;
             }
             before = roster;
@@ -78,19 +80,15 @@ impl RosterWatcher {
     /// connections while it was not a member.
     fn reconnect_active_view(&self) {
         for peer in self.members.active_view().members {
-            let mesh = self.mesh.clone();
-            self.tasks.spawn(async move {
-                if let Err(error) = mesh.connect(peer).await {
-                    debug!(peer = %peer.short(), %error, "not connected");
-                }
-            });
+            self.tasks.spawn(dial_after_delay(self.mesh.clone(), peer, Duration::ZERO));
         }
     }
 
     /// Closes the connections to ex-members after a grace period.
     fn disconnect_ex_members(&self, roster: &Roster) {
-        let gone = roster.all().filter(|m| !m.is_current() && self.mesh.is_connected(m.id));
-        for peer in gone.map(|member| member.id) {
+        let ex_members =
+            roster.all().filter(|member| !member.is_current() && self.mesh.is_connected(member.id));
+        for peer in ex_members.map(|member| member.id) {
             let members = self.members.clone();
             let mesh = self.mesh.clone();
             self.tasks.spawn(async move {

@@ -18,7 +18,7 @@ use tracing::{debug, info, warn};
 
 use super::active_view::send_gc_request;
 use super::members::Members;
-use super::outbound::MeshOutbox;
+use super::outbound::MeshTransport;
 use crate::replica::ReplicaHandle;
 use crate::replica::receipts::Receipts;
 use crate::replica::sync::{SessionReport, SyncError, handle_push, run_session};
@@ -70,9 +70,9 @@ impl Sessions {
         match self.open_and_run_session(peer).await {
             // That session was a full resync, which only copies from the member. Run a second one
             // to send the changes that only this node has.
-            Some(SessionReport { returned: true, .. }) => {
+            Some(SessionReport { resynced: true, .. }) => {
                 let next = self.open_and_run_session(peer).await;
-                next.is_some_and(|report| !report.returned)
+                next.is_some_and(|report| !report.resynced)
             }
             report => report.is_some(),
         }
@@ -111,7 +111,7 @@ impl Sessions {
     ) -> Result<SessionReport, SyncError> {
         let mut outcome = self.run_session_once(peer, send, recv).await;
         for _ in 0..SESSION_RETRIES_MAX {
-            if !matches!(outcome, Err(SyncError::Brought))
+            if !matches!(outcome, Err(SyncError::Postponed))
                 || !self.replica.wait_for_sync_turn(peer).await
             {
                 break;
@@ -134,14 +134,14 @@ impl Sessions {
         let confirm_watermark = move |watermark_id| {
             async move { sessions.majority_confirms_watermark(watermark_id, peer).await }.boxed()
         };
+        let Self { replica, receipts, .. } = self;
+        let session = run_session(peer, &mut send, &mut recv, replica, receipts, confirm_watermark);
         let outcome = tokio::select! {
             biased;
-            () = self.mesh.wait_for_black_hole(peer) => None,
-            outcome = run_session(peer, &mut send, &mut recv, &self.replica, &self.receipts, confirm_watermark) => {
-                Some(outcome)
-            }
+            () = self.mesh.wait_for_black_hole(peer) => Err(SyncError::Stalled),
+            outcome = session => outcome,
         };
-        let outcome = outcome.unwrap_or(Err(SyncError::Stalled));
+
         if outcome.as_ref().is_ok_and(|report| report.claims_more)
             && let Some(repeated) = self.unproven_claim_log.record(peer)
         {
@@ -177,17 +177,18 @@ impl Sessions {
         let others: Vec<NodeId> = others.sample(&mut rand::rng(), WATERMARK_VOTERS_MAX);
         let voter_count = others.len();
         let answers = others.into_iter().map(|member| {
-            send_gc_request((&self.members, &self.mesh), member, &request, VOTE_TIMEOUT)
+            send_gc_request(&self.members, &self.mesh, member, &request, VOTE_TIMEOUT)
         });
         let answers = join_all(answers).await.into_iter().flatten();
-        let answers: Vec<_> = answers.filter_map(|a| GcResponse::decode(&a).ok()).collect();
+        let answers: Vec<_> =
+            answers.filter_map(|answer| GcResponse::decode(&answer).ok()).collect();
         let agreeing = answers.iter().filter(|answer| **answer == GcResponse::Yes).count();
+        // `peer` itself is one more vote in favour.
         1 + agreeing > voter_count - agreeing
     }
 
-    /// Handles a pushed frame of changes or receipts.
     pub(super) async fn handle_push(&self, from: NodeId, frame: &[u8]) -> Result<(), SyncError> {
-        let outbox = MeshOutbox(self.mesh.clone());
+        let outbox = MeshTransport(self.mesh.clone());
         handle_push(self.members.me, from, frame, &self.replica, &self.receipts, &outbox).await
     }
 

@@ -34,7 +34,7 @@ use super::liveness::{self, LivenessHandle, ReceivedDatagram};
 use super::members::Members;
 use super::node_meta::{self, NodeMetaHandle, ReceivedMessage};
 use super::notices::{update_member_notices, update_settings_notices};
-use super::outbound::{MeshDatagrams, MeshMessages, MeshOutbox};
+use super::outbound::MeshTransport;
 use super::peer_events::PeerEventHandler;
 use super::removal::notify::RemovalNotifier;
 use super::removal::refute::RemovalRefuter;
@@ -57,11 +57,9 @@ use crate::replica::sync::Pusher;
 use crate::replica::{Disk, ReplicaTask};
 
 /// The state passed from [`Membership::start`] to [`Membership::open`].
-pub struct MembershipStartup {
+pub(crate) struct MembershipStartup {
     inbound: Inbound,
-    /// The failure detector's inbox.
     liveness_inbox: mpsc::Sender<ReceivedDatagram>,
-    /// The metadata task's inbox.
     node_meta_inbox: mpsc::Sender<ReceivedMessage>,
     others: watch::Sender<BTreeSet<NodeId>>,
     addresses: watch::Receiver<Vec<Address>>,
@@ -75,61 +73,66 @@ pub struct MembershipStartup {
 impl Membership {
     /// Starts the parts of the membership that need no other node. Publish the result to the code
     /// that authorizes peers, then call [`Membership::open`].
-    pub async fn start<D: Disk>(deps: MembershipDeps<D>) -> (Arc<Self>, MembershipStartup) {
+    pub(crate) async fn start<D: Disk>(deps: MembershipDeps<D>) -> (Arc<Self>, MembershipStartup) {
         let me = deps.key.node_id();
         let datacenter = deps.replica.datacenter();
-        let own = deps.initial_node_meta();
+        let node_meta = deps.initial_node_meta();
         let hello = deps.initial_hello();
         let clock = deps.clock;
         let mesh = deps.mesh;
         let tasks = Tasks::default();
         let receipts = Arc::new(Receipts::default());
-        let large = Arc::new(Notify::new());
-        let (keeps, kept) = watch::channel(ActiveView::default());
+        let large_commit = Arc::new(Notify::new());
+        let (active_view_tx, active_view) = watch::channel(ActiveView::default());
         let absent = watch::Sender::default();
         let router = TreeRouter::new(me, deps.connections, absent.subscribe());
+
+        // The three owners of state: the replica, the failure detector and the node metadata.
         let (task, replica) = ReplicaTask::new(
             deps.replica,
             deps.disk,
             |views| {
-                let outbox = Arc::new(MeshOutbox(mesh.clone()));
-                let pusher = Pusher::new(me, outbox, views.clone(), kept.clone(), rand::random());
+                let outbox = Arc::new(MeshTransport(mesh.clone()));
+                let pusher =
+                    Pusher::new(me, outbox, views.clone(), active_view.clone(), rand::random());
                 let pusher = pusher.with_router(router);
                 let changes = deps.changes;
-                let events = deps.happenings.clone();
-                CommitPublisher { pusher, changes, events, views, large: large.clone(), clock }
+                let events = deps.events.clone();
+                let large_commit = large_commit.clone();
+                CommitPublisher { pusher, changes, events, views, large_commit, clock }
             },
             receipts.clone(),
             clock,
         );
         let others: watch::Sender<BTreeSet<NodeId>> =
             watch::Sender::new(replica.views().borrow().roster.others(me).collect());
-        let (heard, datagrams) = mpsc::channel(liveness::INBOX_LEN);
+        let (liveness_inbox, datagrams) = mpsc::channel(liveness::INBOX_LEN);
         let liveness = LivenessHandle::spawn(
             deps.key.clone(),
             Liveness::new(me, deps.boot, deps.connections, StdRng::seed_from_u64(rand::random())),
-            keeps,
+            active_view_tx,
             clock,
             others.subscribe(),
             datagrams,
-            MeshDatagrams(mesh.clone()),
+            MeshTransport(mesh.clone()),
         );
-        let (received, messages) = mpsc::channel(node_meta::INBOX_LEN);
+        let (node_meta_inbox, messages) = mpsc::channel(node_meta::INBOX_LEN);
         let vitals = NodeMetaHandle::spawn(
             deps.key.clone(),
             deps.boot,
             datacenter,
-            own,
-            (others.subscribe(), kept.clone()),
+            node_meta,
+            (others.subscribe(), active_view.clone()),
             messages,
-            MeshMessages(mesh.clone()),
+            MeshTransport(mesh.clone()),
         );
         tasks.spawn(publish_absent_members(liveness.statuses(), absent));
         tasks.spawn(run_replica(task, deps.ended.clone()));
 
-        let greeting = HelloState::new(me, replica.clone(), hello);
-        greeting.refresh_from_roster().await;
-        let members = Members::new(me, &replica, &liveness, kept);
+        // The handles that are built on those three.
+        let hello_state = HelloState::new(me, replica.clone(), hello);
+        hello_state.refresh_from_roster().await;
+        let members = Members::new(me, &replica, &liveness, active_view);
         let objections = MembershipRejections::new(
             members.clone(),
             mesh.clone(),
@@ -137,31 +140,31 @@ impl Membership {
             vitals.clone(),
             tasks.clone(),
         );
-        let (time, time_rx) = watch::channel(ClockSkewStatus::default());
-        let this = Arc::new(Self {
+        let (clock_status, clock_status_rx) = watch::channel(ClockSkewStatus::default());
+        let membership = Arc::new(Self {
             datacenter,
             me,
             sessions: Sessions::new(members.clone(), replica.clone(), receipts, mesh.clone()),
-            horizon: IsolationDetector::new(
-                members.clone(),
-                mesh.clone(),
-                greeting.clone(),
-                deps.network,
-            ),
-            calling: RemovalNotifier::new(
-                members.clone(),
-                objections.clone(),
-                vitals.clone(),
-                mesh.clone(),
-            ),
+            horizon: IsolationDetector {
+                members: members.clone(),
+                mesh: mesh.clone(),
+                hello_state: hello_state.clone(),
+                network: deps.network,
+            },
+            removal_notifier: RemovalNotifier {
+                members: members.clone(),
+                rejections: objections.clone(),
+                node_meta: vitals.clone(),
+                mesh: mesh.clone(),
+            },
             forgetting: GcCoordinator::new(members.clone(), replica.clone(), mesh.clone(), clock),
-            chronicle: EventSink::new(deps.happenings, clock),
+            events: EventSink { feed: deps.events, clock },
             lagging: LagTracker::default(),
             pending: Arc::default(),
             notices: deps.notices,
-            hello_state: greeting,
+            hello_state,
             ended: deps.ended,
-            time: time_rx,
+            time: clock_status_rx,
             members,
             objections,
             replica,
@@ -172,21 +175,21 @@ impl Membership {
         });
         let startup = MembershipStartup {
             inbound: deps.inbound,
-            liveness_inbox: heard,
-            node_meta_inbox: received,
+            liveness_inbox,
+            node_meta_inbox,
             others,
             addresses: deps.addresses,
             clock,
-            host_sampler: deps.look,
-            clock_status: time,
-            large_commit: large,
+            host_sampler: deps.host_sampler,
+            clock_status,
+            large_commit,
         };
-        (this, startup)
+        (membership, startup)
     }
 
     /// Starts the tasks that communicate with other members.
-    pub fn open(&self, startup: MembershipStartup) {
-        let MembershipStartup { inbound, others, clock_status: time, clock, .. } = startup;
+    pub(crate) fn open(&self, startup: MembershipStartup) {
+        let MembershipStartup { inbound, others, clock_status, clock, .. } = startup;
         let Self { members, mesh, replica, sessions, vitals, notices, tasks, .. } = self;
 
         // Incoming traffic.
@@ -226,7 +229,7 @@ impl Membership {
             tasks.clone(),
         ));
         let sinks = ClockStatusSinks {
-            status: time,
+            status: clock_status,
             node_meta: vitals.clone(),
             replica: replica.clone(),
             notices: notices.clone(),
@@ -248,7 +251,7 @@ impl Membership {
             others,
             hello_state: self.hello_state.clone(),
             mesh: mesh.clone(),
-            events: self.chronicle.clone(),
+            events: self.events.clone(),
             refuter,
             ended: self.ended.clone(),
             tasks: tasks.clone(),
@@ -260,7 +263,7 @@ impl Membership {
             liveness: self.liveness.clone(),
             sessions: sessions.clone(),
             notices: notices.clone(),
-            events: self.chronicle.clone(),
+            events: self.events.clone(),
             tasks: tasks.clone(),
         };
         tasks.spawn(peer_events.handle_mesh_events());
@@ -269,7 +272,7 @@ impl Membership {
             self.liveness.clone(),
             members.clone(),
             mesh.clone(),
-            self.chronicle.clone(),
+            self.events.clone(),
             tasks.clone(),
         ));
         tasks.spawn(forward_relay_hints(self.liveness.statuses(), mesh.clone()));
@@ -306,7 +309,7 @@ impl Membership {
         tasks.spawn(update_member_notices(members.clone(), vitals.clone(), notices.clone()));
         tasks.spawn(update_isolation_notice(self.horizon.clone(), notices.clone()));
         tasks.spawn(update_settings_notices(replica.clone(), members.clone(), notices.clone()));
-        tasks.spawn(self.calling.clone().run());
+        tasks.spawn(self.removal_notifier.clone().run());
         tasks.spawn(self.forgetting.clone().run(notices.clone()));
     }
 }
@@ -320,6 +323,6 @@ async fn run_replica<D: Disk>(
     let outcome = AssertUnwindSafe(task.run()).catch_unwind().await;
     let outcome = outcome.unwrap_or_else(|_| Err("the replication task panicked".into()));
     if let Err(cause) = outcome {
-        let _ = ended.send(MembershipEnd::Disk(cause)).await;
+        let _ = ended.send(MembershipEnd::DiskFailed(cause)).await;
     }
 }

@@ -38,25 +38,19 @@ pub(super) async fn handle_liveness_events(
                 let roster = members.roster();
                 let feed_event = FeedEvent::of_liveness(&event, &roster);
                 // After startup, every member causes a first-contact event.
-                let is_news =
+                let is_notable =
                     event.why != StateReason::Met || roster.count() <= FIRST_CONTACT_LOG_MAX;
-                match is_news {
+                match is_notable {
                     true => info!("{}", feed_event.message),
                     false => debug!("{}", feed_event.message),
                 }
                 sink.publish(feed_event);
-                update_connection(&members, &mesh, &tasks, event.node, (event.from, event.to));
+                update_connection(&members, &mesh, &tasks, event.node, event.from, event.to);
             }
             Err(RecvError::Lagged(missed)) => {
                 warn!(missed, "some liveness events were dropped");
-                for (node, standing) in members.statuses().iter() {
-                    update_connection(
-                        &members,
-                        &mesh,
-                        &tasks,
-                        *node,
-                        (State::Unknown, standing.state),
-                    );
+                for (node, status) in members.statuses().iter() {
+                    update_connection(&members, &mesh, &tasks, *node, State::Unknown, status.state);
                 }
             }
             Err(RecvError::Closed) => return,
@@ -71,7 +65,8 @@ fn update_connection(
     mesh: &Mesh,
     tasks: &Tasks,
     node: NodeId,
-    (from, to): (State, State),
+    from: State,
+    to: State,
 ) {
     match (from, to) {
         (_, State::Down) => mesh.abandon(node),
@@ -106,17 +101,17 @@ pub(super) async fn forward_local_health(mut health: watch::Receiver<u32>, mesh:
 pub(super) async fn forward_relay_hints(mut statuses: watch::Receiver<MemberStatuses>, mesh: Mesh) {
     let mut before = BTreeMap::new();
     loop {
-        let now: BTreeMap<NodeId, NodeId> = statuses
+        let current: BTreeMap<NodeId, NodeId> = statuses
             .borrow_and_update()
             .iter()
-            .filter_map(|(node, standing)| Some((*node, standing.through?)))
+            .filter_map(|(node, status)| Some((*node, status.through?)))
             .collect();
-        for (node, through) in &now {
+        for (node, through) in &current {
             if before.get(node) != Some(through) {
                 mesh.suggest_relay(*node, *through);
             }
         }
-        before = now;
+        before = current;
         if statuses.changed().await.is_err() {
             return;
         }
@@ -129,14 +124,14 @@ pub(super) async fn publish_absent_members(
     absent: watch::Sender<BTreeSet<NodeId>>,
 ) {
     loop {
-        let now: BTreeSet<NodeId> = statuses
+        let current: BTreeSet<NodeId> = statuses
             .borrow_and_update()
             .iter()
             .filter(|(_, status)| matches!(status.state, State::Down | State::Left))
             .map(|(node, _)| *node)
             .collect();
-        if *absent.borrow() != now {
-            absent.send_replace(now);
+        if *absent.borrow() != current {
+            absent.send_replace(current);
         }
         if statuses.changed().await.is_err() {
             return;

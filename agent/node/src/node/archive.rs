@@ -6,14 +6,12 @@ use std::sync::Arc;
 
 use peerage_host::clock::rfc3339;
 use peerage_store::Write;
-use peerage_types::id::DataCenterId;
 use tracing::{info, warn};
 
 use super::disk::{META_DATACENTER, META_NOTICE, META_PAST};
 use super::{Node, NodeError, Notice};
 use crate::admission::last_membership::LastMembership;
-use crate::membership::MembershipEnd;
-use crate::replica::ReplicaHandle;
+use crate::membership::{Membership, MembershipEnd};
 
 /// The state guarded by the transition lock.
 #[derive(Debug, Default)]
@@ -25,22 +23,27 @@ pub(super) struct TransitionState {
     pub(super) upload: Option<super::upload::PendingUpload>,
 }
 
+/// Returns the name for an archive's directory: the reason, followed by the time.
+pub(super) fn dated_archive_name(reason: &str, wall_ms: u64) -> String {
+    let at = rfc3339(wall_ms).replace(':', "");
+    format!("{reason}-{at}")
+}
+
 impl Node {
     /// Builds the record of how this node's membership ended. It is shown later to peers that still
     /// consider this node a member.
     pub(super) async fn last_membership_record(
         &self,
-        replica: &ReplicaHandle,
-        datacenter: DataCenterId,
-        description: String,
+        membership: &Membership,
+        how: String,
     ) -> LastMembership {
         let me = self.id();
-        let without = LastMembership { datacenter, how: description.clone(), evidence: Vec::new() };
-        let last_membership =
-            replica.read(move |replica| LastMembership::of(replica, &me, description)).await;
-        last_membership.unwrap_or_else(|error| {
+        let datacenter = membership.datacenter;
+        let unproven = LastMembership { datacenter, how: how.clone(), evidence: Vec::new() };
+        let record = membership.replica.read(move |replica| LastMembership::of(replica, &me, how));
+        record.await.unwrap_or_else(|error| {
             warn!(%error, "the end of this node's membership cannot be shown");
-            without
+            unproven
         })
     }
 
@@ -60,7 +63,7 @@ impl Node {
         if let Err(error) = self.deps.store.commit(writes).await {
             // The membership's tasks have stopped, but its end cannot be stored, so the agent must
             // restart.
-            let _ = self.ended.try_send(MembershipEnd::Disk(error.to_string().into()));
+            let _ = self.ended.try_send(MembershipEnd::DiskFailed(error.to_string().into()));
             return Err(error.into());
         }
         self.deps.past.send_replace(Some(Arc::new(last_membership)));
@@ -77,9 +80,8 @@ impl Node {
         reason: &'static str,
     ) -> Result<PathBuf, NodeError> {
         transition.pending_archive = Some(reason);
-        let at = rfc3339(self.now().wall_ms).replace(':', "");
-        let put = self.deps.store.archive(&format!("{reason}-{at}")).await;
-        let backup = put.map_err(NodeError::PutAside)?;
+        let name = dated_archive_name(reason, self.now().wall_ms);
+        let backup = self.deps.store.archive(&name).await.map_err(NodeError::PutAside)?;
         transition.pending_archive = None;
         info!(backup = %backup.display(), "the cluster data was archived");
         Ok(backup)

@@ -236,20 +236,7 @@ impl DamageFixture {
     /// Asserts that a sync with the other member restores the lost changes, and that the other
     /// member loses nothing.
     fn assert_sync_heals(&self, data_dir: &mut DataDir, case: &str) {
-        let seen = VersionVector::from(data_dir.image.seen.clone());
-        let changes = data_dir.image.changes.iter();
-        let changes = changes.map(|bytes| SignedChange::verify(bytes.clone()).unwrap());
-        let key = data_dir.key.clone();
-        let limits = Limits::default();
-        let mut own = Replica::load(
-            self.peer.datacenter(),
-            key,
-            limits,
-            changes,
-            seen,
-            data_dir.image.floor.clone(),
-            fixed_now(),
-        );
+        let mut own = load_replica(data_dir, self.peer.datacenter());
         let mut peer = clone_replica(&self.peer);
         block_on(async {
             let news = merge_replica(&mut own, &peer);
@@ -364,18 +351,18 @@ fn sync_pair(one: &mut Replica, other: &mut Replica) {
     other.committed(&news);
 }
 
+fn load_replica(data_dir: &DataDir, datacenter: DataCenterId) -> Replica {
+    let DataDir { key, image, .. } = data_dir;
+    let changes = image.changes.iter().map(|bytes| SignedChange::verify(bytes.clone()).unwrap());
+    let seen = VersionVector::from(image.seen.clone());
+    let floor = image.floor.clone();
+    Replica::load(datacenter, key.clone(), Limits::default(), changes, seen, floor, fixed_now())
+}
+
 fn clone_replica(replica: &Replica) -> Replica {
-    let ReplicaSnapshot { changes, vector, floor: gc_watermark, .. } = replica.snapshot();
+    let ReplicaSnapshot { changes, vector, floor, .. } = replica.snapshot();
     let key = Keypair::from_seed([2; 32]);
-    Replica::load(
-        replica.datacenter(),
-        key,
-        Limits::default(),
-        changes,
-        vector,
-        gc_watermark,
-        fixed_now(),
-    )
+    Replica::load(replica.datacenter(), key, Limits::default(), changes, vector, floor, fixed_now())
 }
 
 // Kinds of damage.
@@ -632,14 +619,7 @@ fn single_node_rewrites_its_lost_records() {
         fs::write(dir.path().join("journal"), bytes).unwrap();
         let (data_dir, messages) = open_and_repair(dir.path()).unwrap();
         assert!(!messages.is_empty());
-        let seen = VersionVector::from(data_dir.image.seen.clone());
-        let changes =
-            data_dir.image.changes.iter().map(|b| SignedChange::verify(b.clone()).unwrap());
-        let key = data_dir.key.clone();
-        let gc_watermark = data_dir.image.floor.clone();
-        let own =
-            Replica::load(north, key, Limits::default(), changes, seen, gc_watermark, fixed_now());
-        let roster = Roster::of(&own);
+        let roster = Roster::of(&load_replica(&data_dir, north));
         assert_eq!(roster.datacenter_name, "North");
         assert_eq!(roster.name_of(&node), "pve-1");
         assert!(roster.is_current(&node));

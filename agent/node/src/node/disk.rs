@@ -47,7 +47,7 @@ impl Disk for StoreDisk {
 
     async fn reload(&self) -> Result<Replica, Arc<str>> {
         let image = self.store.load().await.map_err(|error| Arc::from(error.to_string()))?;
-        Ok(load_replica(self.datacenter, self.clone(), image))
+        Ok(load_replica(self.clone(), image))
     }
 }
 
@@ -78,33 +78,26 @@ impl Node {
 
 /// Loads the replica from the state read from disk. Undecodable changes are skipped, and are
 /// recovered from other members later.
-pub(super) fn load_replica(
-    datacenter: DataCenterId,
-    disk: StoreDisk,
-    image: RecoveredState,
-) -> Replica {
+pub(super) fn load_replica(disk: StoreDisk, image: RecoveredState) -> Replica {
     let now = disk.clock.now();
-    let seen = VersionVector::from(image.seen);
-    let gc_watermark = image.floor;
-    let tallies = image.tallies.iter().filter_map(|bytes| SignedHead::decode(bytes).ok());
-    let tallies: Vec<SignedHead> = tallies.collect();
-    let mut first = image.changes;
-    let is_shared = first.len() >= PARALLEL_LOAD_MIN && !disk.clock.is_simulated();
-    let second = first.split_off(first.len() / if is_shared { 2 } else { 1 });
-    let helper = is_shared.then(|| thread::spawn(|| Vec::from_iter(decode_changes(second))));
-    let second = helper
+    let heads = image.tallies.iter().filter_map(|bytes| SignedHead::decode(bytes).ok());
+    let heads: Vec<SignedHead> = heads.collect();
+
+    let mut records = image.changes;
+    let mut helper = None;
+    if records.len() >= PARALLEL_LOAD_MIN && !disk.clock.is_simulated() {
+        let second_half = records.split_off(records.len() / 2);
+        helper = Some(thread::spawn(|| Vec::from_iter(decode_changes(second_half))));
+    }
+    // The iterator is lazy: the helper is joined only after this thread has decoded its own half.
+    let from_helper = helper
         .into_iter()
-        .flat_map(|thread| thread.join().unwrap_or_else(|why| resume_unwind(why)));
-    Replica::load(
-        datacenter,
-        disk.key,
-        disk.limits,
-        decode_changes(first).chain(second),
-        seen,
-        gc_watermark,
-        now,
-    )
-    .with_signed_heads(tallies)
+        .flat_map(|helper| helper.join().unwrap_or_else(|panic| resume_unwind(panic)));
+    let changes = decode_changes(records).chain(from_helper);
+
+    let vector = VersionVector::from(image.seen);
+    Replica::load(disk.datacenter, disk.key, disk.limits, changes, vector, image.floor, now)
+        .with_signed_heads(heads)
 }
 
 fn decode_changes(changes: Vec<Arc<[u8]>>) -> impl Iterator<Item = SignedChange> {

@@ -20,7 +20,7 @@ use super::{Node, NodeError};
 use crate::admission::join::{Dialler, JoinError, Joiner, SeedDialError};
 use crate::admission::steps::JoinProgress;
 use crate::membership::Membership;
-use crate::replica::{WriteFailure, new_incarnation};
+use crate::replica::{Edits, WriteFailure, new_incarnation};
 
 /// Timeout for a dry run of a join.
 const CHECK_JOIN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -42,9 +42,6 @@ pub struct CheckJoin {
 
 impl Node {
     /// Creates a cluster.
-    ///
-    /// # Errors
-    /// [`NodeError`].
     pub async fn create(&self, name: &str, actor: Actor) -> Result<Arc<Membership>, NodeError> {
         let mut transition = self.transition.lock().await;
         self.check_standalone()?;
@@ -55,10 +52,7 @@ impl Node {
         let now = self.now();
         let datacenter = DataCenterId::founded(&me, now.wall_ms);
         let mut replica = Replica::new(datacenter, self.deps.key.clone(), self.limits.clone());
-        let admission =
-            Roster::default().admission(&me, &own, &self.addresses(), None, now.wall_ms);
-        let founding = Roster::create_cluster_edit(&name, now.wall_ms);
-        let edits = vec![(datacenter_path(), founding), (member_path(&me), admission)];
+        let edits = founding_edits(&name, me, &own, &self.addresses(), now.wall_ms);
         let (_, outputs) = replica.write_all(edits, actor.clone(), new_incarnation(), now)?;
         self.become_member(replica, &outputs).await?;
         let message = format!("{} created the cluster {name} on {own}", actor.who);
@@ -68,9 +62,6 @@ impl Node {
 
     /// Joins a cluster with Join Information. Also returns the name of the admitting seed. With
     /// `replace`, this node takes over the name of a member that is down, which is removed.
-    ///
-    /// # Errors
-    /// [`NodeError`].
     pub async fn join(
         &self,
         token: &str,
@@ -83,8 +74,8 @@ impl Node {
         let (information, secret) = parse_join_information(token, password)?;
         let joiner = self.build_joiner(name, replace)?;
         self.finish_pending_archive(&mut transition).await?;
-        let _entering = JoiningGuard::mark_joining(&self.deps.entering);
-        let _way = self.join_progress.begin();
+        let _joining = JoiningGuard::mark_joining(&self.deps.entering);
+        let _progress = self.join_progress.begin();
         let dialler = JoinDialler(self.deps.mesh.clone());
         // The join is cancellable because the seed nodes can be slow, and must not hold up a
         // shutdown.
@@ -103,12 +94,9 @@ impl Node {
 
     /// Performs a dry run of [`join`](Self::join). Returns the name of the seed that would admit
     /// this node.
-    ///
-    /// # Errors
-    /// [`NodeError`].
     pub async fn check_join(&self, request: &CheckJoin) -> Result<String, NodeError> {
         // Fail instead of waiting for a running create, join or leave.
-        let _turn = self.transition.try_lock().map_err(|_| NodeError::Turning)?;
+        let _transition = self.transition.try_lock().map_err(|_| NodeError::Turning)?;
         self.check_standalone()?;
         let (information, secret) =
             parse_join_information(&request.token, request.password.as_deref())?;
@@ -118,17 +106,15 @@ impl Node {
         }
         // The seed node dials back during the check, and that connection is accepted only while
         // this node is marked as joining.
-        let _entering = JoiningGuard::mark_joining(&self.deps.entering);
+        let _joining = JoiningGuard::mark_joining(&self.deps.entering);
         let dialler = JoinDialler(self.deps.mesh.clone());
         let checking = timeout(CHECK_JOIN_TIMEOUT, joiner.check(&information, &secret, &dialler));
-        let seed =
-            self.stopping.run_until_cancelled(checking).await.ok_or(WriteFailure::Stopping)?;
-        let Ok(seed) = seed else {
-            return Err(
-                JoinError::Unreachable { tried: Vec::new(), after: CHECK_JOIN_TIMEOUT }.into()
-            );
-        };
-        Ok(seed?)
+        match self.stopping.run_until_cancelled(checking).await.ok_or(WriteFailure::Stopping)? {
+            Ok(seed) => Ok(seed?),
+            Err(_) => {
+                Err(JoinError::Unreachable { tried: Vec::new(), after: CHECK_JOIN_TIMEOUT }.into())
+            }
+        }
     }
 
     /// Returns the progress of a running join.
@@ -136,7 +122,6 @@ impl Node {
         &self.join_progress
     }
 
-    /// Builds the [`Joiner`] for this node.
     fn build_joiner(&self, name: Option<&str>, replace: bool) -> Result<Joiner, NodeError> {
         let name = match name {
             Some(name) => name.parse::<NodeName>()?,
@@ -159,14 +144,20 @@ impl Node {
         if self.stopping.is_cancelled() {
             return Err(WriteFailure::Stopping.into());
         }
-        if let Some(notice) = &*self.duplicate_identity.borrow() {
-            return Err(NodeError::Twin(notice.message.clone()));
-        }
+        self.check_not_duplicate()?;
         match self.membership() {
             None => Ok(()),
             Some(membership) => {
                 Err(already_member_error(&membership.roster(), membership.datacenter))
             }
+        }
+    }
+
+    /// Fails if this node is inactive because another host has its key.
+    pub(super) fn check_not_duplicate(&self) -> Result<(), NodeError> {
+        match &*self.duplicate_identity.borrow() {
+            Some(notice) => Err(NodeError::Twin(notice.message.clone())),
+            None => Ok(()),
         }
     }
 
@@ -182,18 +173,34 @@ impl Node {
             Write::MetaDelete { name: META_NOTICE },
         ];
         writes.extend(outputs.commit.ops.iter().cloned().map(Write::Replica));
-        let is_back =
+        let is_rejoining =
             self.last_membership().is_some_and(|past| past.datacenter == replica.datacenter());
-        writes.extend(is_back.then_some(Write::MetaDelete { name: META_PAST }));
+        if is_rejoining {
+            writes.push(Write::MetaDelete { name: META_PAST });
+        }
         self.deps.store.commit(writes).await?;
         replica.committed(&outputs.commit);
-        self.deps.past.send_if_modified(|past| is_back && past.take().is_some());
+
+        self.deps.past.send_if_modified(|past| is_rejoining && past.take().is_some());
         self.notice.send_replace(None);
         self.refresh_departure_notices();
         self.notices.set(NoticeTopic::Joins, None);
         self.start_membership(replica).await;
         Ok(())
     }
+}
+
+/// Returns the first records of a cluster: its name, and the admission of its founder.
+pub(super) fn founding_edits(
+    cluster_name: &str,
+    founder: NodeId,
+    founder_name: &NodeName,
+    addresses: &[Address],
+    at_ms: u64,
+) -> Edits {
+    let admission = Roster::default().admission(&founder, founder_name, addresses, None, at_ms);
+    let cluster = Roster::create_cluster_edit(cluster_name, at_ms);
+    vec![(datacenter_path(), cluster), (member_path(&founder), admission)]
 }
 
 /// Parses Join Information, and obtains and checks its secret.
@@ -234,7 +241,6 @@ impl Drop for JoiningGuard<'_> {
     }
 }
 
-/// Dials seeds through the mesh.
 struct JoinDialler(Mesh);
 
 impl Dialler for JoinDialler {

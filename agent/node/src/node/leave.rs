@@ -17,8 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::notice::LEFT_HINT;
 use super::{Node, NodeError, Notice};
-use crate::membership::{Members, Sessions};
-use crate::replica::ReplicaHandle;
+use crate::membership::Membership;
 
 /// Timeout for the live members to acknowledge the leave.
 const LEAVE_ACK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,25 +52,18 @@ impl Node {
     /// [`NodeError`]; after [`NodeError::Loss`] the node is still a member.
     pub async fn leave(&self, actor: Actor, force: bool) -> Result<LeaveOutcome, NodeError> {
         let mut transition = self.transition.lock().await;
-        if let Some(notice) = &*self.duplicate_identity.borrow() {
-            return Err(NodeError::Twin(notice.message.clone()));
-        }
+        self.check_not_duplicate()?;
         let membership = self.membership().ok_or(NodeError::Standalone)?;
         // From here on this node acknowledges no write, since the write might be lost with the
         // node.
         let _closed = membership.replica.close();
         // Barrier: earlier writes are on disk after this, so the sessions below include them.
         membership.replica.read(|_| ()).await?;
-        if !force
-            && let Some(loss) = changes_lost_by_leaving(
-                &membership.members,
-                &membership.sessions,
-                &membership.replica,
-            )
-            .await?
-        {
+        if !force && let Some(loss) = changes_lost_by_leaving(&membership).await? {
             return Err(NodeError::Loss(loss));
         }
+
+        // Write the departure, and give the live members a moment to store it.
         let me = self.id();
         let roster = membership.roster();
         let alive = membership.members.alive();
@@ -86,25 +78,25 @@ impl Node {
             }
             None => Default::default(),
         };
+
+        // The record is read from the replica, so it must be built before the membership stops.
         let datacenter = &roster.datacenter_name;
-        let past = self
-            .last_membership_record(
-                &membership.replica,
-                membership.datacenter,
-                format!("left {datacenter}: {who}"),
-            )
-            .await;
+        let past =
+            self.last_membership_record(&membership, format!("left {datacenter}: {who}")).await;
         membership.stop(true).await;
         self.deps.mesh.disconnect_all(CloseCode::Leaving, "this node is leaving the cluster");
-        let is_heard = !acked_by.is_empty() || roster.others(me).next().is_none();
-        let unheard = (!is_heard).then(|| unacknowledged_leave_notice(&roster.name_of(&me)));
+
+        let is_confirmed = !acked_by.is_empty() || roster.others(me).next().is_none();
+        let unheard = (!is_confirmed).then(|| unacknowledged_leave_notice(&roster.name_of(&me)));
         // Persisted, so that Join Information left in the configuration does not rejoin the node
         // automatically.
         let notice = Notice {
             message: format!(
                 "{who} removed this node from {datacenter} at {}{}",
                 rfc3339(self.now().wall_ms),
-                unheard.as_ref().map_or_else(String::new, |u| format!("; {}", u.message))
+                unheard
+                    .as_ref()
+                    .map_or_else(String::new, |unheard| format!("; {}", unheard.message))
             ),
             hint: match &unheard {
                 Some(unheard) => format!("{}; {LEFT_HINT}", unheard.hint),
@@ -113,7 +105,7 @@ impl Node {
             removed: false,
         };
         let backup = self.become_standalone(&mut transition, notice, past, "left").await?;
-        let heard = if is_heard { "" } else { ", but no other member confirmed it" };
+        let heard = if is_confirmed { "" } else { ", but no other member confirmed it" };
         self.publish_event("left", format!("{who} left {datacenter}{heard}"));
         Ok(LeaveOutcome {
             datacenter_name: roster.datacenter_name.clone(),
@@ -128,24 +120,22 @@ impl Node {
 /// Returns the changes that would be lost if the node left now. A completed sync session proves
 /// that a member has stored all of this node's changes. A leaving member runs no sessions, so two
 /// nodes that leave at once cannot rely on each other.
-async fn changes_lost_by_leaving(
-    members: &Members,
-    sessions: &Sessions,
-    replica: &ReplicaHandle,
-) -> Result<Option<Loss>, NodeError> {
-    let mut reached: Vec<NodeId> = members.reachable_members().into_iter().collect();
-    reached.shuffle(&mut rand::rng());
+async fn changes_lost_by_leaving(membership: &Membership) -> Result<Option<Loss>, NodeError> {
+    let Membership { members, sessions, replica, .. } = membership;
+    let mut reachable: Vec<NodeId> = members.reachable_members().into_iter().collect();
+    reachable.shuffle(&mut rand::rng());
     let confirmed = {
-        let syncs = stream::iter(reached.clone()).map(|member| sessions.synchronise(member));
-        let confirmed = syncs.buffer_unordered(CONCURRENT_SYNCS).any(|held| async move { held });
+        let syncs = stream::iter(reachable.clone()).map(|member| sessions.synchronise(member));
+        let confirmed =
+            syncs.buffer_unordered(CONCURRENT_SYNCS).any(|is_synced| async move { is_synced });
         timeout(SYNC_TIMEOUT, confirmed).await.unwrap_or(false)
     };
-    let seen = sessions.seen_elsewhere();
-    let loss = replica.read(move |r| Loss::of(r, &reached, confirmed, &seen)).await;
-    Ok(loss?)
+    let stored_elsewhere = sessions.seen_elsewhere();
+    let loss =
+        replica.read(move |replica| Loss::of(replica, &reachable, confirmed, &stored_elsewhere));
+    Ok(loss.await?)
 }
 
-/// Returns the notice for a leave that no member acknowledged.
 fn unacknowledged_leave_notice(name: &str) -> Notice {
     Notice {
         message: "no other member confirmed the departure, so they will show this node as offline"

@@ -86,15 +86,12 @@ pub struct Node {
 
 impl Node {
     /// Starts the node from its stored state, resuming any membership.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn begin(deps: NodeDeps, image: RecoveredState) -> Result<Arc<Self>, StoreError> {
         let (ended, ends) = mpsc::channel(4);
         let notice = Notice::read_from_meta(&image, META_NOTICE);
         let duplicate_identity = Notice::read_from_meta(&image, META_DUPLICATE_IDENTITY);
         let events = Feed::new(deps.boot, FeedEvent::bytes);
-        let named = {
+        let current_name = {
             let membership = deps.membership.subscribe();
             let name = deps.name.clone();
             let me = deps.key.node_id();
@@ -109,7 +106,7 @@ impl Node {
             instance: rand::random(),
             duplicate_identity: watch::Sender::new(duplicate_identity),
             changes: Feed::new(deps.boot, |change| change.size_bytes()),
-            notices: Notices::new(events.clone(), deps.clock, named),
+            notices: Notices::new(events.clone(), deps.clock, current_name),
             events,
             notice: watch::Sender::new(notice),
             transition: Mutex::default(),
@@ -118,6 +115,7 @@ impl Node {
             ended,
             deps,
         });
+
         node.refresh_departure_notices();
         node.report_identity_restore(&image).await;
         let past = image.meta.get(META_PAST).and_then(|past| LastMembership::decode(past));
@@ -127,7 +125,7 @@ impl Node {
         match (id.map(DataCenterId), duplicate_identity) {
             (Some(_), Some(notice)) => error!("{}; {}", notice.message, notice.hint),
             (Some(datacenter), None) => {
-                let replica = load_replica(datacenter, node.replica_disk(datacenter), image);
+                let replica = load_replica(node.replica_disk(datacenter), image);
                 node.start_membership(replica).await;
             }
             // A leave was interrupted after its commit, so archive the remaining data now.
@@ -247,7 +245,7 @@ impl Node {
     /// Sends a leave message, shuts down the mesh, and waits until everything is on disk.
     pub async fn stop(&self) {
         self.stopping.cancel();
-        let _turn = self.transition.lock().await;
+        let _transition = self.transition.lock().await;
         if let Some(membership) = self.membership() {
             membership.stop(true).await;
         }

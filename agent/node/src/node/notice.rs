@@ -6,11 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{NAMELESS_HINT, Node};
 
-/// The hint for a node that has left.
 pub(super) const LEFT_HINT: &str =
     "join again with new Join Information (`peerage invite` on a member)";
 
-/// The hint for a node that was removed.
 pub(super) const REMOVED_HINT: &str = "to join again it needs a new identity: `peerage reset --identity`, then \
                             new Join Information";
 
@@ -36,7 +34,6 @@ impl Notice {
         Write::Meta { name, value: self.encode() }
     }
 
-    /// Encodes the notice for storage.
     pub(super) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a notice is plain text")
     }
@@ -54,10 +51,8 @@ impl Node {
         for (topic, notice) in
             [(NoticeTopic::Copy, &self.duplicate_identity), (NoticeTopic::Ended, &self.notice)]
         {
-            let text = notice
-                .borrow()
-                .as_ref()
-                .map(|notice| NoticeText::new(notice.message.clone(), notice.hint.clone()));
+            let text =
+                notice.borrow().clone().map(|notice| NoticeText::new(notice.message, notice.hint));
             self.notices.set_silently(topic, text);
         }
         self.update_name_notice();

@@ -31,9 +31,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Meet`], or an error if the node is not a member of that cluster.
     pub async fn reconnect(&self, token: &str) -> Result<SeedReconnectResult, NodeError> {
-        if let Some(notice) = &*self.duplicate_identity.borrow() {
-            return Err(NodeError::Twin(notice.message.clone()));
-        }
+        self.check_not_duplicate()?;
         let membership = self.membership().ok_or(NodeError::Standalone)?;
         let information = JoinInformation::parse(token)?;
         let terms = information.invitation.terms();
@@ -42,19 +40,19 @@ impl Node {
         }
 
         let me = self.id();
-        let mut meetings = FuturesUnordered::new();
+        let mut dials = FuturesUnordered::new();
         for seed in terms.seeds.iter().filter(|seed| seed.node != me) {
             let connecting = membership.mesh.connect_at(seed.node, &seed.addresses);
-            meetings.push(async move { (seed, connecting.await) });
+            dials.push(async move { (seed, connecting.await) });
         }
-        if meetings.is_empty() {
+        if dials.is_empty() {
             return Err(ReconnectError::OnlyItself.into());
         }
 
         let mut met = Vec::new();
         let mut missed = Vec::new();
         let mut refused = None;
-        while let Some((&Seed { node, ref addresses, .. }, outcome)) = meetings.next().await {
+        while let Some((&Seed { node, ref addresses, .. }, outcome)) = dials.next().await {
             let name = membership.roster().name_of(&node);
             match outcome {
                 Ok(()) => {

@@ -21,7 +21,7 @@ use tracing::warn;
 
 use super::disk::{META_DATACENTER, META_DUPLICATE_IDENTITY, META_NOTICE, META_PAST};
 use super::notice::{DUPLICATE_IDENTITY_HINT, LEFT_HINT, Notice, REMOVED_HINT};
-use crate::admission::last_membership::LastMembership;
+use crate::admission::last_membership::{LastMembership, describe_departure};
 
 /// Store metadata key for the boot number, which increases each time the agent starts.
 pub const META_BOOT: &str = "boot";
@@ -43,17 +43,19 @@ pub async fn repair_data_dir(
     }
     let mut image = data_dir.image.clone();
     let clusters = RecoveredCluster::all(&image, &data_dir.key, now);
-    let found = RepairContext {
+    let context = RepairContext {
         key: &data_dir.key,
         about: data_dir.about.as_ref(),
         is_behind: data_dir.is_behind,
         now,
     };
-    let plan = found
-        .plan_repair(&mut image, clusters, name, || found.find_archived_membership(data_dir))
+    let plan = context
+        .plan_repair(&mut image, clusters, name, || context.find_archived_membership(data_dir))
         .map_err(|lost| data_dir.data_loss_error(&lost.to_string()))?;
     data_dir.store.commit(plan.writes).await?;
-    if let (true, Some(about)) = (data_dir.is_behind, &data_dir.about) {
+    if data_dir.is_behind
+        && let Some(about) = &data_dir.about
+    {
         // Rewrite the `node.about` file, which still describes the journal as it was before it lost
         // its tail.
         data_dir.store.label(about.label.clone()).await?;
@@ -101,7 +103,6 @@ struct RepairContext<'a> {
     now: Now,
 }
 
-/// The writes and messages of a repair.
 #[derive(Default)]
 struct RepairPlan {
     writes: Vec<Write>,
@@ -118,6 +119,14 @@ impl RepairPlan {
     fn delete_meta(&mut self, image: &mut RecoveredState, name: &'static str) {
         image.meta.remove(name);
         self.writes.push(Write::MetaDelete { name });
+    }
+
+    fn drop_links(&mut self, image: &mut RecoveredState) {
+        self.delete_meta(image, META_LINKS);
+        self.add_message(
+            "the links that were set with `peerage links set` were damaged and are lost: set them \
+             again",
+        );
     }
 
     fn add_message(&mut self, message: impl Into<String>) {
@@ -155,6 +164,8 @@ impl RepairContext<'_> {
                 image.changes.len()
             ));
         }
+
+        // Afterwards `clusters` holds only those that this node is not in.
         let datacenter = self.repair_datacenter(image, &clusters, &mut plan)?;
         let index =
             clusters.iter().position(|cluster| Some(cluster.replica.datacenter()) == datacenter);
@@ -165,12 +176,9 @@ impl RepairContext<'_> {
             self.repair_addresses(image, &cluster, &mut plan);
             drop_foreign_changes(&clusters, &mut plan);
         } else if is_meta_lost(image, META_LINKS) {
-            plan.delete_meta(image, META_LINKS);
-            plan.add_message(
-                "the links that were set with `peerage links set` were damaged and \
-                 are lost: set them again",
-            );
+            plan.drop_links(image);
         }
+
         self.repair_last_membership(image, datacenter, &clusters, find_in_archives, &mut plan);
         if is_meta_lost(image, META_DUPLICATE_IDENTITY) {
             let notice = Notice {
@@ -201,18 +209,24 @@ impl RepairContext<'_> {
         clusters: &[RecoveredCluster],
         plan: &mut RepairPlan,
     ) -> Result<Option<DataCenterId>, DataLossError> {
-        let stated = image.meta.get(META_DATACENTER);
-        let stated = stated.and_then(|id| id.as_slice().try_into().ok()).map(DataCenterId);
-        let labelled = self.about.and_then(|about| about.label.datacenter.as_ref());
-        let labelled = labelled.map(|(datacenter, _)| *datacenter);
+        let stored_id = image.meta.get(META_DATACENTER);
+        let stored_id = stored_id.and_then(|id| id.as_slice().try_into().ok()).map(DataCenterId);
+        let labelled_id = self.about.and_then(|about| about.label.datacenter.as_ref());
+        let labelled_id = labelled_id.map(|(datacenter, _)| *datacenter);
         let is_uncertain = image.damage.unnamed > 0 || self.is_behind;
-        if let (Some(stated), true, Some(_)) = (stated, is_uncertain, self.about) {
+
+        // The record is readable, but a later one may be lost. Check it against `node.about`.
+        if let Some(stored_id) = stored_id
+            && is_uncertain
+            && self.about.is_some()
+        {
             let is_still_member = clusters.iter().any(|cluster| {
-                cluster.replica.datacenter() == stated && cluster.roster.is_current(&self.own_id())
+                cluster.replica.datacenter() == stored_id
+                    && cluster.roster.is_current(&self.own_id())
             });
-            return match labelled {
-                Some(later) if later != stated && self.is_behind => {
-                    Err(DataLossError::Move { from: stated, to: later })
+            return match labelled_id {
+                Some(later) if later != stored_id && self.is_behind => {
+                    Err(DataLossError::Move { from: stored_id, to: later })
                 }
                 None if self.is_behind || !is_still_member => {
                     plan.delete_meta(image, META_DATACENTER);
@@ -222,64 +236,60 @@ impl RepairContext<'_> {
                     );
                     Ok(None)
                 }
-                _ => Ok(Some(stated)),
+                _ => Ok(Some(stored_id)),
             };
         }
-        let is_sure =
-            !is_meta_lost(image, META_DATACENTER) && image.damage.unnamed == 0 && !self.is_behind;
-        if stated.is_some() || is_sure {
-            return Ok(stated);
+        if stored_id.is_some() || !(is_uncertain || is_meta_lost(image, META_DATACENTER)) {
+            return Ok(stored_id);
         }
-        let found = self.derive_datacenter(clusters, labelled)?;
-        match found {
-            Some(cluster) => {
-                let datacenter = cluster.replica.datacenter();
-                plan.set_meta(image, META_DATACENTER, datacenter.0.to_vec());
-                plan.add_message(format!(
-                    "the record of this node's cluster was damaged, and was restored from its \
-                     signed changes: {} ({})",
-                    cluster.roster.datacenter_name,
-                    datacenter.short()
-                ));
-            }
-            None => {
-                if is_meta_lost(image, META_DATACENTER) {
-                    let is_known =
-                        self.about.is_some() || self.find_ended_membership(clusters).is_some();
-                    if !is_known {
-                        return Err(DataLossError::Membership);
-                    }
-                    plan.add_message(
-                        "the record of this node's cluster was damaged; the node is now standalone",
-                    );
-                }
-                plan.delete_meta(image, META_DATACENTER);
-            }
+
+        // The record is lost, or may be. Derive it from the signed changes.
+        if let Some(cluster) = self.derive_datacenter(clusters, labelled_id)? {
+            let datacenter = cluster.replica.datacenter();
+            plan.set_meta(image, META_DATACENTER, datacenter.0.to_vec());
+            plan.add_message(format!(
+                "the record of this node's cluster was damaged, and was restored from its signed \
+                 changes: {} ({})",
+                cluster.roster.datacenter_name,
+                datacenter.short()
+            ));
+            return Ok(Some(datacenter));
         }
-        Ok(found.map(|cluster| cluster.replica.datacenter()))
+        if is_meta_lost(image, META_DATACENTER) {
+            if self.about.is_none() && self.find_ended_membership(clusters).is_none() {
+                return Err(DataLossError::Membership);
+            }
+            plan.add_message(
+                "the record of this node's cluster was damaged; the node is now standalone",
+            );
+        }
+        plan.delete_meta(image, META_DATACENTER);
+        Ok(None)
     }
 
     /// Returns the cluster that the node is in according to the signed changes, if any.
-    fn derive_datacenter<'t>(
+    fn derive_datacenter<'a>(
         &self,
-        clusters: &'t [RecoveredCluster],
-        labelled: Option<DataCenterId>,
-    ) -> Result<Option<&'t RecoveredCluster>, DataLossError> {
+        clusters: &'a [RecoveredCluster],
+        labelled_id: Option<DataCenterId>,
+    ) -> Result<Option<&'a RecoveredCluster>, DataLossError> {
         let me = self.own_id();
         // The `node.about` file names no cluster. Trust it, because it is at least as recent as a
         // journal that lost its tail.
-        if self.is_behind && self.about.is_some() && labelled.is_none() {
+        if self.is_behind && self.about.is_some() && labelled_id.is_none() {
             return Ok(None);
         }
-        let named = clusters.iter().find(|cluster| Some(cluster.replica.datacenter()) == labelled);
-        let current: Vec<_> = clusters.iter().filter(|t| t.roster.is_current(&me)).collect();
+        let named =
+            clusters.iter().find(|cluster| Some(cluster.replica.datacenter()) == labelled_id);
+        let current: Vec<_> =
+            clusters.iter().filter(|cluster| cluster.roster.is_current(&me)).collect();
         match (&current[..], named) {
             ([one], _) => Ok(Some(one)),
             ([_, ..], Some(named)) if named.roster.is_current(&me) => Ok(Some(named)),
             ([_, ..], _) => Err(DataLossError::CurrentCluster),
             // The node's own admission is among the lost changes.
             ([], Some(named)) if !self.has_departed(named) => Ok(Some(named)),
-            ([], None) => match (labelled, clusters) {
+            ([], None) => match (labelled_id, clusters) {
                 (Some(datacenter), _) => Err(DataLossError::ClusterData(datacenter)),
                 (None, [one]) if self.about.is_none() && !self.has_departed(one) => Ok(Some(one)),
                 (None, _) => Ok(None),
@@ -304,10 +314,10 @@ impl RepairContext<'_> {
         let me = self.own_id();
         let label = self.about.map(|about| &about.label);
         let datacenter = cluster.replica.datacenter();
-        let by_me = |at_ms: &u64| DataCenterId::founded(&me, *at_ms) == datacenter;
+        let is_founding_time = |at_ms: &u64| DataCenterId::founded(&me, *at_ms) == datacenter;
         if cluster.roster.current().next().is_none() && cluster.roster.member(&me).is_none() {
-            let only_that = image.damage.changes.len() == 1 && image.damage.unnamed == 0;
-            if !only_that || self.is_behind {
+            let only_admission_lost = image.damage.changes.len() == 1 && image.damage.unnamed == 0;
+            if !only_admission_lost || self.is_behind {
                 return Err(DataLossError::AllMembers);
             }
             let name = label
@@ -317,7 +327,7 @@ impl RepairContext<'_> {
                 .ok_or(DataLossError::Name)?;
             let record = cluster.replica.document(&datacenter_path());
             let founded = record.and_then(|record| record.value("founded_ms")?.as_u64());
-            let at_ms = founded.filter(by_me).ok_or(DataLossError::Admission)?;
+            let at_ms = founded.filter(is_founding_time).ok_or(DataLossError::Admission)?;
             let admission = cluster.roster.admission(&me, &name, &[], None, at_ms);
             self.write_change(image, cluster, member_path(&me), admission, plan)?;
             plan.add_message(
@@ -325,15 +335,15 @@ impl RepairContext<'_> {
                  was written again",
             );
         }
-        let alone = cluster.roster.others(me).next().is_none();
-        if let (true, "", Some((_, name))) = (
-            alone,
-            cluster.roster.datacenter_name.as_str(),
-            label.and_then(|label| label.datacenter.as_ref()),
-        ) {
+
+        let is_alone = cluster.roster.others(me).next().is_none();
+        if is_alone
+            && cluster.roster.datacenter_name.is_empty()
+            && let Some((_, name)) = label.and_then(|label| label.datacenter.as_ref())
+        {
             let own = cluster.replica.document(&member_path(&me));
             let admitted = own.and_then(|own| own.value("admitted")?["at_ms"].as_u64());
-            let founded = admitted.filter(by_me).unwrap_or(self.now.wall_ms);
+            let founded = admitted.filter(is_founding_time).unwrap_or(self.now.wall_ms);
             let founding = Roster::create_cluster_edit(name, founded);
             self.write_change(image, cluster, datacenter_path(), founding, plan)?;
             plan.add_message(format!("the cluster's name was damaged, and was restored to {name}"));
@@ -388,24 +398,15 @@ impl RepairContext<'_> {
             Some(Link { address, priority: Priority::from_index(index), name: None })
         });
         let links: Vec<_> = links.collect();
-        match links.is_empty() {
-            true => {
-                plan.delete_meta(image, META_LINKS);
-                plan.add_message(
-                    "the links that were set with `peerage links set` were damaged \
-                     and are lost: set them again",
-                );
-            }
-            false => {
-                let value = serde_json::to_vec(&links).expect("links are plain text and numbers");
-                plan.set_meta(image, META_LINKS, value);
-                plan.add_message(
-                    "the links that were set with `peerage links set` were damaged: their \
-                     addresses were restored from the other members, but their names are lost \
-                     (`peerage links`)",
-                );
-            }
+        if links.is_empty() {
+            return plan.drop_links(image);
         }
+        let value = serde_json::to_vec(&links).expect("links are plain text and numbers");
+        plan.set_meta(image, META_LINKS, value);
+        plan.add_message(
+            "the links that were set with `peerage links set` were damaged: their addresses were \
+             restored from the other members, but their names are lost (`peerage links`)",
+        );
     }
 
     /// Repairs the record of the last membership. A node that may have been removed stays out until
@@ -418,7 +419,7 @@ impl RepairContext<'_> {
         find_in_archives: impl FnOnce() -> Option<LastMembership>,
         plan: &mut RepairPlan,
     ) {
-        let went_out = datacenter.is_none() && !image.meta.contains_key(META_NOTICE);
+        let lacks_notice = datacenter.is_none() && !image.meta.contains_key(META_NOTICE);
         if is_meta_lost(image, META_PAST) {
             match self.find_ended_membership(clusters).or_else(find_in_archives) {
                 Some(past) => {
@@ -437,16 +438,19 @@ impl RepairContext<'_> {
                 }
             }
         }
+
+        // The departure notice is what keeps a node from joining automatically.
         let past = image.meta.get(META_PAST).and_then(|past| LastMembership::decode(past));
-        let leftover =
+        let has_leftover_data =
             clusters.iter().any(|cluster| cluster.roster.member(&self.own_id()).is_some());
-        let is_hidden = image.damage.unnamed > 0 && (past.is_some() || leftover);
-        let wants = is_meta_lost(image, META_NOTICE) || self.is_behind || is_hidden;
+        let may_be_in_gap = image.damage.unnamed > 0 && (past.is_some() || has_leftover_data);
+        let may_have_lost_notice =
+            is_meta_lost(image, META_NOTICE) || self.is_behind || may_be_in_gap;
         if datacenter.is_some() {
             if is_meta_lost(image, META_NOTICE) {
                 plan.delete_meta(image, META_NOTICE);
             }
-        } else if went_out && wants {
+        } else if lacks_notice && may_have_lost_notice {
             let removed = past.as_ref().is_some_and(|past| past.was_removed(&self.own_id()));
             let how = past.map_or_else(
                 || "may have left a cluster, but the record of that is lost".into(),
@@ -468,18 +472,11 @@ impl RepairContext<'_> {
         let RecoveredCluster { replica, roster } = clusters
             .iter()
             .find(|cluster| !departure_proof(&cluster.replica, &cluster.roster, &me).is_empty())?;
-        let datacenter = &roster.datacenter_name;
-        let how = match &roster.member(&me)?.standing {
-            MembershipState::Member => return None,
-            MembershipState::Left(ending) => {
-                format!("left {datacenter}: {} on {}", ending.who, roster.name_of(&ending.by))
-            }
-            MembershipState::Removed(ending) => {
-                let on = roster.name_of(&ending.by);
-                format!("was removed from {datacenter} by {} on {on}", ending.who)
-            }
-        };
-        Some(LastMembership::of(replica, &me, how))
+        let member = roster.member(&me)?;
+        if matches!(member.standing, MembershipState::Member) {
+            return None;
+        }
+        Some(LastMembership::of(replica, &me, describe_departure(roster, &member.standing)))
     }
 
     fn find_archived_membership(&self, data_dir: &DataDir) -> Option<LastMembership> {

@@ -12,12 +12,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use peerage_host::clock::{Clock, rfc3339};
+use peerage_host::clock::Clock;
 use peerage_store::{ArchivedNodeData, DataDir, Folder, NewKey, StoreError, Write};
 use peerage_types::id::NodeId;
 use tokio::sync::mpsc;
 use tracing::warn;
 
+use super::archive::dated_archive_name;
 use super::disk::{META_DATACENTER, META_DUPLICATE_IDENTITY, META_NOTICE, META_PAST};
 use super::notice::LEFT_HINT;
 use super::{Node, NodeError, Notice};
@@ -52,7 +53,8 @@ impl Node {
     /// identity, its remaining data is archived.
     ///
     /// # Errors
-    /// [`NodeError`]: a member must leave first. After [`NodeError::Store`] the old key is still in use, although the data may already be archived; the call can be retried.
+    /// [`NodeError`]: a member must leave first. After [`NodeError::Store`] the old key is still in
+    /// use, although the data may already be archived; the call can be retried.
     pub async fn reset_identity(&self) -> Result<IdentityResetOutcome, NodeError> {
         let mut transition = self.transition.lock().await;
         if let Some(membership) = self.membership() {
@@ -66,15 +68,15 @@ impl Node {
             true => Some(self.archive_cluster_data(&mut transition, REASON).await?),
             false => None,
         };
-        let new = NewKey::prepare(&key_location.folder)?;
-        self.deps.store.rebind(new.node_id()).await?;
+        let new_key = NewKey::prepare(&key_location.folder)?;
+        self.deps.store.rebind(new_key.node_id()).await?;
         // The directory now belongs to the new node, whatever happens next, so no new work may
         // start under the old key.
         self.stopping.cancel();
         // A full queue means that the restart is already requested. If publishing the key fails
         // after this point, the next start completes it.
         let _ = key_location.replaced.try_send(());
-        let (key, old_key) = new.publish()?;
+        let (key, old_key) = new_key.publish()?;
         warn!(was = %self.id().short(), is = %key.node_id().short(), "this host has a new identity");
         Ok(IdentityResetOutcome { was: Some(self.id()), is: key.node_id(), backup, old_key })
     }
@@ -88,8 +90,7 @@ impl Node {
 /// [`StoreError`], for example if an agent is running on the directory. The call can be retried.
 pub async fn reset_stopped(data_dir: &Path) -> Result<IdentityResetOutcome, StoreError> {
     let folder = Arc::new(Folder::open(data_dir)?);
-    let at = rfc3339(Clock::start().now().wall_ms).replace(':', "");
-    let name = format!("{REASON}-{at}");
+    let name = dated_archive_name(REASON, Clock::start().now().wall_ms);
     let opened_dir = match DataDir::open(folder.clone()) {
         Err(error) if error.needs_operator() => {
             warn!("{error}");
@@ -110,10 +111,15 @@ pub async fn reset_stopped(data_dir: &Path) -> Result<IdentityResetOutcome, Stor
             true => None,
             false => Some(store.archive(&name).await?),
         };
-        let new = NewKey::prepare(folder.path())?;
-        store.rebind(new.node_id()).await?;
-        let (is, old_key) = new.publish()?;
-        Ok(IdentityResetOutcome { was: Some(key.node_id()), is: is.node_id(), backup, old_key })
+        let new_key = NewKey::prepare(folder.path())?;
+        store.rebind(new_key.node_id()).await?;
+        let (published, old_key) = new_key.publish()?;
+        Ok(IdentityResetOutcome {
+            was: Some(key.node_id()),
+            is: published.node_id(),
+            backup,
+            old_key,
+        })
     };
     let outcome = outcome.await;
     opened_dir.store.close().await;
@@ -142,14 +148,14 @@ async fn archive_and_reinitialize(
 /// Returns the writes that make a node standalone at its next start. The notice about its departure
 /// is kept, but the `removed` flag is cleared because the new key was never removed.
 fn standalone_writes(notice: Option<Notice>) -> Vec<Write> {
-    let kept = notice.map(|notice| {
-        Notice { hint: LEFT_HINT.into(), removed: false, ..notice }.to_store_write(META_NOTICE)
+    let names = [META_DATACENTER, META_PAST, META_DUPLICATE_IDENTITY];
+    let mut writes = Vec::from(names.map(|name| Write::MetaDelete { name }));
+    writes.push(match notice {
+        Some(notice) => {
+            Notice { hint: LEFT_HINT.into(), removed: false, ..notice }.to_store_write(META_NOTICE)
+        }
+        None => Write::MetaDelete { name: META_NOTICE },
     });
-    let forgotten = Write::MetaDelete { name: META_NOTICE };
-    let mut writes: Vec<_> = [META_DATACENTER, META_PAST, META_DUPLICATE_IDENTITY]
-        .map(|name| Write::MetaDelete { name })
-        .into();
-    writes.push(kept.unwrap_or(forgotten));
     // Recorded damage belongs to the old node and stays in its backup.
     writes.push(Write::Repaired);
     writes

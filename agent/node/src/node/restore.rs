@@ -9,7 +9,7 @@ use peerage_access_proto::AuditStamp;
 use peerage_api::cluster_backups::BackupContents;
 use peerage_base::age;
 use peerage_base::task::spawn_blocking;
-use peerage_cluster::roster::{Roster, datacenter_name, datacenter_path, member_path};
+use peerage_cluster::roster::datacenter_name;
 use peerage_crdt::{Actor, Replica};
 use peerage_host::clock::rfc3339;
 use peerage_store::{
@@ -18,8 +18,9 @@ use peerage_store::{
 use peerage_types::id::DataCenterId;
 use tokio::sync::oneshot;
 
-use super::archive::TransitionState;
+use super::archive::{TransitionState, dated_archive_name};
 use super::disk::META_RESTORED;
+use super::join::founding_edits;
 use super::upload::PendingUpload;
 use super::{Node, NodeError};
 use crate::backup::{self, Backup, BackupError, Import};
@@ -41,9 +42,6 @@ pub struct RestoredCluster {
 impl Node {
     /// Creates a backup of this node's cluster data, including the node's key if `with_identity` is
     /// set. The file is deleted when it is closed.
-    ///
-    /// # Errors
-    /// [`NodeError`].
     pub async fn back_up(&self, actor: &Actor, with_identity: bool) -> Result<File, NodeError> {
         let membership = self.membership().ok_or(NodeError::Standalone)?;
         let key = with_identity.then(|| self.deps.key.clone());
@@ -59,9 +57,6 @@ impl Node {
     /// secrets and the keys of shared certificates that this node can decrypt, but not the node's
     /// key. The file is deleted when it is closed. The caller must have checked that `actor` may
     /// read all secrets.
-    ///
-    /// # Errors
-    /// [`NodeError`].
     pub async fn back_up_encrypted(
         &self,
         actor: &Actor,
@@ -71,9 +66,6 @@ impl Node {
     }
 
     /// Like [`Self::back_up_encrypted`], and also describes the secrets that the backup lacks.
-    ///
-    /// # Errors
-    /// [`NodeError`].
     pub async fn back_up_encrypted_with_report(
         &self,
         actor: &Actor,
@@ -123,13 +115,16 @@ impl Node {
         self.check_standalone()?;
         self.data_dir()?;
         let earlier = transition.upload.take().and_then(PendingUpload::into_upload);
-        let upload = earlier.filter(|_| at > 0).map_or_else(Upload::new, Ok)?;
-        let there = upload.append(at, &chunk)?;
-        if there == at.saturating_add(chunk.len() as u64) {
+        let upload = match earlier {
+            Some(upload) if at > 0 => upload,
+            _ => Upload::new()?,
+        };
+        let size = upload.append(at, &chunk)?;
+        if size == at.saturating_add(chunk.len() as u64) {
             return Ok(upload);
         }
         transition.upload = Some(PendingUpload::new(upload));
-        Err(NodeError::OtherPart { at, there })
+        Err(NodeError::OtherPart { at, there: size })
     }
 
     /// Creates a new cluster with the settings, users, groups, roles and grants of a backup.
@@ -147,56 +142,20 @@ impl Node {
         let mut transition = self.transition.lock().await;
         let upload = self.append_backup_chunk(&mut transition, at, chunk).await?;
         let folder = self.data_dir()?;
-        let refounded = async {
-            let own = self.own_name()?;
-            let name = name.map(datacenter_name).transpose()?;
-            self.finish_pending_archive(&mut transition).await?;
-            let me = self.id();
-            let now = self.now();
-            let addresses = self.addresses();
-            let touch = AuditStamp { by: me, actor: actor.clone(), at_ms: now.wall_ms };
-            let mut replica = Replica::new(
-                DataCenterId::founded(&me, now.wall_ms),
-                self.deps.key.clone(),
-                self.limits.clone(),
-            );
-            let data_folder = folder.clone();
-            let writing = run_blocking(move || {
-                let path = Path::new("that was sent");
-                let file = upload.read().map_err(BackupError::from)?;
-                let backup =
-                    Backup::of(file, Path::new("the uploaded file"))?.require_undamaged(path)?;
-                upload.save_stripped(&data_folder)?;
-                let name = name.unwrap_or_else(|| backup.roster.datacenter_name.clone());
-                let admission =
-                    Roster::default().admission(&me, &own, &addresses, None, now.wall_ms);
-                let founding = Roster::create_cluster_edit(&name, now.wall_ms);
-                let first = vec![(datacenter_path(), founding), (member_path(&me), admission)];
-                let (_, mut outputs) =
-                    replica.write_all(first, touch.actor.clone(), new_incarnation(), now)?;
-                let Import { outputs: imported, left_out, rejected } =
-                    backup.import(&mut replica, own.as_str(), &touch, new_incarnation, now)?;
-                outputs.extend(imported);
-                Ok::<_, NodeError>((replica, outputs, backup.contents(), left_out, rejected))
-            });
-            let (replica, outputs, backup, left_out, refused) = writing.await??;
-            self.become_member(replica, &outputs).await?;
-            Ok::<_, NodeError>((backup, left_out, refused))
-        };
-        let refounded = refounded.await;
-        if refounded.is_err() {
-            forget_received(&folder);
-        }
-        let (backup, mut left_out, refused) = refounded?;
-        let at = rfc3339(self.now().wall_ms).replace(':', "");
+        let founding = self.found_from_upload(&mut transition, upload, &folder, name, &actor);
+        let (backup, import) = founding.await.inspect_err(|_| forget_received(&folder))?;
+
         // The cluster exists now, so failing to keep the backup file is not fatal.
-        let kept = keep_received(&folder, &format!("restored-{at}")).unwrap_or_else(|error| {
+        let archive_name = dated_archive_name("restored", self.now().wall_ms);
+        let kept = keep_received(&folder, &archive_name).unwrap_or_else(|error| {
             tracing::warn!(%error, "the restored backup is kept only until the next start");
             backup_upload_dir(&folder)
         });
-        left_out.extend(refused.iter().map(|(path, error)| {
+        let mut left_out = import.left_out;
+        left_out.extend(import.rejected.iter().map(|(path, error)| {
             format!("{error}; to read it: peerage settings get {path} --in {}", kept.display())
         }));
+
         let membership = self.membership().ok_or(NodeError::Standalone)?;
         let new = &membership.roster().datacenter_name;
         let old = &backup.datacenter;
@@ -205,6 +164,48 @@ impl Node {
         let message = format!("{} created {new} from a backup{created_at} of {old}", actor.who);
         self.publish_event("restored", message);
         Ok(RestoredCluster { membership, backup, left_out, kept })
+    }
+
+    /// Founds a cluster with the contents of the uploaded backup, and makes this node its member.
+    async fn found_from_upload(
+        &self,
+        transition: &mut TransitionState,
+        upload: Upload,
+        folder: &Path,
+        name: Option<&str>,
+        actor: &Actor,
+    ) -> Result<(BackupContents, Import), NodeError> {
+        let own_name = self.own_name()?;
+        let name = name.map(datacenter_name).transpose()?;
+        self.finish_pending_archive(transition).await?;
+
+        let me = self.id();
+        let now = self.now();
+        let addresses = self.addresses();
+        let stamp = AuditStamp { by: me, actor: actor.clone(), at_ms: now.wall_ms };
+        let datacenter = DataCenterId::founded(&me, now.wall_ms);
+        let mut replica = Replica::new(datacenter, self.deps.key.clone(), self.limits.clone());
+        let folder = folder.to_owned();
+        let importing = spawn_blocking(move || {
+            let file = upload.read().map_err(BackupError::from)?;
+            // The two paths only name the backup in error messages.
+            let backup = Backup::of(file, Path::new("the uploaded file"))?;
+            let backup = backup.require_undamaged(Path::new("that was sent"))?;
+            upload.save_stripped(&folder)?;
+
+            let name = name.unwrap_or_else(|| backup.roster.datacenter_name.clone());
+            let edits = founding_edits(&name, me, &own_name, &addresses, now.wall_ms);
+            let (_, mut outputs) =
+                replica.write_all(edits, stamp.actor.clone(), new_incarnation(), now)?;
+            let mut import =
+                backup.import(&mut replica, own_name.as_str(), &stamp, new_incarnation, now)?;
+            outputs.extend(std::mem::take(&mut import.outputs));
+            Ok::<_, NodeError>((replica, outputs, backup.contents(), import))
+        });
+        let (replica, outputs, contents, import) =
+            importing.await.map_err(|_| WriteFailure::Stopping)??;
+        self.become_member(replica, &outputs).await?;
+        Ok((contents, import))
     }
 
     /// Emits a one-time event if this node's identity was restored from a backup while the agent
@@ -222,11 +223,4 @@ impl Node {
         let place = self.deps.key_place.as_ref().ok_or(NodeError::NoKeyPlace)?;
         Ok(place.folder.clone())
     }
-}
-
-/// Runs slow work on a blocking thread.
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, NodeError> {
-    spawn_blocking(work).await.map_err(|_| WriteFailure::Stopping.into())
 }

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use peerage_host::clock::{Clock, rfc3339};
-use peerage_store::{self as store, ArchivedNodeData, DataDir, Folder};
+use peerage_host::clock::Clock;
+use peerage_store::{self as store, DataDir, Folder};
 use peerage_types::id::NodeId;
 
 use super::NodeError;
+use super::archive::dated_archive_name;
 use super::disk::{META_DATACENTER, META_RESTORED};
 use crate::backup::Backup;
 
@@ -39,20 +40,30 @@ pub fn restore_identity_offline(
 ) -> Result<IdentityRestore, NodeError> {
     let node = backup.file.key.as_ref().ok_or(NodeError::NoIdentity)?.node_id();
     let folder = Arc::new(Folder::open(data_dir)?);
-    if let Ok(there) = store::Backup::read(data_dir)
-        && there.format() != 0
-        && there.node != Some(node)
-        && there.image.meta.contains_key(META_DATACENTER)
-    {
-        let name = Backup::of(there, data_dir).map(|there| there.roster.datacenter_name.clone());
-        return Err(NodeError::StillMember { name: name.unwrap_or_default() });
-    }
+    check_not_another_member(data_dir, node)?;
+
+    // The next start publishes this message as an event.
     let made = backup.file.made.as_ref().map(|made| format!(" of {made}")).unwrap_or_default();
     let name = backup.roster.name_of(&node);
     let message = format!("{who} restored this host as {name} from its backup{made}");
-    let beside = BTreeMap::from([(META_RESTORED.to_owned(), message.into_bytes())]);
-    let at = rfc3339(Clock::start().now().wall_ms).replace(':', "");
-    let aside = DataDir::restore_identity(&folder, &format!("before-{at}"), &backup.file, &beside)?;
-    let (was, kept) = aside.map(|ArchivedNodeData { was, backup, .. }| (was, backup)).unzip();
-    Ok(IdentityRestore { was: was.flatten(), kept })
+    let extra_meta = BTreeMap::from([(META_RESTORED.to_owned(), message.into_bytes())]);
+
+    let archive_name = dated_archive_name("before", Clock::start().now().wall_ms);
+    Ok(match DataDir::restore_identity(&folder, &archive_name, &backup.file, &extra_meta)? {
+        Some(archived) => IdentityRestore { was: archived.was, kept: Some(archived.backup) },
+        None => IdentityRestore { was: None, kept: None },
+    })
+}
+
+/// Fails if the data directory belongs to a cluster member other than `node`. A directory that is
+/// unreadable or has format 0 may be replaced.
+fn check_not_another_member(data_dir: &Path, node: NodeId) -> Result<(), NodeError> {
+    // A data directory can be read like a backup.
+    let Ok(current) = store::Backup::read(data_dir) else { return Ok(()) };
+    let is_member = current.image.meta.contains_key(META_DATACENTER);
+    if current.format() == 0 || current.node == Some(node) || !is_member {
+        return Ok(());
+    }
+    let name = Backup::of(current, data_dir).map(|current| current.roster.datacenter_name.clone());
+    Err(NodeError::StillMember { name: name.unwrap_or_default() })
 }

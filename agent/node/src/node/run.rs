@@ -30,7 +30,7 @@ impl Node {
             version: self.deps.version.clone(),
             addresses: self.deps.addresses.clone(),
             clock: self.deps.clock,
-            look: self.deps.look,
+            host_sampler: self.deps.look,
             connections: self.deps.connections,
             network: self.deps.network,
             replica,
@@ -38,13 +38,13 @@ impl Node {
             mesh: self.deps.mesh.clone(),
             inbound: self.deps.inbound.clone(),
             changes: self.changes.clone(),
-            happenings: self.events.clone(),
+            events: self.events.clone(),
             notices: self.notices.clone(),
             ended: self.ended.clone(),
         });
-        let (membership, opening) = starting.await;
+        let (membership, startup) = starting.await;
         self.deps.membership.send_replace(Some(membership.clone()));
-        membership.open(opening);
+        membership.open(startup);
     }
 
     /// Archives the cluster data and becomes standalone after other nodes ended this membership.
@@ -64,30 +64,20 @@ impl Node {
         };
         let on = roster.name_of(&ending.by);
         let at = rfc3339(ending.at_ms);
-        let notice = if removed {
-            Notice {
-                message: format!(
-                    "this node was removed from {datacenter} by {} on {on} at {at}",
-                    ending.who
-                ),
-                hint: REMOVED_HINT.into(),
-                removed,
-            }
+        let message = if removed {
+            format!("this node was removed from {datacenter} by {} on {on} at {at}", ending.who)
         } else {
-            Notice {
-                message: format!(
-                    "this node left {datacenter} on {at}, according to the other nodes"
-                ),
-                hint: LEFT_HINT.into(),
-                removed,
-            }
+            format!("this node left {datacenter} on {at}, according to the other nodes")
         };
+        let hint = if removed { REMOVED_HINT } else { LEFT_HINT };
+        let notice = Notice { message, hint: hint.into(), removed };
+
         let how = match removed {
             true => format!("was removed from {datacenter} by {} on {on}", ending.who),
             false => format!("left {datacenter}: {} on {on}", ending.who),
         };
-        let past =
-            self.last_membership_record(&membership.replica, membership.datacenter, how).await;
+        let past = self.last_membership_record(&membership, how).await;
+
         membership.stop(false).await;
         self.deps.mesh.disconnect_all(CloseCode::Leaving, "no longer a member");
         warn!("{}", notice.message);
@@ -99,7 +89,7 @@ impl Node {
     /// Disconnects from the cluster because its members know another host by this node's key. The
     /// local data is kept.
     async fn isolate_duplicate(&self, by: &str, cause: &str) {
-        let _turn = self.transition.lock().await;
+        let _transition = self.transition.lock().await;
         let Some(membership) = self.membership() else { return };
         let datacenter = membership.roster().datacenter_name.clone();
         let notice = Notice {
@@ -132,13 +122,15 @@ pub(super) async fn handle_membership_ends(
 ) {
     while let Some(end) = ends.recv().await {
         match end {
-            MembershipEnd::Standing(state) => {
+            MembershipEnd::Departed(state) => {
                 if let Err(error) = node.on_membership_ended(&state).await {
                     error!(%error, "this node could not archive its cluster data");
                 }
             }
-            MembershipEnd::Twin { by, cause } => node.isolate_duplicate(&by, &cause).await,
-            MembershipEnd::Disk(cause) => {
+            MembershipEnd::DuplicateIdentity { by, cause } => {
+                node.isolate_duplicate(&by, &cause).await
+            }
+            MembershipEnd::DiskFailed(cause) => {
                 let _ = node.deps.broken.send(cause).await;
                 return;
             }

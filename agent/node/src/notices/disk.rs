@@ -15,25 +15,23 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Maintains the disk notice until the store closes.
 pub async fn watch_disk(store: Store, notices: Notices) {
     let mut health = store.health();
-    let mut before = 0;
+    let mut known_failures = 0;
     loop {
-        let now = health.borrow_and_update().clone();
-        match &now.failing {
+        let current = health.borrow_and_update().clone();
+        match &current.failing {
             None => notices.set(NoticeTopic::Disk, None),
-            Some(error) if now.failures != before => {
-                notices.record_occurrence(
-                    NoticeTopic::Disk,
-                    NoticeText::new(error.what(), error.remedy()),
-                );
+            Some(error) if current.failures != known_failures => {
+                let text = NoticeText::new(error.what(), error.remedy());
+                notices.record_occurrence(NoticeTopic::Disk, text);
             }
             Some(_) => {}
         }
-        before = now.failures;
+        known_failures = current.failures;
         tokio::select! {
             changed = health.changed() => if changed.is_err() { return },
-            () = sleep(RETRY_INTERVAL), if now.failing.is_some() => {
+            () = sleep(RETRY_INTERVAL), if current.failing.is_some() => {
                 // The result is reported through the store's health.
-                let _ = store.probe_write(now.wanted).await;
+                let _ = store.probe_write(current.wanted).await;
             }
         }
     }
@@ -72,14 +70,6 @@ mod tests {
 
         fn copy_to(&mut self, path: &Path) -> Result<Damage, StoreError> {
             self.0.copy_to(path)
-        }
-
-        fn tidy(&mut self) -> Result<(), StoreError> {
-            self.0.tidy()
-        }
-
-        fn compact(&mut self) -> Result<(), StoreError> {
-            self.0.compact()
         }
 
         fn size_bytes(&self) -> u64 {

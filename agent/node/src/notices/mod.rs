@@ -29,6 +29,10 @@ pub use disk::watch_disk;
 /// The active parts of notices, by topic and source.
 type Parts = BTreeMap<(NoticeTopic, &'static str), NoticeText>;
 
+fn first_part(parts: &Parts, topic: NoticeTopic) -> Option<NoticeText> {
+    parts.iter().find(|((part_topic, _), _)| *part_topic == topic).map(|(_, text)| text.clone())
+}
+
 /// A handle for reading and setting the active notices. Cheap to clone.
 #[derive(Clone)]
 pub struct Notices {
@@ -59,44 +63,42 @@ impl Notices {
     /// changed; an unchanged state is not reported again.
     pub fn set(&self, topic: NoticeTopic, state: Option<NoticeText>) {
         let now = self.clock.now();
-        self.update_and_report(topic, |board| board.set(topic, state, now));
+        self.update_and_report(topic, |active| active.set(topic, state, now));
     }
 
     /// Like [`Notices::set`], with a message and its hint, for a topic that several sources raise.
-    /// The notice shows the first
-    /// source by name, and lasts while any has a problem. The start of each problem is an event.
+    /// The notice shows the first source by name, and lasts while any has a problem. The start of
+    /// each problem is an event.
     pub fn set_part(&self, topic: NoticeTopic, source: &'static str, state: Option<(&str, &str)>) {
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
-        let first =
-            |parts: &Parts| parts.iter().find(|part| part.0.0 == topic).map(|part| part.1.clone());
-        let shown = first(&parts);
+        let was_active = first_part(&parts, topic).is_some();
         let is_new = parts.remove(&(topic, source)).is_none();
         if let Some((message, hint)) = state {
-            if is_new && shown.is_some() {
+            if is_new && was_active {
                 self.report_newly_affected(topic, format!("{message}; {hint}"));
             }
             parts.insert((topic, source), NoticeText::new(message, hint));
         }
-        self.set(topic, first(&parts));
+        self.set(topic, first_part(&parts, topic));
         self.share_current(topic);
     }
 
     /// Shares the current message of a notice with other nodes, which otherwise keep its first one.
     pub fn share_current(&self, topic: NoticeTopic) {
-        self.active.send_if_modified(|board| board.share_current(topic));
+        self.active.send_if_modified(|active| active.share_current(topic));
     }
 
     /// Like [`Notices::set`], but logs nothing and emits no event. For conditions that have their
     /// own event kind.
     pub fn set_silently(&self, topic: NoticeTopic, state: Option<NoticeText>) {
         let now = self.clock.now();
-        self.active.send_modify(|board| drop(board.set(topic, state, now)));
+        self.active.send_modify(|active| drop(active.set(topic, state, now)));
     }
 
     /// Records an occurrence of a failure and activates its notice. Occurrences are counted.
     pub fn record_occurrence(&self, topic: NoticeTopic, state: NoticeText) {
         let now = self.clock.now();
-        self.update_and_report(topic, |board| board.record_occurrence(topic, state, now));
+        self.update_and_report(topic, |active| active.record_occurrence(topic, state, now));
     }
 
     /// Logs `text` and emits it as an event. Used when the problem behind an active notice starts
@@ -113,12 +115,12 @@ impl Notices {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .retain(|(topic, _), _| !topics.contains(topic));
-        let mut stood = Vec::new();
-        self.active.send_if_modified(|board| {
-            stood = board.forget(topics);
-            !stood.is_empty()
+        let mut forgotten = Vec::new();
+        self.active.send_if_modified(|active| {
+            forgotten = active.forget(topics);
+            !forgotten.is_empty()
         });
-        for topic in stood {
+        for topic in forgotten {
             self.emit_event(topic, "this notice no longer applies".to_owned(), "ends");
         }
     }
@@ -134,10 +136,10 @@ impl Notices {
         change: impl FnOnce(&mut ActiveNotices) -> Option<NoticeReport>,
     ) {
         let mut transition = None;
-        self.active.send_if_modified(|board| {
-            let before = board.clone();
-            transition = change(board);
-            *board != before
+        self.active.send_if_modified(|active| {
+            let before = active.clone();
+            transition = change(active);
+            *active != before
         });
         match transition {
             None => {}

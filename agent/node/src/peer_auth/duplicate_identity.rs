@@ -21,7 +21,7 @@ use serde_bytes::ByteBuf;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::membership::{EventSink, Members};
+use crate::membership::{EventSink, Members, Membership};
 
 /// Timeout for probing whether a node's previously known agent process is still running.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,12 +47,17 @@ struct LiveBoot {
 
 /// Detects other hosts with a member's key.
 pub(super) struct DuplicateDetector {
-    pub(super) members: Members,
-    pub(super) mesh: Mesh,
-    pub(super) events: EventSink,
+    members: Members,
+    mesh: Mesh,
+    events: EventSink,
 }
 
 impl DuplicateDetector {
+    pub(super) fn new(membership: &Membership) -> Self {
+        let Membership { members, mesh, events, .. } = membership;
+        Self { members: members.clone(), mesh: mesh.clone(), events: events.clone() }
+    }
+
     /// Checks that the member connecting from `remote` is the only host with its key.
     ///
     /// # Errors
@@ -69,6 +74,8 @@ impl DuplicateDetector {
         };
         let name = self.members.roster().name_of(&peer);
         let from = self.describe_path(self.mesh.path_of(remote));
+
+        // The caller started later, so it is the clone. The original's statement proves that.
         if boot_id > known.boot_id {
             let event_text = format!(
                 "a host {from} with the key of {name} was refused: {name} is already online {}, \
@@ -86,8 +93,9 @@ impl DuplicateDetector {
             let refusal = Refusal::new(RefusalCode::DuplicateIdentity, message);
             return Err(Refusal { evidence, ..refusal });
         }
-        // The hello could be a delayed one from an agent process that has since exited, so confirm
-        // that its sender is alive.
+
+        // The known process is the clone, unless the hello is a delayed one from a process that has
+        // since exited. So confirm that its sender is alive.
         let fresh = self.mesh.fetch_hello(peer, remote, None, PROBE_TIMEOUT).await;
         if known.connected && fresh.and_then(|fresh| fresh.boot_id()) == Some(boot_id) {
             let event_text = format!(
@@ -112,12 +120,9 @@ impl DuplicateDetector {
         {
             return Some(self.describe_path(status.path));
         }
-        let places = self.members.roster().member(&peer)?.all_addresses();
-        let addresses = self.mesh.resolve(&places).await;
-        let probe =
-            |at| async move { (at, self.mesh.fetch_hello(peer, at, None, PROBE_TIMEOUT).await) };
-        let mut probes: FuturesUnordered<_> =
-            addresses.into_iter().take(PROBED_ADDRESSES_MAX).map(probe).collect();
+        let recorded = self.members.roster().member(&peer)?.all_addresses();
+        let addresses = self.mesh.resolve(&recorded).await;
+        let mut probes = self.probe_addresses(peer, addresses);
         while let Some((at, found)) = probes.next().await {
             if found.is_some() {
                 return Some(self.describe_path(Path::Direct(at)));
@@ -157,25 +162,20 @@ impl DuplicateDetector {
         boot_id: BootId,
         remote: SocketAddr,
     ) -> Option<LiveBoot> {
-        let standing = self.members.status(&peer)?;
-        if !matches!(standing.state, State::Alive | State::Suspect) {
+        let status = self.members.status(&peer)?;
+        if !matches!(status.state, State::Alive | State::Suspect) {
             return None;
         }
-        let places = self.members.roster().member(&peer)?.all_addresses();
-        let addresses = self.mesh.resolve(&places);
+        let recorded = self.members.roster().member(&peer)?.all_addresses();
+        let addresses = self.mesh.resolve(&recorded);
         // Keep this short: the peer is waiting for the response to its hello.
         let addresses = timeout(PROBE_TIMEOUT, addresses).await;
-        let addresses = addresses.unwrap_or_else(|_| self.mesh.resolve_cached(&places));
+        let addresses = addresses.unwrap_or_else(|_| self.mesh.resolve_cached(&recorded));
         let own = self.mesh.resolve_cached(&hello.addresses);
-        let is_this_boot = standing.boot.is_none_or(|boot| boot == hello.boot);
+        let is_this_boot = status.boot.is_none_or(|boot| boot == hello.boot);
         let others = addresses_to_probe(&addresses, is_this_boot, &own, remote);
 
-        let mut probes = FuturesUnordered::new();
-        for at in others.into_iter().take(PROBED_ADDRESSES_MAX) {
-            probes.push(
-                async move { (at, self.mesh.fetch_hello(peer, at, None, PROBE_TIMEOUT).await) },
-            );
-        }
+        let mut probes = self.probe_addresses(peer, others);
         while let Some((at, found)) = probes.next().await {
             let Some(hello) = found else { continue };
             match hello.boot_id() {
@@ -196,12 +196,26 @@ impl DuplicateDetector {
         None
     }
 
+    /// Fetches the hello of `peer` at the first few addresses concurrently.
+    fn probe_addresses(
+        &self,
+        peer: NodeId,
+        addresses: Vec<SocketAddr>,
+    ) -> FuturesUnordered<impl Future<Output = (SocketAddr, Option<Hello>)>> {
+        let addresses = addresses.into_iter().take(PROBED_ADDRESSES_MAX);
+        let probes = addresses.map(|at| async move {
+            let hello = self.mesh.fetch_hello(peer, at, None, PROBE_TIMEOUT).await;
+            (at, hello)
+        });
+        probes.collect()
+    }
+
     /// Formats a path as a phrase for messages.
     fn describe_path(&self, path: Path) -> String {
         match path {
             Path::Direct(_) => format!("{path:#}"),
-            Path::Through(between) => {
-                format!("through {}", self.members.roster().name_of(&between))
+            Path::Through(relay) => {
+                format!("through {}", self.members.roster().name_of(&relay))
             }
         }
     }
@@ -236,20 +250,32 @@ fn refusal_message(name: &str, first: &Hello, location: &str, later: &Hello) -> 
 /// Waits, with a timeout, until the connection to the agent process with this `boot_id` has left
 /// the pool.
 async fn wait_for_disconnect(mesh: &Mesh, peer: NodeId, boot_id: BootId) {
-    let gone = async {
-        while mesh.peer(peer).is_some_and(|p| p.hello.boot_id() == Some(boot_id)) {
+    let disconnected = async {
+        while mesh.peer(peer).is_some_and(|status| status.hello.boot_id() == Some(boot_id)) {
             tokio::time::sleep(DISCONNECT_POLL_INTERVAL).await;
         }
     };
     // On timeout the new connection is rejected once and redials.
-    let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, gone).await;
+    let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, disconnected).await;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn test_address(n: u8) -> SocketAddr {
+    /// Returns the hosts to probe. Each host is given as the last byte of its address.
+    fn hosts_to_probe(
+        recorded: &[u8],
+        is_this_boot: bool,
+        own: &[u8],
+        remote: u8,
+    ) -> Vec<SocketAddr> {
+        let recorded = Vec::from_iter(recorded.iter().copied().map(host));
+        let own = Vec::from_iter(own.iter().copied().map(host));
+        addresses_to_probe(&recorded, is_this_boot, &own, host(remote))
+    }
+
+    fn host(n: u8) -> SocketAddr {
         ([10, 0, 0, n], 4747).into()
     }
 
@@ -257,44 +283,17 @@ mod tests {
     /// must still probe for the original.
     #[test]
     fn live_clone_does_not_hide_the_original() {
-        assert_eq!(
-            addresses_to_probe(
-                &[test_address(3), test_address(4)],
-                true,
-                &[test_address(9)],
-                test_address(9)
-            ),
-            [test_address(3), test_address(4)]
-        );
-        assert_eq!(
-            addresses_to_probe(&[test_address(3)], false, &[test_address(9)], test_address(9)),
-            [test_address(3)]
-        );
+        assert_eq!(hosts_to_probe(&[3, 4], true, &[9], 9), [host(3), host(4)]);
+        assert_eq!(hosts_to_probe(&[3], false, &[9], 9), [host(3)]);
     }
 
     /// The addresses of an agent already known to be alive are skipped, because one of them could
     /// be unreachable from here and probing it would delay the handshake.
     #[test]
     fn addresses_of_known_live_agent_are_not_probed() {
-        assert_eq!(
-            addresses_to_probe(
-                &[test_address(3), test_address(4)],
-                true,
-                &[test_address(3), test_address(4)],
-                test_address(3)
-            ),
-            []
-        );
+        assert_eq!(hosts_to_probe(&[3, 4], true, &[3, 4], 3), []);
         // After a restart, gossip still lists the previous agent process, so the node's other
         // addresses are probed.
-        assert_eq!(
-            addresses_to_probe(
-                &[test_address(3), test_address(4)],
-                false,
-                &[test_address(3), test_address(4)],
-                test_address(3)
-            ),
-            [test_address(4)]
-        );
+        assert_eq!(hosts_to_probe(&[3, 4], false, &[3, 4], 3), [host(4)]);
     }
 }

@@ -13,6 +13,7 @@ use peerage_mesh::{Gate, Verdict};
 use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::links::canonical;
+use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 use tracing::{debug, info};
 
@@ -53,12 +54,11 @@ impl NodeGate {
 
     /// Whether a refusal proves that another host with this node's key started earlier.
     fn proves_duplicate_identity(&self, refusal: &Refusal) -> bool {
-        let own = self.hello().and_then(|hello| hello.boot_id());
+        let Some(own_boot) = self.hello().and_then(|hello| hello.boot_id()) else { return false };
         let mut proofs =
             refusal.evidence.iter().filter_map(|bytes| DuplicateIdentityProof::decode(bytes));
         refusal.code == RefusalCode::DuplicateIdentity
-            && own
-                .is_some_and(|own| proofs.any(|proof| proof.proves_earlier_duplicate(self.me, own)))
+            && proofs.any(|proof| proof.proves_earlier_duplicate(self.me, own_boot))
     }
 }
 
@@ -99,34 +99,14 @@ impl Gate for NodeGate {
             let refusal = Refusal::new(RefusalCode::WrongDataCenter, message);
             return Verdict::Refuse(Refusal { evidence, ..refusal });
         }
-        if roster.is_current(&peer) {
-            return accept_if_unique(&duplicate_detector(&membership), peer, hello, remote).await;
+        if !roster.is_current(&peer)
+            && let Err(refusal) = check_proof(&membership, peer, &hello.proof).await
+        {
+            return Verdict::Refuse(refusal);
         }
-        // A node that is unknown here, or has rejoined after leaving, must prove its admission.
-        merge_proof(&membership.replica, &hello.proof).await;
-        let roster = membership.roster();
-        match roster.member(&peer).map(|member| &member.standing) {
-            Some(MembershipState::Member) => {
-                accept_if_unique(&duplicate_detector(&membership), peer, hello, remote).await
-            }
-            // The peer rejoined, but was admitted by a node that was no longer a member. Give that
-            // as the reason, since the peer already knows about its own earlier leave.
-            Some(MembershipState::Left(_))
-                if has_unknown_admission(&membership.replica, &hello.proof).await =>
-            {
-                let proof = &hello.proof;
-                Verdict::Refuse(refusal_for_non_member(&membership.replica, &roster, proof).await)
-            }
-            Some(standing) => {
-                membership.calling.dial_back_removed_node(peer);
-                Verdict::Refuse(
-                    refusal_for_ex_member(&membership.replica, &roster, peer, standing).await,
-                )
-            }
-            None => {
-                let proof = &hello.proof;
-                Verdict::Refuse(refusal_for_non_member(&membership.replica, &roster, proof).await)
-            }
+        match DuplicateDetector::new(&membership).check_unique_identity(peer, hello, remote).await {
+            Ok(()) => Verdict::Welcome,
+            Err(refusal) => Verdict::Refuse(refusal),
         }
     }
 
@@ -157,15 +137,10 @@ impl Gate for NodeGate {
                     }
                 }
             }
-            let refused = RejectionHandler {
-                datacenter: membership.datacenter,
-                members: membership.members.clone(),
-                replica: membership.replica.clone(),
-                rejections: membership.objections.clone(),
-            };
-            refused.handle_refusal(peer, &refusal).await;
+            RejectionHandler { membership: &membership }.handle_refusal(peer, &refusal).await;
             if is_duplicate && membership.roster().is_current(&peer) {
-                membership.end(MembershipEnd::Twin { by: name, cause: refusal.message });
+                membership
+                    .end(MembershipEnd::DuplicateIdentity { by: name, cause: refusal.message });
             }
         });
     }
@@ -175,23 +150,26 @@ fn has_ip(addresses: impl IntoIterator<Item = SocketAddr>, ip: IpAddr) -> bool {
     addresses.into_iter().any(|at| canonical(at).ip() == ip)
 }
 
-fn duplicate_detector(membership: &Membership) -> DuplicateDetector {
-    DuplicateDetector {
-        members: membership.members.clone(),
-        mesh: membership.mesh.clone(),
-        events: membership.chronicle.clone(),
-    }
-}
-
-/// Accepts a member unless it has a duplicate identity.
-async fn accept_if_unique(
-    detector: &DuplicateDetector,
+/// Checks that a node that is unknown here, or has rejoined after leaving, proves its admission.
+async fn check_proof(
+    membership: &Membership,
     peer: NodeId,
-    hello: &Hello,
-    remote: SocketAddr,
-) -> Verdict {
-    match detector.check_unique_identity(peer, hello, remote).await {
-        Ok(()) => Verdict::Welcome,
-        Err(refusal) => Verdict::Refuse(refusal),
+    proof: &[ByteBuf],
+) -> Result<(), Refusal> {
+    let replica = &membership.replica;
+    merge_proof(replica, proof).await;
+    let roster = membership.roster();
+    match roster.member(&peer).map(|member| &member.standing) {
+        Some(MembershipState::Member) => Ok(()),
+        // The peer rejoined, but was admitted by a node that was no longer a member. Give that as
+        // the reason, since the peer already knows about its own earlier leave.
+        Some(MembershipState::Left(_)) if has_unknown_admission(replica, proof).await => {
+            Err(refusal_for_non_member(replica, &roster, proof).await)
+        }
+        Some(standing) => {
+            membership.removal_notifier.dial_back_removed_node(peer);
+            Err(refusal_for_ex_member(replica, &roster, peer, standing).await)
+        }
+        None => Err(refusal_for_non_member(replica, &roster, proof).await),
     }
 }

@@ -14,7 +14,7 @@ use peerage_types::id::NodeId;
 use serde_bytes::ByteBuf;
 use tracing::warn;
 
-use crate::admission::last_membership::PROOF_CHANGES_MAX;
+use crate::admission::last_membership::{PROOF_CHANGES_MAX, describe_departure};
 use crate::replica::ReplicaHandle;
 
 /// Merges into the replica the signed changes that a peer presents to prove its membership.
@@ -48,10 +48,12 @@ pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
 /// [`merge_proof`], this means that its writer was not allowed to admit nodes.
 pub(super) async fn has_unknown_admission(replica: &ReplicaHandle, proof: &[ByteBuf]) -> bool {
     let last = proof.iter().take(PROOF_CHANGES_MAX).next_back();
-    let Some(own) = last.and_then(|b| SignedChange::verify(Arc::from(b.as_slice())).ok()) else {
+    let Some(admission) =
+        last.and_then(|bytes| SignedChange::verify(Arc::from(bytes.as_slice())).ok())
+    else {
         return false;
     };
-    let is_known = replica.read(move |replica| replica.knows(&own.dot));
+    let is_known = replica.read(move |replica| replica.knows(&admission.dot));
     is_known.await.is_ok_and(|is_known| !is_known)
 }
 
@@ -102,24 +104,6 @@ async fn departure_evidence(replica: &ReplicaHandle, node: NodeId) -> Vec<ByteBu
     let roster = replica.views().borrow().roster.clone();
     let changes = replica.read(move |replica| departure_proof(replica, &roster, &node)).await;
     encode_proof(&changes.unwrap_or_default())
-}
-
-/// Describes how a membership ended, as a phrase that follows the node's name.
-fn describe_departure(roster: &Roster, state: &MembershipState) -> String {
-    let datacenter = &roster.datacenter_name;
-    match state {
-        MembershipState::Removed(ending) => {
-            format!(
-                "was removed from {datacenter} by {} on {}",
-                ending.who,
-                roster.name_of(&ending.by)
-            )
-        }
-        MembershipState::Left(ending) => {
-            format!("left {datacenter}: {} on {}", ending.who, roster.name_of(&ending.by))
-        }
-        MembershipState::Member => String::new(),
-    }
 }
 
 #[cfg(test)]

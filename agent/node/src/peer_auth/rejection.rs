@@ -3,37 +3,32 @@
 //!
 //! Evidence from non-members, including removed nodes, is never merged.
 
-use std::sync::Arc;
-
 use peerage_cluster::roster::{
     MembershipState, admission_chain, filter_departure_proof, is_admission, member_path,
 };
 use peerage_cluster::wire::{Refusal, RefusalCode};
 use peerage_crdt::SignedChange;
-use peerage_types::id::{DataCenterId, NodeId};
-use serde_bytes::ByteBuf;
+use peerage_types::id::NodeId;
 use tracing::{info, warn};
 
-use crate::admission::last_membership::PROOF_CHANGES_MAX;
-use crate::membership::{Members, MembershipRejectionReason, MembershipRejections};
-use crate::replica::ReplicaHandle;
+use crate::admission::last_membership::{PROOF_CHANGES_MAX, verify_proof};
+use crate::membership::{Membership, MembershipRejectionReason};
 
 /// Processes the refusals that this node receives when it dials peers.
-pub(super) struct RejectionHandler {
-    pub(super) datacenter: DataCenterId,
-    pub(super) members: Members,
-    pub(super) replica: ReplicaHandle,
-    pub(super) rejections: MembershipRejections,
+pub(super) struct RejectionHandler<'a> {
+    pub(super) membership: &'a Membership,
 }
 
-impl RejectionHandler {
+impl RejectionHandler<'_> {
     /// Verifies and merges the evidence in a refusal.
     pub(super) async fn handle_refusal(&self, peer: NodeId, refusal: &Refusal) {
-        let changes = self.verify_evidence(&refusal.evidence);
+        let verified = verify_proof(&refusal.evidence);
+        let changes =
+            verified.filter(|change| change.datacenter == self.membership.datacenter).collect();
         match refusal.code {
             RefusalCode::Removed | RefusalCode::Left => {
-                self.handle_own_departure(peer, filter_departure_proof(changes, &self.members.me))
-                    .await;
+                let departure = filter_departure_proof(changes, &self.membership.me);
+                self.handle_own_departure(peer, departure).await;
             }
             RefusalCode::NotMember => self.handle_void_admission(peer, changes).await,
             RefusalCode::Standalone | RefusalCode::WrongDataCenter => {
@@ -47,7 +42,7 @@ impl RejectionHandler {
     /// peer is a member. Their writer need not be known here, since it could have joined while this
     /// node was out of contact.
     async fn handle_own_departure(&self, peer: NodeId, changes: Vec<SignedChange>) {
-        let roster = self.members.roster();
+        let roster = self.membership.roster();
         if changes.is_empty() {
             return warn!(
                 "refused as one who left or was removed, with no evidence that holds; staying"
@@ -56,58 +51,56 @@ impl RejectionHandler {
         if roster.is_current(&peer) {
             self.merge_evidence(changes, false).await;
         } else if matches!(
-            roster.member(&peer).map(|m| &m.standing),
+            roster.member(&peer).map(|member| &member.standing),
             Some(MembershipState::Removed(_))
         ) {
-            let path = member_path(&self.members.me);
+            let path = member_path(&self.membership.me);
             let removal = changes.iter().find(|change| change.path == path);
             let by = removal.map_or(peer, |removal| removal.dot.writer.node);
-            self.rejections.record_rejection(peer, MembershipRejectionReason::PutOutBoth { by });
+            let reason = MembershipRejectionReason::MutualRemoval { by };
+            self.membership.objections.record_rejection(peer, reason);
         }
     }
 
     /// Handles a peer that does not accept this node's admission, because a node in the admission
     /// chain was out of the cluster before the peer learned of the admission.
     async fn handle_void_admission(&self, peer: NodeId, changes: Vec<SignedChange>) {
-        let me = self.members.me;
-        let chain = self.replica.read(move |r| admission_chain(r, &me, PROOF_CHANGES_MAX)).await;
-        let admitters: Vec<_> = chain.into_iter().flatten().map(|c| c.dot.writer.node).collect();
+        let me = self.membership.me;
+        let replica = &self.membership.replica;
+        let chain = replica.read(move |replica| admission_chain(replica, &me, PROOF_CHANGES_MAX));
+        let admitters: Vec<_> =
+            chain.await.into_iter().flatten().map(|change| change.dot.writer.node).collect();
         let found = admitters.into_iter().rev().filter(|node| *node != me).find_map(|node| {
-            let ends = filter_departure_proof(changes.clone(), &node);
-            (!ends.is_empty()).then_some((node, ends))
+            let departure = filter_departure_proof(changes.clone(), &node);
+            (!departure.is_empty()).then_some((node, departure))
         });
-        let Some((admitter, ends)) = found else { return };
-        if self.members.roster().is_current(&peer) {
-            self.merge_evidence(ends, true).await;
-            self.rejections.record_rejection(peer, MembershipRejectionReason::AdmittedBy(admitter));
+        let Some((admitter, departure)) = found else { return };
+        if self.membership.roster().is_current(&peer) {
+            self.merge_evidence(departure, true).await;
+            let reason = MembershipRejectionReason::AdmittedBy(admitter);
+            self.membership.objections.record_rejection(peer, reason);
         }
     }
 
     /// Handles a peer's proof that it is no longer a member. The admissions that it wrote are
     /// merged too, since it was a member at the time as far as this node knows.
     async fn handle_peer_departure(&self, peer: NodeId, changes: Vec<SignedChange>) {
-        let ends = filter_departure_proof(changes.clone(), &peer);
-        let roster = self.members.roster();
-        if ends.is_empty() || !roster.is_current(&peer) {
+        let departure = filter_departure_proof(changes.clone(), &peer);
+        let roster = self.membership.roster();
+        if departure.is_empty() || !roster.is_current(&peer) {
             return;
         }
-        let admissions =
-            changes.into_iter().filter(|c| c.dot.writer.node == peer && is_admission(c));
-        let changes = admissions.chain(ends).collect();
+        let admissions = changes
+            .into_iter()
+            .filter(|change| change.dot.writer.node == peer && is_admission(change));
+        let changes = admissions.chain(departure).collect();
         info!(peer = roster.name_of(&peer), "reports how its membership ended");
         self.merge_evidence(changes, true).await;
     }
 
     async fn merge_evidence(&self, changes: Vec<SignedChange>, relay: bool) {
-        if let Err(error) = self.replica.merge_proof(changes, relay).await {
+        if let Err(error) = self.membership.replica.merge_proof(changes, relay).await {
             warn!(%error, "the end of a membership could not be kept");
         }
-    }
-
-    /// Returns the changes that have a valid signature and belong to this cluster.
-    fn verify_evidence(&self, evidence: &[ByteBuf]) -> Vec<SignedChange> {
-        let changes = evidence.iter().take(PROOF_CHANGES_MAX);
-        let changes = changes.filter_map(|b| SignedChange::verify(Arc::from(b.as_slice())).ok());
-        changes.filter(|change| change.datacenter == self.datacenter).collect()
     }
 }

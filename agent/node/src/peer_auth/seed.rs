@@ -11,7 +11,7 @@ use std::time::Duration;
 use peerage_base::log_throttle::KeyedLogThrottle;
 use peerage_base::task::spawn;
 use peerage_cluster::admission::exchange::{InviteUsageRequest, InviteUsageResponse};
-use peerage_cluster::wire::{CloseCode, RefusalCode, StreamKind};
+use peerage_cluster::wire::{CloseCode, StreamKind};
 use peerage_host::clock::Clock;
 use peerage_mesh::{Bind, ClosedGate, DialError, IncomingJoin, Mesh, Router};
 use peerage_swim::liveness::State;
@@ -19,13 +19,12 @@ use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use peerage_types::skew::ClockOff;
 use peerage_types::time::HumanDuration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::debug;
 
 use crate::admission::{AdmissionTransport, Admitter, Presence, refuse_as_standalone};
-use crate::membership::clock_skew::ClockSkewStatus;
-use crate::membership::{Members, MembershipRejections};
+use crate::membership::{Membership, has_left_cluster};
 use crate::node::Node;
 use crate::peer_auth::duplicate_identity::DuplicateDetector;
 
@@ -56,19 +55,9 @@ pub async fn serve_joiners(
         spawn(async move {
             let served = match node.membership() {
                 Some(membership) => {
-                    let members = membership.members.clone();
-                    let mesh = membership.mesh.clone();
                     let transport = MeshAdmissionTransport {
-                        rejections: membership.objections.clone(),
-                        time: membership.time.clone(),
-                        duplicates: DuplicateDetector {
-                            members: members.clone(),
-                            mesh: mesh.clone(),
-                            events: membership.chronicle.clone(),
-                        },
+                        membership: membership.clone(),
                         key: node.key().clone(),
-                        members,
-                        mesh,
                         clock,
                         bind,
                     };
@@ -76,7 +65,7 @@ pub async fn serve_joiners(
                         me: membership.me,
                         datacenter: membership.datacenter,
                         replica: membership.replica.clone(),
-                        surroundings: Arc::new(transport),
+                        transport: Arc::new(transport),
                         names: membership.mesh.names().clone(),
                         pending: membership.pending.clone(),
                         refusals,
@@ -94,13 +83,8 @@ pub async fn serve_joiners(
     }
 }
 
-/// The mesh-backed admission transport.
 struct MeshAdmissionTransport {
-    members: Members,
-    rejections: MembershipRejections,
-    time: watch::Receiver<ClockSkewStatus>,
-    mesh: Mesh,
-    duplicates: DuplicateDetector,
+    membership: Arc<Membership>,
     key: Keypair,
     clock: Clock,
     bind: Bind,
@@ -141,41 +125,42 @@ impl AdmissionTransport for MeshAdmissionTransport {
         request: InviteUsageRequest,
     ) -> Option<InviteUsageResponse> {
         let request = request.encode();
-        let answer = self.mesh.dial_and_request(member, StreamKind::InviteUses, &request).await;
+        let mesh = &self.membership.mesh;
+        let answer = mesh.dial_and_request(member, StreamKind::InviteUses, &request).await;
         InviteUsageResponse::decode(&answer.ok()?).ok()
     }
 
     fn alive(&self) -> BTreeSet<NodeId> {
-        self.members.alive()
+        self.membership.members.alive()
     }
 
     fn clock_off(&self) -> Option<ClockOff> {
-        self.time.borrow().blocking_offset()
+        self.membership.time.borrow().blocking_offset()
     }
 
-    async fn lives(&self, member: NodeId) -> Option<String> {
-        self.duplicates.locate_running_agent(member).await
+    async fn locate_agent(&self, member: NodeId) -> Option<String> {
+        DuplicateDetector::new(&self.membership).locate_running_agent(member).await
     }
 
     async fn presence(&self, member: NodeId) -> Presence {
-        if !self.rejections.persistent_rejections().is_empty() {
+        if !self.membership.objections.persistent_rejections().is_empty() {
             // Some nodes reject this node, so it sees only part of the cluster. The member could be
             // alive in the other part.
-            return Presence::Lately(
+            return Presence::Uncertain(
                 "other members do not accept the node that handles this join".into(),
             );
         }
-        let standing = self.members.status(&member);
-        let since = standing.as_ref().map(|standing| standing.since).unwrap_or_default();
+        let status = self.membership.members.status(&member);
+        let since = status.as_ref().map(|status| status.since).unwrap_or_default();
         let since = self.clock.now().mono.saturating_sub(since);
-        match standing.map_or(State::Unknown, |standing| standing.state) {
-            State::Alive => return Presence::There("it is online".into()),
-            State::Suspect => return Presence::There("it was online a moment ago".into()),
+        match status.map_or(State::Unknown, |status| status.state) {
+            State::Alive => return Presence::Online("it is online".into()),
+            State::Suspect => return Presence::Online("it was online a moment ago".into()),
             State::Unknown => {
-                return Presence::Lately("this node has not had contact with it yet".into());
+                return Presence::Uncertain("this node has not had contact with it yet".into());
             }
             State::Left if since < RESTART_MAX => {
-                return Presence::Lately(format!(
+                return Presence::Uncertain(format!(
                     "its agent was stopped only {} ago, and a node must be offline for {} before \
                      a new host can replace it",
                     HumanDuration(since),
@@ -185,10 +170,10 @@ impl AdmissionTransport for MeshAdmissionTransport {
             State::Down | State::Left => {}
         }
         // An existing connection may be stale, so require a response.
-        let mesh = &self.mesh;
+        let mesh = &self.membership.mesh;
         match timeout(PROBE_TIMEOUT, mesh.connect(member)).await {
             Ok(Ok(())) if mesh.is_responsive(member, PROBE_TIMEOUT).await => {
-                Presence::There("it responds".into())
+                Presence::Online("it responds".into())
             }
             Ok(Err(error)) => presence_after_failed_dial(&error),
             Ok(Ok(())) | Err(_) => Presence::Gone,
@@ -200,20 +185,22 @@ impl AdmissionTransport for MeshAdmissionTransport {
 fn presence_after_failed_dial(error: &DialError) -> Presence {
     match error {
         // The host has the member's key, but is standalone or in another cluster.
-        DialError::Refused(refusal) if is_outside_this_cluster(refusal.code) => Presence::Gone,
+        DialError::Refused(refusal) if has_left_cluster(refusal.code) => Presence::Gone,
         // The TLS handshake proved the member's key, so its agent is running.
         DialError::Refused(refusal) | DialError::RefusedHere(refusal) => {
             presence_from_refusal(refusal)
         }
         DialError::NoHello(reason) => presence_from_refusal(reason),
-        DialError::Full => Presence::Lately("an agent at its address is too busy to answer".into()),
+        DialError::Full => {
+            Presence::Uncertain("an agent at its address is too busy to answer".into())
+        }
         // These say nothing about whether the member is running.
         DialError::Unmet { .. }
         | DialError::Resting { .. }
         | DialError::Stalled
         | DialError::Stopped
         | DialError::Standalone
-        | DialError::Own => Presence::Lately("it has not been contacted yet".into()),
+        | DialError::Own => Presence::Uncertain("it has not been contacted yet".into()),
         DialError::NoAddress
         | DialError::Unresolved(_)
         | DialError::Unreachable { .. }
@@ -223,25 +210,21 @@ fn presence_after_failed_dial(error: &DialError) -> Presence {
 }
 
 fn presence_from_refusal(refusal: &dyn Display) -> Presence {
-    Presence::There(format!("it responds with: {refusal}"))
-}
-
-fn is_outside_this_cluster(code: RefusalCode) -> bool {
-    matches!(code, RefusalCode::Standalone | RefusalCode::WrongDataCenter)
+    Presence::Online(format!("it responds with: {refusal}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use peerage_cluster::wire::Refusal;
+    use peerage_cluster::wire::{Refusal, RefusalCode};
 
     use super::*;
 
     #[test]
     fn failed_hello_or_full_agent_is_not_gone() {
         let no_hello = DialError::NoHello("too many callers".into());
-        let there = Presence::There("it responds with: too many callers".into());
+        let there = Presence::Online("it responds with: too many callers".into());
         assert_eq!(presence_after_failed_dial(&no_hello), there);
-        assert!(matches!(presence_after_failed_dial(&DialError::Full), Presence::Lately(_)));
+        assert!(matches!(presence_after_failed_dial(&DialError::Full), Presence::Uncertain(_)));
     }
 
     #[test]

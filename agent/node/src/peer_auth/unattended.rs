@@ -75,25 +75,22 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
     let name = name.as_ref().map(NodeName::as_str);
     let mut retries = 0;
     let mut polls = 0;
-    let mut refused = None;
+    let mut refused_token = None;
     while node.membership().is_none() {
         if let Some(notice) = node.notice() {
             info!(notice = notice.message, "not joining by itself");
             return node.notices().forget(&[NoticeTopic::Joins]);
         }
         let (obstacle, why) = match load_token(&source).await {
-            Err(unread) => unread,
-            Ok(token) if refused.as_ref() == Some(&token) => {
+            Err(obstacle) => obstacle,
+            Ok(token) if refused_token.as_ref() == Some(&token) => {
                 sleep_with_backoff(FILE_POLL, &mut polls).await;
                 continue;
             }
             Ok(token) => match node.join(&token, None, name, replace).await {
                 Ok(_) => {
-                    let task = TaskRecord::new(
-                        "cluster.join",
-                        &node.name(),
-                        format!("node/{}", node.id()),
-                    );
+                    let subject = format!("node/{}", node.id());
+                    let task = TaskRecord::new("cluster.join", &node.name(), subject);
                     return node.tasks().record(task, TaskStatus::Ok, "");
                 }
                 Err(NodeError::AlreadyMember { .. }) => return,
@@ -101,11 +98,14 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
                     (Obstacle::Transient, failure.to_string())
                 }
                 Err(failure) => {
-                    (refused, retries, polls) = (Some(token), 0, 0);
+                    refused_token = Some(token);
+                    retries = 0;
+                    polls = 0;
                     (Obstacle::Refused, format!("{}{failure}", error_prefix(&source)))
                 }
             },
         };
+
         let message = match obstacle {
             Obstacle::Refused => format!("the join was refused: {why}"),
             _ => format!("this node has not joined yet: {why}"),

@@ -39,13 +39,13 @@ pub enum SyncError {
     Change(#[from] ChangeError),
     /// The peer omitted a value from a change, and no locally known change supersedes that value.
     #[error("the peer sent an incomplete change")]
-    Abridged,
+    IncompleteChange,
     /// The peer claims a GC watermark that the other members do not have.
     #[error(
         "the peer claims that deleted settings were discarded, but the other members do not \
          confirm it"
     )]
-    Alone,
+    UnconfirmedWatermark,
     /// The peer sent an unexpected frame, or stopped sending.
     #[error("the peer {0}")]
     Peer(&'static str),
@@ -53,10 +53,10 @@ pub enum SyncError {
     #[error(
         "old deleted settings were discarded during the synchronization, so it must start again"
     )]
-    Moved,
+    WatermarkMoved,
     /// A large sync from another member is already in progress.
     #[error("a large synchronization from another member is in progress")]
-    Brought,
+    Postponed,
     /// Large packets do not reach the peer (MTU black hole).
     #[error("large packets do not reach it (MTU problem)")]
     Stalled,
@@ -71,7 +71,11 @@ impl SyncError {
     pub fn is_the_peers_fault(&self) -> bool {
         let is_broken = matches!(
             self,
-            Self::Decode(_) | Self::Change(_) | Self::Abridged | Self::Alone | Self::Peer(_)
+            Self::Decode(_)
+                | Self::Change(_)
+                | Self::IncompleteChange
+                | Self::UnconfirmedWatermark
+                | Self::Peer(_)
         );
         is_broken && !self.is_of_a_newer_version()
     }

@@ -41,7 +41,11 @@ pub struct Progress {
     pub twice: BTreeMap<NodeId, u64>,
 }
 
+pub(super) type Reply<T> = oneshot::Sender<Result<T, WriteFailure>>;
+
+/// A reply that is held back until a commit ends. It is called with the commit's result.
 pub(super) type Deferred = Box<dyn FnOnce(&Result<(), Arc<str>>) + Send>;
+
 pub(super) type Query = Box<dyn FnOnce(&Replica) -> Deferred + Send>;
 
 /// Edits that are written together, each document at most once.
@@ -78,22 +82,19 @@ impl<E> From<WriteFailure> for TransactionError<E> {
 /// Metadata that accompanies pushed changes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PushInfo {
-    /// The sender.
     pub(super) from: NodeId,
-    /// The id of the sender's GC watermark.
     pub(super) gc_watermark_id: u64,
     /// Whether the sender waits for a confirmation that the changes are stored.
     pub(super) receipt: bool,
 }
 
-/// A request to the replica task.
 pub(super) enum Request {
     Transact {
         decision: Decision,
         actor: Actor,
         receipt: bool,
         /// Receives the outcome, which is `None` if the closure chose to write nothing.
-        reply: oneshot::Sender<Result<Option<AcknowledgedWrite>, WriteFailure>>,
+        reply: Reply<Option<AcknowledgedWrite>>,
     },
     Merge {
         changes: Vec<SignedChange>,
@@ -102,26 +103,26 @@ pub(super) enum Request {
         /// other changes of its commit are missing.
         proof: bool,
         push: Option<PushInfo>,
-        reply: oneshot::Sender<Result<bool, WriteFailure>>,
+        reply: Reply<bool>,
     },
     AckGcProposal {
-        cut: GcProposal,
-        reply: oneshot::Sender<Result<Result<GcAck, GcRejection>, WriteFailure>>,
+        proposal: GcProposal,
+        reply: Reply<Result<GcAck, GcRejection>>,
     },
     AddGcCertificates {
-        cuts: Vec<GcCertificate>,
-        reply: oneshot::Sender<Result<bool, WriteFailure>>,
+        certificates: Vec<GcCertificate>,
+        reply: Reply<bool>,
     },
     ApplySnapshot {
-        holdings: ReplicaSnapshot,
-        reply: oneshot::Sender<Result<(), WriteFailure>>,
+        snapshot: ReplicaSnapshot,
+        reply: Reply<()>,
     },
     MergePeerVector {
-        seen: ProvenVector,
-        reply: oneshot::Sender<Result<bool, WriteFailure>>,
+        peer_vector: ProvenVector,
+        reply: Reply<bool>,
     },
     Compact {
-        reply: oneshot::Sender<Result<u64, WriteFailure>>,
+        reply: Reply<u64>,
     },
     Flush {
         reply: oneshot::Sender<()>,
@@ -143,7 +144,6 @@ pub struct ReplicaHandle {
     pub(super) resync_permit: Arc<Semaphore>,
     /// Limits concurrent large inbound syncs.
     pub(super) sync_limiter: Arc<SyncLimiter>,
-    /// Verifies changes received from peers.
     pub(super) verifier: Arc<ChangeVerifier>,
 }
 
@@ -212,9 +212,7 @@ impl ReplicaHandle {
         actor: Actor,
         receipt: bool,
     ) -> Result<Option<AcknowledgedWrite>, WriteFailure> {
-        let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::Transact { decision, actor, receipt, reply }).await?;
-        outcome.await.map_err(|_| WriteFailure::Stopping)?
+        self.call(|reply| Request::Transact { decision, actor, receipt, reply }).await
     }
 
     /// Fails if local writes are currently blocked.
@@ -222,8 +220,10 @@ impl ReplicaHandle {
         if self.is_closed() {
             return Err(WriteFailure::Stopping);
         }
-        let refusing = *self.clock_error.borrow();
-        refusing.map_or(Ok(()), |off| Err(WriteFailure::Clock(off)))
+        match *self.clock_error.borrow() {
+            Some(offset) => Err(WriteFailure::Clock(offset)),
+            None => Ok(()),
+        }
     }
 
     /// Blocks local writes because of a clock error, or allows them again with `None`. Changes from
@@ -302,9 +302,6 @@ impl ReplicaHandle {
 
     /// Like [`ReplicaHandle::merge`], for changes that prove an admission or a departure. The
     /// roster applies each immediately, even if the rest of its commit never arrives.
-    ///
-    /// # Errors
-    /// [`WriteFailure`].
     pub async fn merge_proof(
         &self,
         changes: Vec<SignedChange>,
@@ -320,37 +317,25 @@ impl ReplicaHandle {
         proof: bool,
         push: Option<PushInfo>,
     ) -> Result<bool, WriteFailure> {
-        let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::Merge { changes, relay, proof, push, reply }).await?;
-        outcome.await.map_err(|_| WriteFailure::Stopping)?
+        self.call(|reply| Request::Merge { changes, relay, proof, push, reply }).await
     }
 
     /// Signs an acknowledgement of a GC proposal, or returns the reason for rejecting it
     /// ([`Replica::ack_gc`]).
-    ///
-    /// # Errors
-    /// [`WriteFailure`].
     pub async fn ack_gc_proposal(
         &self,
         proposal: GcProposal,
     ) -> Result<Result<GcAck, GcRejection>, WriteFailure> {
-        let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::AckGcProposal { cut: proposal, reply }).await?;
-        outcome.await.map_err(|_| WriteFailure::Stopping)?
+        self.call(|reply| Request::AckGcProposal { proposal, reply }).await
     }
 
     /// Adds GC certificates ([`Replica::apply_gc`]) and waits until they are on disk. Returns whether
     /// all were added. A certificate that lacks a member's acknowledgement is not added.
-    ///
-    /// # Errors
-    /// [`WriteFailure`].
     pub async fn add_gc_certificates(
         &self,
         certificates: Vec<GcCertificate>,
     ) -> Result<bool, WriteFailure> {
-        let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::AddGcCertificates { cuts: certificates, reply }).await?;
-        outcome.await.map_err(|_| WriteFailure::Stopping)?
+        self.call(|reply| Request::AddGcCertificates { certificates, reply }).await
     }
 
     /// Resyncs from a member's full snapshot ([`Replica::resync_from`]) and waits until it is on disk.
@@ -358,20 +343,13 @@ impl ReplicaHandle {
     /// # Errors
     /// [`WriteFailure`]; the replica is unchanged.
     pub async fn apply_snapshot(&self, snapshot: ReplicaSnapshot) -> Result<(), WriteFailure> {
-        let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::ApplySnapshot { holdings: snapshot, reply }).await?;
-        outcome.await.map_err(|_| WriteFailure::Stopping)?
+        self.call(|reply| Request::ApplySnapshot { snapshot, reply }).await
     }
 
     /// Merges a peer's version vector at the end of a session and waits until it is on disk.
     /// Returns whether signatures proved every entry.
-    ///
-    /// # Errors
-    /// [`WriteFailure`].
     pub async fn merge_peer_vector(&self, peer_vector: ProvenVector) -> Result<bool, WriteFailure> {
-        let (reply, outcome) = oneshot::channel();
-        self.send_request(Request::MergePeerVector { seen: peer_vector, reply }).await?;
-        outcome.await.map_err(|_| WriteFailure::Stopping)?
+        self.call(|reply| Request::MergePeerVector { peer_vector, reply }).await
     }
 
     /// Discards the settings history. Returns the number of discarded changes once the result is on
@@ -380,16 +358,14 @@ impl ReplicaHandle {
     /// # Errors
     /// [`WriteFailure`]; changes discarded before the failure stay discarded.
     pub async fn compact(&self) -> Result<u64, WriteFailure> {
-        let mut forgotten = 0;
+        let mut discarded = 0;
         loop {
-            let (reply, outcome) = oneshot::channel();
-            self.send_request(Request::Compact { reply }).await?;
-            let step = outcome.await.map_err(|_| WriteFailure::Stopping)??;
-            forgotten += step;
+            let step = self.call(|reply| Request::Compact { reply }).await?;
+            discarded += step;
             // A partial step means that the history is empty. Stop, rather than chase changes that
             // become history in the meantime.
             if step < EVICTIONS_MAX as u64 {
-                return Ok(forgotten);
+                return Ok(discarded);
             }
         }
     }
@@ -453,6 +429,13 @@ impl ReplicaHandle {
     /// Returns a watch on the replica's summary as of the last commit.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.clone()
+    }
+
+    /// Sends a request and waits for its reply.
+    async fn call<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, WriteFailure> {
+        let (reply, outcome) = oneshot::channel();
+        self.send_request(request(reply)).await?;
+        outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
     async fn send_request(&self, request: Request) -> Result<(), WriteFailure> {

@@ -27,9 +27,9 @@ struct NullOutlet;
 impl Outlet for NullOutlet {
     fn push(&mut self, _: &[SignedChange], _: bool, _: u64) {}
 
-    fn tell(&mut self, _: &[SignedChange]) {}
+    fn notify(&mut self, _: &[SignedChange]) {}
 
-    fn tell_ended(&mut self, _: &[SignedChange]) {}
+    fn notify_expired_trials(&mut self, _: &[SignedChange]) {}
 }
 
 /// Spawns a replica task for a fully committed replica and returns its handle.

@@ -27,4 +27,4 @@ pub use handle::{
 };
 pub(crate) use task::new_incarnation;
 pub use task::{Disk, Outlet, ReplicaTask};
-pub use views::{View, Views};
+pub use views::Views;

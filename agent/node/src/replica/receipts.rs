@@ -11,10 +11,15 @@ use tokio::time::{Instant, timeout_at};
 /// Tracks which nodes have confirmed storing the changes that callers are waiting for.
 #[derive(Debug, Default)]
 pub struct Receipts {
-    /// For each change, how many callers wait for it, and which nodes sent a receipt.
-    waiting: Mutex<BTreeMap<Dot, (usize, BTreeSet<NodeId>)>>,
+    waiting: Mutex<BTreeMap<Dot, AwaitedChange>>,
     arrived: Notify,
     replicated: Mutex<ReplicatedChanges>,
+}
+
+#[derive(Debug, Default)]
+struct AwaitedChange {
+    waiter_count: usize,
+    stored_on: BTreeSet<NodeId>,
 }
 
 /// Changes known to be stored on at least one other node, whether or not that node is still
@@ -31,7 +36,9 @@ impl Receipts {
     /// dropped. A node counts once it has confirmed all of them.
     pub fn expect(self: &Arc<Self>, dots: BTreeSet<Dot>) -> PendingReceipts {
         let mut waiting = self.lock_waiting();
-        dots.iter().for_each(|dot| waiting.entry(*dot).or_default().0 += 1);
+        for dot in &dots {
+            waiting.entry(*dot).or_default().waiter_count += 1;
+        }
         drop(waiting);
         PendingReceipts { receipts: self.clone(), dots }
     }
@@ -39,16 +46,18 @@ impl Receipts {
     /// Records that `node` has stored these changes.
     pub fn record(&self, node: NodeId, dots: impl IntoIterator<Item = Dot>) {
         let mut waiting = self.lock_waiting();
-        let mut elsewhere = self.lock_replicated();
+        let mut replicated = self.lock_replicated();
         for dot in dots {
-            waiting.entry(dot).and_modify(|(_, nodes)| _ = nodes.insert(node));
+            if let Some(change) = waiting.get_mut(&dot) {
+                change.stored_on.insert(node);
+            }
             // Advance the version vector only for the next change in sequence, because a vector
             // cannot represent a gap.
-            if elsewhere.vector.seen(&dot.writer) + 1 == dot.seq {
-                elsewhere.vector.raise(dot.writer, dot.seq);
+            if replicated.vector.seen(&dot.writer) + 1 == dot.seq {
+                replicated.vector.raise(dot.writer, dot.seq);
             }
         }
-        drop((waiting, elsewhere));
+        drop((waiting, replicated));
         self.arrived.notify_waiters();
     }
 
@@ -60,15 +69,15 @@ impl Receipts {
     /// Records that `node` has stored everything that `vector` covers, and is at the GC watermark
     /// `floor`.
     pub fn record_vector(&self, node: NodeId, vector: &VersionVector, floor: &GcWatermark) {
-        for (dot, (_, nodes)) in self.lock_waiting().iter_mut() {
+        for (dot, change) in self.lock_waiting().iter_mut() {
             if vector.covers(dot) || floor.has_closed(&dot.writer) {
-                nodes.insert(node);
+                change.stored_on.insert(node);
             }
         }
         self.arrived.notify_waiters();
-        let mut elsewhere = self.lock_replicated();
+        let mut replicated = self.lock_replicated();
         for (writer, seq) in vector.iter() {
-            elsewhere.vector.raise(*writer, *seq);
+            replicated.vector.raise(*writer, *seq);
         }
     }
 
@@ -91,7 +100,7 @@ impl Receipts {
         self.replicated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_waiting(&self) -> MutexGuard<'_, BTreeMap<Dot, (usize, BTreeSet<NodeId>)>> {
+    fn lock_waiting(&self) -> MutexGuard<'_, BTreeMap<Dot, AwaitedChange>> {
         // No update can panic halfway, so the map is consistent even if the lock is poisoned.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -115,15 +124,15 @@ impl PendingReceipts {
         let waiting = self.receipts.lock_waiting();
         // Start with the last change, whose receipt arrives last. If no node has confirmed it, the
         // other changes need no check.
-        let mut sets = self.dots.iter().rev().filter_map(|dot| Some(&waiting.get(dot)?.1));
-        let mut all = sets.next().cloned().unwrap_or_default();
+        let mut sets = self.dots.iter().rev().filter_map(|dot| Some(&waiting.get(dot)?.stored_on));
+        let mut confirmed_by = sets.next().cloned().unwrap_or_default();
         for nodes in sets {
-            if all.is_empty() {
+            if confirmed_by.is_empty() {
                 break;
             }
-            all.retain(|node| nodes.contains(node));
+            confirmed_by.retain(|node| nodes.contains(node));
         }
-        all
+        confirmed_by
     }
 
     /// Waits until the set of nodes that have confirmed all changes satisfies `is_enough`, or until
@@ -149,9 +158,9 @@ impl Drop for PendingReceipts {
     fn drop(&mut self) {
         let mut waiting = self.receipts.lock_waiting();
         for dot in &self.dots {
-            if let Some((count, _)) = waiting.get_mut(dot) {
-                *count -= 1;
-                if *count == 0 {
+            if let Some(change) = waiting.get_mut(dot) {
+                change.waiter_count -= 1;
+                if change.waiter_count == 0 {
                     waiting.remove(dot);
                 }
             }

@@ -52,6 +52,7 @@ impl TreeRouter {
         let mut targets_by_root = BTreeMap::new();
         let mut indexes_by_recipient: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
         for (index, change) in changes.iter().enumerate() {
+            // System records have no tree, and so no root.
             let root = (!change.path.is_reserved()).then_some(change.dot.writer.node);
             let targets = targets_by_root.entry(root).or_insert_with(|| {
                 match root.and_then(|root| self.children_in_tree_of(root, others)) {
@@ -59,10 +60,12 @@ impl TreeRouter {
                     None => push_targets(others, active_view, rng).0,
                 }
             });
-            targets
-                .iter()
-                .for_each(|node| indexes_by_recipient.entry(*node).or_default().push(index));
+            for node in targets {
+                indexes_by_recipient.entry(*node).or_default().push(index);
+            }
         }
+
+        // Recipients of the same changes share the encoded frames.
         let mut groups: BTreeMap<Vec<usize>, Vec<NodeId>> = BTreeMap::new();
         for (node, indexes) in indexes_by_recipient {
             groups.entry(indexes).or_default().push(node);

@@ -38,7 +38,7 @@ impl SyncLimiter {
         is_large: bool,
     ) -> Option<Option<SyncPermit>> {
         let now = Instant::now();
-        let may = self.0.send_if_modified(|state| {
+        let is_admitted = self.0.send_if_modified(|state| {
             if is_large && state.in_progress > 0 {
                 let last = state.waiting.values().copied().fold(now, Instant::max);
                 if now < *state.waiting.entry(peer).or_insert(last + WAIT_MAX) {
@@ -49,7 +49,10 @@ impl SyncLimiter {
             state.in_progress += usize::from(is_large);
             true
         });
-        may.then(|| is_large.then(|| SyncPermit(self.clone())))
+        if !is_admitted {
+            return None;
+        }
+        Some(is_large.then(|| SyncPermit(self.clone())))
     }
 
     /// Waits up to [`WAIT_MAX`] until no large sync is running or the wait of `peer` has ended.
@@ -98,12 +101,12 @@ mod tests {
         let _faster = here.try_begin_sync(three, true).expect("no other sync is running");
         assert!(here.try_begin_sync(two, true).is_none());
         assert!(here.try_begin_sync(one, true).is_none());
-        let (_, may) = tokio::join!(here.wait_for_turn(one), async {
+        let (_, is_admitted) = tokio::join!(here.wait_for_turn(one), async {
             assert!(here.wait_for_turn(two).await);
             assert_eq!(begun.elapsed(), WAIT_MAX);
             [one, two].map(|peer| here.try_begin_sync(peer, true).is_some())
         });
-        assert_eq!(may, [false, true], "one after the other");
+        assert_eq!(is_admitted, [false, true], "one after the other");
         assert!(here.wait_for_turn(one).await && begun.elapsed() == 2 * WAIT_MAX);
     }
 }

@@ -15,13 +15,13 @@ use peerage_crdt::pipeline::{
 use peerage_crdt::{Actor, Commit, Replica, SignedChange, WriteError, Writer};
 use peerage_host::clock::Clock;
 use peerage_types::id::NodeId;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
 use super::error::WriteFailure;
 use super::handle::{
-    AcknowledgedWrite, Decision, Deferred, Progress, PushInfo, ReplicaHandle, Request,
+    AcknowledgedWrite, Decision, Deferred, Progress, PushInfo, ReplicaHandle, Reply, Request,
 };
 use super::verify::ChangeVerifier;
 use super::views::Views;
@@ -46,11 +46,11 @@ pub trait Outlet: Send + 'static {
     fn push(&mut self, changes: &[SignedChange], receipt: bool, floor: u64);
 
     /// Notifies local watchers of changes.
-    fn tell(&mut self, changes: &[SignedChange]);
+    fn notify(&mut self, changes: &[SignedChange]);
 
     /// Notifies local watchers of trial changes (`settings try`) that expired without being
     /// confirmed.
-    fn tell_ended(&mut self, trials: &[SignedChange]);
+    fn notify_expired_trials(&mut self, trials: &[SignedChange]);
 }
 
 /// The task that owns the replica.
@@ -67,9 +67,10 @@ pub struct ReplicaTask<D, O> {
     /// commit.
     notified_early: Vec<SignedChange>,
     pacing: Pacing,
-    /// Changes batched for the next push, and the id of the GC watermark at which they were
-    /// committed.
-    batch: (PushBatcher, u64),
+    /// Changes batched for the next push.
+    batch: PushBatcher,
+    /// The id of the GC watermark at which the batched changes were committed.
+    batch_watermark_id: u64,
 }
 
 impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
@@ -96,7 +97,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             sync_limiter: Arc::default(),
             verifier: Arc::new(ChangeVerifier::new(clock)),
         };
-        let batch = (PushBatcher::default(), replica.stored_gc_watermark().version().id);
+        let batch_watermark_id = replica.stored_gc_watermark().version().id;
         let task = Self {
             pipeline: WritePipeline::new(replica),
             disk,
@@ -108,7 +109,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             progress,
             notified_early: Vec::new(),
             pacing: Pacing::default(),
-            batch,
+            batch: PushBatcher::default(),
+            batch_watermark_id,
         };
         (task, handle)
     }
@@ -127,7 +129,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                         match self.store_commit(&commit, &mut request_buffer).await {
                             Ok(()) => {
                                 let took = self.pacing.end(self.clock.now().mono);
-                                self.batch.0.note_commit(took);
+                                self.batch.note_commit(took);
                                 self.pipeline.committed()
                             }
                             Err(cause) => {
@@ -145,12 +147,12 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
 
     /// Waits for requests and handles them. Returns `false` once all handles are dropped.
     async fn receive_requests(&mut self, request_buffer: &mut Vec<Request>) -> bool {
-        let due = self.pipeline.overdue_at().into_iter().chain(self.batch.0.due()).min();
+        let due = self.pipeline.overdue_at().into_iter().chain(self.batch.due()).min();
         let wait = due.map(|due| due.saturating_sub(self.clock.now().mono));
         tokio::select! {
-            some = self.requests.recv_many(request_buffer, GROUP_MAX) => {
+            count = self.requests.recv_many(request_buffer, GROUP_MAX) => {
                 self.handle_requests(request_buffer);
-                some > 0
+                count > 0
             }
             // On timeout, the caller runs `next_output`, which reports overdue changes and sends
             // the pushes that are due.
@@ -184,7 +186,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             self.push_if_due();
             let early = self.pipeline.take_early_notifications();
             if !early.is_empty() {
-                self.outlet.tell(&early);
+                self.outlet.notify(&early);
                 self.notified_early.extend(early);
             }
             let until = self.pacing.start_time(since, self.pipeline.is_silent());
@@ -193,7 +195,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             if until <= now || capacity == 0 {
                 return;
             }
-            let wait = self.batch.0.due().map_or(until, |due| due.min(until)).saturating_sub(now);
+            let wait = self.batch.due().map_or(until, |due| due.min(until)).saturating_sub(now);
             match timeout(wait, self.requests.recv_many(request_buffer, capacity)).await {
                 Ok(0) => return,
                 Ok(_) => self.handle_requests(request_buffer),
@@ -212,15 +214,15 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         let mut committing = std::pin::pin!(disk.commit(commit));
         loop {
             let capacity = self.pipeline.remaining_capacity();
-            let due = self.batch.0.due().map(|due| due.saturating_sub(self.clock.now().mono));
+            let due = self.batch.due().map(|due| due.saturating_sub(self.clock.now().mono));
             tokio::select! {
                 biased;
                 outcome = &mut committing => return outcome,
                 () = sleep_or_pend(due) => self.push_batch(),
-                some = self.requests.recv_many(request_buffer, capacity), if capacity > 0 => {
+                count = self.requests.recv_many(request_buffer, capacity), if capacity > 0 => {
                     self.handle_requests(request_buffer);
                     self.queue_early_forwards();
-                    if some == 0 {
+                    if count == 0 {
                         return committing.await;
                     }
                 }
@@ -245,6 +247,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             // that they return should be on disk.
             _ => self.pacing.hurry(),
         }
+
         let pipeline = &mut self.pipeline;
         let now = self.clock.now();
         match request {
@@ -258,52 +261,55 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             }
             Request::Merge { changes, relay, proof, push, reply } => {
                 if let Some(push) = push {
-                    self.batch.0.note_peer_push(push.from);
+                    self.batch.note_peer_push(push.from);
                 }
-                let all = match proof {
-                    true => pipeline.merge_proof(changes, relay, now),
-                    false => {
-                        push.is_none_or(|push| {
-                            pipeline.replica().gc_watermark().descends_from(push.gc_watermark_id)
-                        }) && pipeline.merge(changes, relay, now)
-                    }
+                let is_accepted = if proof {
+                    pipeline.merge_proof(changes, relay, now)
+                } else if let Some(push) = push
+                    && !pipeline.replica().gc_watermark().descends_from(push.gc_watermark_id)
+                {
+                    // This node may lack changes that the sender has already collected.
+                    false
+                } else {
+                    pipeline.merge(changes, relay, now)
                 };
                 for error in pipeline.write_equivocation_evidence(new_incarnation, now) {
                     warn!(%error, "a member signed two different changes with the same id, and the proof \
                          could not be recorded");
                 }
-                pipeline.reply_after_commit(deferred_reply(reply, all));
+                pipeline.reply_after_commit(deferred_reply(reply, is_accepted));
             }
-            Request::AckGcProposal { cut, reply } => {
-                let agreed = pipeline.ack_gc(&cut);
+            Request::AckGcProposal { proposal, reply } => {
+                let agreed = pipeline.ack_gc(&proposal);
                 pipeline.reply_after_commit(deferred_reply(reply, agreed));
             }
-            Request::AddGcCertificates { cuts, reply } => {
+            Request::AddGcCertificates { certificates, reply } => {
                 let roster = self.views.borrow().roster.clone();
                 let me = pipeline.replica().node_id();
                 let others: Vec<NodeId> = roster.others(me).collect();
-                let mut all = true;
-                for agreed in &cuts {
-                    all &= agreed.is_unanimous(&me, &others) && pipeline.apply_gc(agreed);
+                let mut all_added = true;
+                for certificate in &certificates {
+                    all_added &=
+                        certificate.is_unanimous(&me, &others) && pipeline.apply_gc(certificate);
                 }
-                pipeline.reply_after_commit(deferred_reply(reply, all));
+                pipeline.reply_after_commit(deferred_reply(reply, all_added));
             }
-            Request::ApplySnapshot { holdings, reply } => {
-                pipeline.request_resync(holdings, now, deferred_reply(reply, ()));
+            Request::ApplySnapshot { snapshot, reply } => {
+                pipeline.request_resync(snapshot, now, deferred_reply(reply, ()));
             }
-            Request::MergePeerVector { seen, reply } => {
-                pipeline.absorb(&seen);
-                let is_proven = !pipeline.replica().is_unproven(&seen);
+            Request::MergePeerVector { peer_vector, reply } => {
+                pipeline.absorb(&peer_vector);
+                let is_proven = !pipeline.replica().is_unproven(&peer_vector);
                 pipeline.reply_after_commit(deferred_reply(reply, is_proven));
             }
             Request::Flush { reply } => {
-                self.batch.0.disable_batching();
+                self.batch.disable_batching();
                 self.push_batch();
                 let _ = reply.send(());
             }
             Request::Compact { reply } => {
-                let forgotten = pipeline.compact();
-                pipeline.reply_after_commit(deferred_reply(reply, forgotten));
+                let discarded = pipeline.compact();
+                pipeline.reply_after_commit(deferred_reply(reply, discarded));
             }
             Request::Query(query) => {
                 let reply = query(pipeline.signed_replica());
@@ -322,8 +328,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         receipt: bool,
     ) -> Result<Option<AcknowledgedWrite>, WriteError> {
         let replica = self.pipeline.replica();
-        let decided = self.views.borrow().after(replica, replica.unnotified_records());
-        let Some(edits) = decision(replica, &decided) else {
+        let views = self.views.borrow().after(replica, replica.unnotified_records());
+        let Some(edits) = decision(replica, &views) else {
             self.pacing.hurry();
             return Ok(None);
         };
@@ -338,8 +344,15 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// Publishes views, pushes changes, acknowledges writes and notifies watchers after a commit,
     /// in that order.
     fn after_commit(&mut self, post_commit: PostCommit<Deferred>) {
-        let PostCommit { news, ended, push, ask, replies, stored, anew: rebuild_views } =
-            post_commit;
+        let PostCommit {
+            news,
+            ended,
+            push,
+            ask: needs_receipts,
+            replies,
+            stored,
+            anew: rebuild_views,
+        } = post_commit;
         let replica = self.pipeline.replica();
         let early = std::mem::take(&mut self.notified_early);
         let changed = news.iter().chain(&ended).chain(&early).map(|change| &change.path);
@@ -348,26 +361,30 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             false => self.views.borrow().after(replica, changed),
         };
         let floor = replica.stored_gc_watermark().version().id;
+
         // Send the pending batch before publishing the new views. A member removed by this commit
         // gets only one more push after that, and that push must contain its removal.
-        if !ask.is_empty() || floor != self.batch.1 {
+        if !needs_receipts.is_empty() || floor != self.batch_watermark_id {
             self.push_batch();
-            self.batch.1 = floor;
+            self.batch_watermark_id = floor;
         }
         self.publish_views(views);
-        self.batch.0.add(self.pipeline.replica().node_id(), push, self.clock.now().mono);
-        if ask.is_empty() {
+        self.batch.add(self.pipeline.replica().node_id(), push, self.clock.now().mono);
+        if needs_receipts.is_empty() {
             self.push_if_due();
         } else {
             self.push_batch();
-            self.outlet.push(&ask, true, floor);
+            self.outlet.push(&needs_receipts, true, floor);
         }
-        replies.into_iter().for_each(|reply| reply(&Ok(())));
+
+        for reply in replies {
+            reply(&Ok(()));
+        }
         if !news.is_empty() {
-            self.outlet.tell(&news);
+            self.outlet.notify(&news);
         }
         if !ended.is_empty() {
-            self.outlet.tell_ended(&ended);
+            self.outlet.notify_expired_trials(&ended);
         }
         if stored {
             self.progress.send_replace(summarize_replica(self.pipeline.replica()));
@@ -378,31 +395,30 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// watermark, so none are queued while a new one is being stored.
     fn queue_early_forwards(&mut self) {
         let replica = self.pipeline.replica();
-        if replica.gc_watermark().version().id == self.batch.1 {
+        if replica.gc_watermark().version().id == self.batch_watermark_id {
             let me = replica.node_id();
-            self.batch.0.add(me, self.pipeline.take_early_forwards(), self.clock.now().mono);
+            self.batch.add(me, self.pipeline.take_early_forwards(), self.clock.now().mono);
         }
     }
 
     fn push_if_due(&mut self) {
-        if self.batch.0.due().is_some_and(|due| due <= self.clock.now().mono) {
+        if self.batch.due().is_some_and(|due| due <= self.clock.now().mono) {
             self.push_batch();
         }
     }
 
     fn push_batch(&mut self) {
-        let (bundle, floor) = &mut self.batch;
-        let changes = self.pipeline.drain_push_batch(bundle, self.clock.now().mono);
+        let changes = self.pipeline.drain_push_batch(&mut self.batch, self.clock.now().mono);
         if !changes.is_empty() {
-            self.outlet.push(&changes, false, *floor);
+            self.outlet.push(&changes, false, self.batch_watermark_id);
         }
     }
 
     fn publish_views(&self, views: Views) {
         self.views.send_if_modified(|current| {
-            let news = !views.is_unchanged_from(current);
+            let has_changed = !views.is_unchanged_from(current);
             *current = views;
-            news
+            has_changed
         });
     }
 
@@ -417,7 +433,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         let unreported = self.pipeline.reloaded(reloaded);
         self.publish_views(Views::of(self.pipeline.replica()));
         if !unreported.is_empty() {
-            self.outlet.tell(&unreported);
+            self.outlet.notify(&unreported);
         }
         self.progress.send_replace(summarize_replica(self.pipeline.replica()));
         Ok(())
@@ -430,10 +446,7 @@ pub(crate) fn new_incarnation() -> u64 {
     Writer::tagged_incarnation(rand::random())
 }
 
-fn deferred_reply<T: Send + 'static>(
-    reply: oneshot::Sender<Result<T, WriteFailure>>,
-    outcome: T,
-) -> Deferred {
+fn deferred_reply<T: Send + 'static>(reply: Reply<T>, outcome: T) -> Deferred {
     Box::new(move |committed| {
         let _ = reply.send(committed.clone().map(|()| outcome).map_err(WriteFailure::Disk));
     })
@@ -555,9 +568,9 @@ mod tests {
             let _ = self.1.send((paths, self.0.borrow().roster.count()));
         }
 
-        fn tell(&mut self, _: &[SignedChange]) {}
+        fn notify(&mut self, _: &[SignedChange]) {}
 
-        fn tell_ended(&mut self, _: &[SignedChange]) {}
+        fn notify_expired_trials(&mut self, _: &[SignedChange]) {}
     }
 
     async fn write_edit(replica: &ReplicaHandle, receipt: bool, edit: fn(&Roster) -> (Path, Edit)) {

@@ -81,23 +81,23 @@ impl ChangeVerifier {
         &self,
         changes: Vec<ByteBuf>,
     ) -> Result<Vec<SignedChange>, SyncError> {
-        let mut all = Vec::with_capacity(changes.len());
+        let mut verified = Vec::with_capacity(changes.len());
         let mut changes = changes.into_iter();
         loop {
             let chunk: Vec<ByteBuf> = changes.by_ref().take(CHUNK_MAX).collect();
             if chunk.is_empty() {
-                return Ok(all);
+                return Ok(verified);
             }
-            let _place = self.permit.acquire().await;
+            let _permit = self.permit.acquire().await;
             if self.clock.is_simulated() {
                 // Verify inline in a simulation, because a second thread would make it
                 // nondeterministic.
-                all.extend(verify_changes(chunk)?);
+                verified.extend(verify_changes(chunk)?);
                 yield_now().await;
                 continue;
             }
             match spawn_blocking(move || verify_changes(chunk)).await {
-                Ok(chunk) => all.extend(chunk?),
+                Ok(chunk) => verified.extend(chunk?),
                 Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
                 Err(_) => return Err(WriteFailure::Stopping.into()),
             }

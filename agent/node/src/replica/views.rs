@@ -14,95 +14,6 @@ use peerage_cluster::secrets::{Epochs, is_epoch};
 use peerage_crdt::{Path, Replica};
 use peerage_inventory::{Labels, PveHosts};
 
-/// A value derived from documents.
-pub trait View: PartialEq + Sized {
-    /// Returns whether the view depends on the document at `path`.
-    fn reads(path: &Path) -> bool;
-
-    /// Builds the view from the replica.
-    fn of(replica: &Replica) -> Self;
-
-    /// Returns the view updated for the `changed` documents. The caller passes only paths for which
-    /// [`reads`](Self::reads) is true.
-    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self;
-}
-
-impl View for Roster {
-    fn reads(path: &Path) -> bool {
-        path.is_reserved()
-            && !Access::is_access_path(path)
-            && !is_epoch(path)
-            && !approval::is_approval_record(path)
-            && !Catalog::is_catalog_path(path)
-            && !Labels::reads(path)
-            && !PveHosts::reads(path)
-    }
-
-    fn of(replica: &Replica) -> Self {
-        Self::of(replica)
-    }
-
-    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
-        self.with_changes(replica, changed.iter().copied())
-    }
-}
-
-impl View for Access {
-    fn reads(path: &Path) -> bool {
-        Self::is_access_path(path) || PveHosts::reads(path)
-    }
-
-    fn of(replica: &Replica) -> Self {
-        Self::of(replica)
-    }
-
-    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
-        self.with_changes(replica, changed.iter().copied())
-    }
-}
-
-impl View for Epochs {
-    fn reads(path: &Path) -> bool {
-        is_epoch(path)
-    }
-
-    fn of(replica: &Replica) -> Self {
-        Self::of(replica)
-    }
-
-    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
-        self.with_changes(replica, changed.iter().copied())
-    }
-}
-
-impl View for Catalog {
-    fn reads(path: &Path) -> bool {
-        Self::is_catalog_path(path)
-    }
-
-    fn of(replica: &Replica) -> Self {
-        Self::of(replica)
-    }
-
-    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
-        self.with_changes(replica, changed.iter().copied())
-    }
-}
-
-impl View for Labels {
-    fn reads(path: &Path) -> bool {
-        Self::reads(path)
-    }
-
-    fn of(replica: &Replica) -> Self {
-        Self::of(replica)
-    }
-
-    fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
-        self.after(replica, changed.iter().copied())
-    }
-}
-
 /// All views, as of one commit. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Views {
@@ -122,11 +33,11 @@ impl Views {
     /// Builds all views from the replica.
     pub fn of(replica: &Replica) -> Self {
         Self {
-            roster: Arc::new(View::of(replica)),
-            access: Arc::new(View::of(replica)),
-            epochs: Arc::new(View::of(replica)),
-            certs: Arc::new(View::of(replica)),
-            marks: Arc::new(View::of(replica)),
+            roster: Arc::new(Roster::of(replica)),
+            access: Arc::new(Access::of(replica)),
+            epochs: Arc::new(Epochs::of(replica)),
+            certs: Arc::new(Catalog::of(replica)),
+            marks: Arc::new(Labels::of(replica)),
         }
     }
 
@@ -137,11 +48,21 @@ impl Views {
         changed: impl Iterator<Item = &'p Path> + Clone,
     ) -> Self {
         Self {
-            roster: update_view(&self.roster, replica, changed.clone()),
-            access: update_view(&self.access, replica, changed.clone()),
-            epochs: update_view(&self.epochs, replica, changed.clone()),
-            certs: update_view(&self.certs, replica, changed.clone()),
-            marks: update_view(&self.marks, replica, changed),
+            roster: update_view(&self.roster, roster_reads, changed.clone(), |paths| {
+                self.roster.with_changes(replica, paths.iter().copied())
+            }),
+            access: update_view(&self.access, access_reads, changed.clone(), |paths| {
+                self.access.with_changes(replica, paths.iter().copied())
+            }),
+            epochs: update_view(&self.epochs, is_epoch, changed.clone(), |paths| {
+                self.epochs.with_changes(replica, paths.iter().copied())
+            }),
+            certs: update_view(&self.certs, Catalog::is_catalog_path, changed.clone(), |paths| {
+                self.certs.with_changes(replica, paths.iter().copied())
+            }),
+            marks: update_view(&self.marks, Labels::reads, changed, |paths| {
+                self.marks.after(replica, paths.iter().copied())
+            }),
         }
     }
 
@@ -155,15 +76,32 @@ impl Views {
     }
 }
 
-fn update_view<'p, V: View>(
+fn roster_reads(path: &Path) -> bool {
+    path.is_reserved()
+        && !Access::is_access_path(path)
+        && !is_epoch(path)
+        && !approval::is_approval_record(path)
+        && !Catalog::is_catalog_path(path)
+        && !Labels::reads(path)
+        && !PveHosts::reads(path)
+}
+
+fn access_reads(path: &Path) -> bool {
+    Access::is_access_path(path) || PveHosts::reads(path)
+}
+
+/// Applies `update` to those `changed` paths that the view `reads`. Returns the same `Arc` if the
+/// view stays equal.
+fn update_view<'p, V: PartialEq>(
     view: &Arc<V>,
-    replica: &Replica,
+    reads: fn(&Path) -> bool,
     changed: impl Iterator<Item = &'p Path>,
+    update: impl FnOnce(&BTreeSet<&'p Path>) -> V,
 ) -> Arc<V> {
-    let changed: BTreeSet<&Path> = changed.filter(|path| V::reads(path)).collect();
+    let changed: BTreeSet<&Path> = changed.filter(|path| reads(path)).collect();
     if changed.is_empty() {
         return view.clone();
     }
-    let next = view.after(replica, &changed);
+    let next = update(&changed);
     if **view == next { view.clone() } else { Arc::new(next) }
 }

@@ -14,7 +14,7 @@ use peerage_monitor_proto::tasks::{TaskEntry, TaskStatus};
 use super::segments::{Segments, scan};
 use super::{Retention, StoredEvent};
 
-/// The classes of tasks, with their share of the space in 32nds.
+/// The classes of tasks: the name of their files, and their share of the space in 32nds.
 const CLASSES: [(&str, u64); 5] = [
     ("actions", 14),
     ("writes", 8),
@@ -22,6 +22,16 @@ const CLASSES: [(&str, u64); 5] = [
     ("sessions", 2),
     ("own-credentials", 1),
 ];
+
+/// The positions in [`CLASSES`].
+pub(super) const ACTIONS: usize = 0;
+pub(super) const WRITES: usize = 1;
+const FAILED_SIGN_INS: usize = 2;
+const SESSIONS: usize = 3;
+const OWN_CREDENTIALS: usize = 4;
+pub(super) const ALL_CLASSES: &[usize] =
+    &[ACTIONS, WRITES, FAILED_SIGN_INS, SESSIONS, OWN_CREDENTIALS];
+
 const EVENTS_SHARE: u64 = 6;
 
 /// How many events are restored at a start.
@@ -32,19 +42,27 @@ const RESTORED_EVENTS_MAX: usize = 500;
 pub(super) fn class_of(task: &TaskEntry) -> usize {
     let is_failed = task.status == TaskStatus::Failed;
     match task.action.as_str() {
-        "sign-in" if is_failed => 2,
-        "sign-in" | "sign-in.link" | "session.end" => 3,
-        _ if is_failed && task.subject.starts_with("access") => 3,
-        _ if task.subject == "access/own" => 4,
-        action if action.starts_with("settings.") => 1,
-        _ => 0,
+        "sign-in" if is_failed => FAILED_SIGN_INS,
+        "sign-in" | "sign-in.link" | "session.end" => SESSIONS,
+        _ if is_failed && task.subject.starts_with("access") => SESSIONS,
+        _ if task.subject == "access/own" => OWN_CREDENTIALS,
+        action if action.starts_with("settings.") => WRITES,
+        _ => ACTIONS,
     }
 }
 
 /// Ends a task that an earlier agent left running.
 pub(super) fn mark_interrupted(task: &mut TaskEntry) {
-    (task.record.status, task.checkpoint) = (TaskStatus::Interrupted, None);
+    task.record.status = TaskStatus::Interrupted;
+    task.checkpoint = None;
     task.report("the agent stopped while this task was running");
+}
+
+fn read_running(path: &Path) -> Option<Vec<TaskEntry>> {
+    if !path.is_file() {
+        return None;
+    }
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
 #[derive(Debug)]
@@ -68,13 +86,11 @@ impl Files {
             Segments::open(folder, name, retention.bytes / 32 * share, retention.age_ms(), now_ms)
         };
         let running_path = folder.join("running");
-        let running = Some(&running_path)
-            .filter(|path| path.is_file())
-            .and_then(|path| serde_json::from_slice(&fs::read(path).ok()?).ok());
+        let running = read_running(&running_path).unwrap_or_default();
         let classes = CLASSES.into_iter().map(open).collect::<Result<_, _>>()?;
         let events = open(("events", EVENTS_SHARE))?;
-        let mut files =
-            Self { classes, events, running_path, running: running.unwrap_or_default(), retention };
+        let mut files = Self { classes, events, running_path, running, retention };
+
         let mut interrupted = files.running.clone();
         // A task may have ended just before the crash.
         for paths in files.paths().iter().filter(|_| !files.running.is_empty()) {
@@ -122,9 +138,11 @@ impl Files {
     pub(super) fn read_events(&self, now_ms: u64) -> Vec<StoredEvent> {
         let mut events = Vec::new();
         scan(&self.events.paths(), |event: StoredEvent| {
-            let is_recent = now_ms.saturating_sub(event.at_ms) <= self.retention.age_ms();
-            events.extend(is_recent.then_some(event));
-            is_recent && events.len() < RESTORED_EVENTS_MAX
+            if now_ms.saturating_sub(event.at_ms) > self.retention.age_ms() {
+                return false;
+            }
+            events.push(event);
+            events.len() < RESTORED_EVENTS_MAX
         });
         events.reverse();
         events

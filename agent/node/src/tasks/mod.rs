@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::warn;
 
-use self::files::{Files, class_of, mark_interrupted};
+use self::files::{ACTIONS, ALL_CLASSES, Files, WRITES, class_of, mark_interrupted};
 use crate::feed::{Feed, FeedEvent};
 
 /// Maximum number of ended tasks that wait in memory.
@@ -137,10 +137,20 @@ impl State {
     fn end(&mut self, task: TaskEntry) {
         self.running.remove(&task.id);
         if self.pending.len() >= PENDING_MAX {
-            let expendable = self.pending.iter().position(|task| class_of(task) > 0);
+            let expendable = self.pending.iter().position(|task| class_of(task) != ACTIONS);
             self.pending.remove(expendable.unwrap_or(0));
         }
         self.pending.push_back(task);
+    }
+
+    /// Ends the suspension of the task whose checkpoint has this key, and returns the task.
+    fn take_suspended(&mut self, key: &str) -> Option<TaskEntry> {
+        let mut tasks = self.suspended.keys().filter_map(|id| self.running.get(id));
+        let task =
+            tasks.find(|task| task.checkpoint.iter().any(|checkpoint| checkpoint.key == key))?;
+        let task = task.clone();
+        self.suspended.remove(&task.id);
+        Some(task)
     }
 
     fn end_expired_suspensions(&mut self) {
@@ -165,15 +175,14 @@ struct Writer {
 impl TaskLog {
     /// Creates a log that is only in memory until it is opened.
     pub fn new(me: NodeId, clock: Clock, events: Feed<FeedEvent>) -> Self {
-        let (past_events, state, writer, changes) = Default::default();
         Self(Arc::new(Shared {
             me,
             clock,
             events,
-            past_events,
-            state,
-            writer,
-            changes,
+            past_events: OnceLock::new(),
+            state: Mutex::default(),
+            writer: Mutex::default(),
+            changes: watch::Sender::default(),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
         }))
     }
@@ -210,15 +219,9 @@ impl TaskLog {
 
     /// Resumes the suspended task whose checkpoint has the same key, or else begins `task`.
     pub fn begin_or_resume(&self, task: TaskEntry) -> RunningTask {
-        let suspended = task.checkpoint.as_ref().and_then(|wanted| {
-            let mut state = lock(&self.0.state);
-            let mut all = state.suspended.keys().filter_map(|id| state.running.get(id));
-            let found = all
-                .find(|task| task.checkpoint.iter().any(|checkpoint| checkpoint.key == wanted.key))?
-                .clone();
-            state.suspended.remove(&found.id);
-            Some(found)
-        });
+        let checkpoint = task.checkpoint.as_ref();
+        let suspended =
+            checkpoint.and_then(|checkpoint| lock(&self.0.state).take_suspended(&checkpoint.key));
         match suspended {
             Some(task) => RunningTask::resume(self.clone(), task),
             None => RunningTask::begin(self.clone(), task, true),
@@ -271,6 +274,7 @@ impl TaskLog {
             return Some(task.clone());
         }
         let since_ms = TaskRecord::parse_id(id)?.0;
+        // `before` is exclusive, so it must sort just after the ID.
         let before = Some(format!("{id}0"));
         let filter = TaskFilter { since_ms, before, ..TaskFilter::default() };
         self.search(filter, 1, |_| true).await.pop().filter(|task| task.id == id)
@@ -283,19 +287,20 @@ impl TaskLog {
         limit: usize,
         is_visible: impl Fn(&TaskRecord) -> bool + Send + 'static,
     ) -> Vec<TaskEntry> {
-        self.search_classes(filter, limit, &[0, 1, 2, 3, 4], is_visible).await
+        self.search_classes(filter, limit, ALL_CLASSES, is_visible).await
     }
 
     /// Returns the tasks for a copy on other nodes: the last actions, then half as many writes.
     pub async fn recent(&self, limit: usize) -> Vec<TaskEntry> {
-        let actions = self.search_classes(TaskFilter::default(), limit, &[0], |_| true).await;
-        [actions, self.search_classes(TaskFilter::default(), limit / 2, &[1], |_| true).await]
-            .concat()
+        let actions = self.search_classes(TaskFilter::default(), limit, &[ACTIONS], |_| true).await;
+        let writes =
+            self.search_classes(TaskFilter::default(), limit / 2, &[WRITES], |_| true).await;
+        [actions, writes].concat()
     }
 
     async fn search_classes(
         &self,
-        mut filter: TaskFilter,
+        filter: TaskFilter,
         limit: usize,
         classes: &'static [usize],
         is_visible: impl Fn(&TaskRecord) -> bool + Send + 'static,
@@ -306,55 +311,63 @@ impl TaskLog {
         let (waiter, _waiting) = oneshot::channel::<()>();
         let search = spawn_blocking(move || {
             let _permit = permit;
-            let in_memory = {
-                let state = lock(&log.0.state);
-                Vec::from_iter(
-                    state
-                        .running
-                        .values()
-                        .chain(&state.pending)
-                        .filter(|task| classes.contains(&class_of(task)))
-                        .cloned(),
-                )
-            };
-            let (paths, oldest_ms) = log.stored_files();
-            let now_ms = log.now_ms();
-            let since_ms = filter.since_ms;
-            filter.since_ms = since_ms.max(oldest_ms);
-            let mut found = BTreeMap::new();
-            // Returns whether an older entry can still belong to the result. Entries are stored in the
-            // order in which they ended.
-            let mut add = |task: TaskEntry| {
-                let ended_ms =
-                    task.duration_ms.map(|duration_ms| task.time_ms().saturating_add(duration_ms));
-                if filter.matches(&task) && is_visible(&task) {
-                    found.insert(task.id.clone(), task);
-                }
-                if found.len() > limit {
-                    found.pop_first();
-                }
-                let oldest = found.first_key_value().filter(|_| found.len() == limit);
-                ended_ms.is_none_or(|ended_ms| {
-                    ended_ms >= oldest.map_or(since_ms, |(_, task)| task.time_ms())
-                })
-            };
-            for task in in_memory {
-                add(task);
-            }
-            // The files have only ended tasks.
-            let classes = if filter.status == Some(TaskStatus::Running) { &[] } else { classes };
-            for paths in classes.iter().filter_map(|class| paths.get(*class)) {
-                let mut too_old = 0;
-                segments::scan_with_file_times(paths, |task: TaskEntry, file_ms| {
-                    // A task from a clock that was behind says nothing about those before it.
-                    let is_misdated = file_ms <= now_ms && is_in_future(file_ms, task.time_ms());
-                    too_old = if add(task) || is_misdated { 0 } else { too_old + 1 };
-                    too_old < OUT_OF_ORDER_MAX && !waiter.is_closed()
-                });
-            }
-            found.into_values().rev().collect()
+            log.search_blocking(filter, limit, classes, is_visible, || waiter.is_closed())
         });
         search.await.unwrap_or_default()
+    }
+
+    /// Searches the tasks in memory, and then the files of each class from the newest entry back.
+    fn search_blocking(
+        &self,
+        mut filter: TaskFilter,
+        limit: usize,
+        classes: &[usize],
+        is_visible: impl Fn(&TaskRecord) -> bool,
+        is_cancelled: impl Fn() -> bool,
+    ) -> Vec<TaskEntry> {
+        let in_memory: Vec<TaskEntry> = {
+            let state = lock(&self.0.state);
+            let tasks = state.running.values().chain(&state.pending);
+            tasks.filter(|task| classes.contains(&class_of(task))).cloned().collect()
+        };
+        let (paths, oldest_ms) = self.stored_files();
+        let now_ms = self.now_ms();
+        let since_ms = filter.since_ms;
+        filter.since_ms = since_ms.max(oldest_ms);
+
+        let mut found = BTreeMap::new();
+        // Returns whether an older entry can still belong to the result. Entries are stored in the
+        // order in which they ended.
+        let mut add = |task: TaskEntry| {
+            let ended_ms = task.duration_ms.map(|ms| task.time_ms().saturating_add(ms));
+            if filter.matches(&task) && is_visible(&task) {
+                found.insert(task.id.clone(), task);
+            }
+            if found.len() > limit {
+                found.pop_first();
+            }
+            let cutoff_ms = match found.first_key_value() {
+                Some((_, oldest)) if found.len() == limit => oldest.time_ms(),
+                _ => since_ms,
+            };
+            ended_ms.is_none_or(|ended_ms| ended_ms >= cutoff_ms)
+        };
+        for task in in_memory {
+            add(task);
+        }
+
+        // The files have only ended tasks.
+        let classes = if filter.status == Some(TaskStatus::Running) { &[] } else { classes };
+        for paths in classes.iter().filter_map(|class| paths.get(*class)) {
+            let mut too_old = 0;
+            segments::scan_with_file_times(paths, |task: TaskEntry, file_ms| {
+                // A task from a clock that was behind says nothing about those before it.
+                let is_misdated = file_ms <= now_ms && is_in_future(file_ms, task.time_ms());
+                too_old = if add(task) || is_misdated { 0 } else { too_old + 1 };
+                too_old < OUT_OF_ORDER_MAX && !is_cancelled()
+            });
+        }
+        found.into_values().rev().collect()
     }
 
     /// Returns the files of each class, and the time before which entries have expired.
@@ -384,31 +397,19 @@ impl TaskLog {
     fn write_pending(&self) {
         let mut writer = lock(&self.0.writer);
         let Some(writer) = writer.as_mut() else { return };
-        let (ended, running) = {
-            let mut state = lock(&self.0.state);
-            (
-                Vec::from(std::mem::take(&mut state.pending)),
-                state.running.values().cloned().collect(),
-            )
-        };
-        let mut events = Vec::new();
-        if self.0.events.count() > writer.events_written {
-            let new = self
-                .0
-                .events
-                .newest()
-                .take_while(|event| event_number(&event.id) > writer.events_written)
-                .take(EVENTS_PER_WRITE_MAX as usize);
-            events.extend(new.map(|event| {
-                StoredEvent::new(event.id, event.at_ms, FeedEvent::clone(&event.thing))
-            }));
-            events.reverse();
-            writer.events_written =
-                events.last().map_or(writer.events_written, |event| event_number(&event.id));
+        let mut state = lock(&self.0.state);
+        let ended = Vec::from(std::mem::take(&mut state.pending));
+        let running = state.running.values().cloned().collect();
+        drop(state);
+        let events = self.events_after(writer.events_written);
+        if let Some(last) = events.last() {
+            writer.events_written = event_number(&last.id);
         }
 
         let result = writer.files.write(&ended, running, &events, self.now_ms());
-        if let (Err(error), false) = (&result, writer.has_failed) {
+        if let Err(error) = &result
+            && !writer.has_failed
+        {
             warn!("the task log cannot be written: {error}; the latest tasks are kept in memory");
         }
         writer.has_failed = result.is_err();
@@ -418,6 +419,20 @@ impl TaskLog {
                 pending.push_front(task);
             }
         }
+    }
+
+    /// Returns the newest events after the one with this number, oldest first.
+    fn events_after(&self, number: u64) -> Vec<StoredEvent> {
+        if self.0.events.count() <= number {
+            return Vec::new();
+        }
+        let unwritten = self.0.events.newest().take_while(|event| event_number(&event.id) > number);
+        let mut events: Vec<_> = unwritten
+            .take(EVENTS_PER_WRITE_MAX as usize)
+            .map(|event| StoredEvent::new(event.id, event.at_ms, FeedEvent::clone(&event.thing)))
+            .collect();
+        events.reverse();
+        events
     }
 
     fn update(&self, change: impl FnOnce(&mut State)) {

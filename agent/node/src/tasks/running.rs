@@ -80,8 +80,8 @@ impl RunningTask {
 
     fn record(&mut self, status: TaskStatus, line: &str) {
         let Some(mut task) = self.task.take() else { return };
-        (task.status, task.duration_ms) =
-            (status, Some(self.log.now_ms().saturating_sub(task.time_ms())));
+        task.status = status;
+        task.duration_ms = Some(self.log.now_ms().saturating_sub(task.time_ms()));
         task.checkpoint = None;
         task.report(line);
         self.log.update(|state| state.end(task));

@@ -57,8 +57,12 @@ impl Segments {
             let current = last.filter(|(time_ms, size)| {
                 *size < capacity && now_ms.saturating_sub(*time_ms) < SEGMENT_MS_MAX
             });
-            let (time_ms, size) =
-                current.unwrap_or_else(|| (last.map_or(now_ms, |last| now_ms.max(last.0 + 1)), 0));
+            let (time_ms, size) = match (current, last) {
+                (Some(current), _) => current,
+                (None, Some((last_ms, _))) => (now_ms.max(last_ms + 1), 0),
+                (None, None) => (now_ms, 0),
+            };
+
             bytes.clear();
             while let Some(entry) = entries.next_if(|_| size + (bytes.len() as u64) < capacity) {
                 bytes.push(b'\n');
@@ -70,7 +74,9 @@ impl Segments {
                 .create_new(current.is_none())
                 .mode(0o600)
                 .open(self.path(time_ms))?;
-            self.files.pop_if(|_| current.is_some());
+            if current.is_some() {
+                self.files.pop();
+            }
             self.files.push((time_ms, size + bytes.len() as u64));
             self.prune(now_ms);
             file.write_all(&bytes)?;

@@ -28,7 +28,7 @@ use peerage_types::notice::ActiveNotices;
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use rand::seq::IndexedRandom;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::join_debounce::JoinDebounce;
 
@@ -127,7 +127,7 @@ pub struct NodeMetaHandle {
     subset_size: watch::Receiver<usize>,
     /// Keeps the task running: the channel closes when the last handle is dropped. Sending on it
     /// stops the task at once.
-    alive: mpsc::Sender<()>,
+    keep_alive: mpsc::Sender<()>,
 }
 
 impl NodeMetaHandle {
@@ -144,11 +144,11 @@ impl NodeMetaHandle {
     ) -> Self {
         let me = key.node_id();
         let table = NodeMetaTable::new(key, datacenter, boot, &own);
-        let output = (own.clone(), Instant::now());
+        let last_signed = own.clone();
         let (own, own_rx) = watch::channel(own);
         let (all_tx, all) = watch::channel(AllNodeMeta::default());
-        let (circle_tx, circle) = watch::channel(0);
-        let (alive, handles) = mpsc::channel(1);
+        let (subset_size_tx, subset_size) = watch::channel(0);
+        let (keep_alive, handles) = mpsc::channel(1);
         let mut task = NodeMetaTask {
             me,
             table,
@@ -159,12 +159,13 @@ impl NodeMetaHandle {
             rate_limits: BTreeMap::new(),
             subset: Vec::new(),
             all: all_tx,
-            subset_size_tx: circle_tx,
+            subset_size_tx,
             shared_bits: 0,
             rounds: 0,
             last_silent: None,
             active_view: view_rx,
-            last_signed: output,
+            last_signed,
+            signed_at: Instant::now(),
             renewal_share: rand::random(),
             debounce: JoinDebounce::default(),
             fast_rounds_left: 0,
@@ -172,7 +173,7 @@ impl NodeMetaHandle {
         };
         task.update_members();
         spawn(task.run(inbox, handles));
-        Self { own, all, subset_size: circle, alive }
+        Self { own, all, subset_size, keep_alive }
     }
 
     /// Updates this node's metadata. Nothing is sent if it is unchanged.
@@ -223,7 +224,7 @@ impl NodeMetaHandle {
     /// Ends the task, even if other handles exist.
     pub async fn stop(&self) {
         // An error means that the task has ended or is already stopping.
-        let _ = self.alive.try_send(());
+        let _ = self.keep_alive.try_send(());
         self.wait_ended().await;
     }
 
@@ -257,7 +258,8 @@ struct NodeMetaTask<M> {
     last_silent: Option<NodeId>,
     active_view: watch::Receiver<ActiveView>,
     /// This node's last signed metadata, and when it was signed.
-    last_signed: (NodeMeta, Instant),
+    last_signed: NodeMeta,
+    signed_at: Instant,
     /// The share of the interval after which the next renewal is due. It is random after an urgent update,
     /// since all nodes often have one together.
     renewal_share: f64,
@@ -274,9 +276,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         mut inbox: mpsc::Receiver<ReceivedMessage>,
         mut handles: mpsc::Receiver<()>,
     ) {
-        // `next_exchange` is the time of the next exchange, and `next_publish` the time to publish
-        // received updates, if there are any.
         let mut next_exchange = Instant::now();
+        // When to publish the received updates, if there are any.
         let mut next_publish = None;
         loop {
             tokio::select! {
@@ -289,29 +290,39 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
                         if self.table.take_urgent() {
                             self.fast_rounds_left = FAST_ROUNDS;
                         }
-                        let soon = peer_subset::exchange_interval(self.table.entries()) / PUBLISHES_PER_INTERVAL;
-                        next_publish.get_or_insert_with(|| Instant::now() + soon);
+                        let delay = self.fast_interval() / PUBLISHES_PER_INTERVAL;
+                        next_publish.get_or_insert_with(|| Instant::now() + delay);
                     }
                 }
-                () = tokio::time::sleep_until(next_publish.unwrap_or(next_exchange)), if next_publish.is_some() => {
+                () = sleep_until(next_publish.unwrap_or(next_exchange)), if next_publish.is_some() => {
                     next_publish = None;
                     self.publish_metadata();
                 }
-                () = tokio::time::sleep_until(next_exchange) => {
+                () = sleep_until(next_exchange) => {
                     next_publish = None;
                     self.publish_metadata();
                     self.start_exchange();
-                    let lively = peer_subset::exchange_interval(self.table.entries());
-                    let pause = if self.fast_rounds_left > 0 { lively } else { QUIET_PAUSE.max(3 * lively) };
-                    // Add jitter, so that nodes that started together do not send in lockstep.
-                    next_exchange = Instant::now() + pause.mul_f64(rand::random_range(0.75..1.25));
+                    next_exchange = Instant::now() + self.pause_after_exchange();
                 }
             }
-            let pause = peer_subset::exchange_interval(self.table.entries());
+
+            // Cut a quiet pause short if fast rounds have become due.
+            let pause = self.fast_interval();
             if self.fast_rounds_left > 0 && next_exchange > Instant::now() + pause.mul_f64(1.25) {
                 next_exchange = Instant::now() + pause.mul_f64(rand::random_range(0.1..0.5));
             }
         }
+    }
+
+    fn fast_interval(&self) -> Duration {
+        peer_subset::exchange_interval(self.table.entries())
+    }
+
+    fn pause_after_exchange(&self) -> Duration {
+        let fast = self.fast_interval();
+        let pause = if self.fast_rounds_left > 0 { fast } else { QUIET_PAUSE.max(3 * fast) };
+        // Add jitter, so that nodes that started together do not send in lockstep.
+        pause.mul_f64(rand::random_range(0.75..1.25))
     }
 
     fn now(&self) -> Duration {
@@ -322,9 +333,9 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     fn update_members(&mut self) {
         let members = self.members.borrow_and_update().clone();
         self.shared_bits = peer_subset::shared_prefix_bits(members.len(), self.shared_bits);
-        let circle = peer_subset::subset_of(self.me, &members, self.shared_bits);
-        let accepted_senders = peer_subset::accepted_sender_bits(self.shared_bits);
-        let accepted_senders = peer_subset::subset_of(self.me, &members, accepted_senders);
+        let subset = peer_subset::subset_of(self.me, &members, self.shared_bits);
+        let sender_bits = peer_subset::accepted_sender_bits(self.shared_bits);
+        let accepted_senders = peer_subset::subset_of(self.me, &members, sender_bits);
         let now = self.now();
         self.rate_limits.retain(|node, _| accepted_senders.contains(node));
         for node in accepted_senders {
@@ -332,19 +343,19 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
                 .entry(node)
                 .or_insert_with(|| TokenBucket::full(MESSAGE_RATE_LIMIT, now));
         }
-        self.table.set_members(&circle);
+        self.table.set_members(&subset);
         self.debounce.set_members(members.len());
         self.fast_rounds_left = FAST_ROUNDS;
-        self.subset_size_tx.send_replace(circle.len());
-        self.subset = circle.into_iter().collect();
+        self.subset_size_tx.send_replace(subset.len());
+        self.subset = subset.into_iter().collect();
     }
 
     /// Handles a message and sends any response. Returns whether it contained updates.
     fn handle_message(&mut self, ReceivedMessage { from, bytes }: ReceivedMessage) -> bool {
         let now = self.now();
-        let Some(left) = self.rate_limits.get_mut(&from) else { return false };
-        left.refill(MESSAGE_RATE_LIMIT, now);
-        if !left.take() {
+        let Some(bucket) = self.rate_limits.get_mut(&from) else { return false };
+        bucket.refill(MESSAGE_RATE_LIMIT, now);
+        if !bucket.take() {
             return false;
         }
         match self.table.handle_message(now, from, &bytes) {
@@ -365,10 +376,10 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         }
     }
 
-    /// Signs this node's current metadata.
     fn sign_own(&mut self) {
         let own = self.own.borrow();
-        self.last_signed = (own.clone(), Instant::now());
+        self.last_signed = own.clone();
+        self.signed_at = Instant::now();
         self.table.set_own_metadata(&own);
     }
 
@@ -376,11 +387,12 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     fn sign_if_urgent(&mut self) {
         let members =
             if self.active_view.borrow().is_partial { self.table.entries() - 1 } else { 0 };
-        if self.last_signed.1.elapsed() >= URGENT_PER_MEMBER * members as u32
-            && self.own.borrow().is_urgent_after(&self.last_signed.0)
+        if self.signed_at.elapsed() >= URGENT_PER_MEMBER * members as u32
+            && self.own.borrow().is_urgent_after(&self.last_signed)
         {
             self.sign_own();
-            (self.fast_rounds_left, self.renewal_share) = (FAST_ROUNDS, rand::random());
+            self.fast_rounds_left = FAST_ROUNDS;
+            self.renewal_share = rand::random();
         }
     }
 
@@ -389,17 +401,16 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let renewal =
             if self.active_view.borrow().is_partial { RENEWAL } else { FULL_MESH_RENEWAL };
         let mut interval = renewal.mul_f64(self.renewal_share);
-        if has_usage_changed(&self.last_signed.0, &self.own.borrow()) {
+        if has_usage_changed(&self.last_signed, &self.own.borrow()) {
             interval = interval.min(SAMPLE_PER_MEMBER * self.table.entries() as u32);
         }
-        if self.last_signed.1.elapsed() >= interval {
+        if self.signed_at.elapsed() >= interval {
             self.table.renew();
             self.sign_own();
             self.renewal_share = 1.0;
         }
     }
 
-    /// Starts an exchange.
     fn start_exchange(&mut self) {
         if !self.debounce.try_begin_round() {
             return;
@@ -422,30 +433,33 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     /// else the whole subset. There are none while a limited view waits for its first connection.
     fn exchange_candidates(&self) -> Vec<NodeId> {
         let view = self.active_view.borrow();
-        let inside = view.alive.iter().filter(|node| self.subset.binary_search(node).is_ok());
-        let partners: Vec<NodeId> = inside.copied().collect();
+        let in_subset = view.alive.iter().filter(|node| self.subset.binary_search(node).is_ok());
+        let partners: Vec<NodeId> = in_subset.copied().collect();
         let is_limited = view.is_partial || (1..self.subset.len()).contains(&view.members.len());
-        let waits = is_limited && view.alive.is_empty();
-        if partners.is_empty() && !waits { self.subset.clone() } else { partners }
+        let awaits_connection = is_limited && view.alive.is_empty();
+        if partners.is_empty() && !awaits_connection { self.subset.clone() } else { partners }
     }
 
     /// Picks the peer for the next exchange, normally a random member that was heard from recently.
     /// Every [`SILENT_TURN`] rounds it picks a member that was not.
     fn next_partner(&mut self) -> Option<NodeId> {
         let partners = self.exchange_candidates();
-        let next = self.active_view.borrow().next.filter(|next| partners.contains(next));
-        if self.fast_rounds_left == 1 && next.is_some() {
-            return next;
+        let successor = self.active_view.borrow().next.filter(|next| partners.contains(next));
+        if self.fast_rounds_left == 1 && successor.is_some() {
+            return successor;
         }
+
         let silent_since = self.now().saturating_sub(SILENT_AFTER);
         let (mut fresh, silent): (Vec<NodeId>, Vec<NodeId>) =
             partners.iter().partition(|node| self.table.last_seen(node) > Some(silent_since));
-        let recent =
-            &self.recent_partners[..self.recent_partners.len().min(fresh.len().saturating_sub(1))];
+        // Avoid the latest partners, but leave at least one candidate.
+        let avoided_count = self.recent_partners.len().min(fresh.len().saturating_sub(1));
+        let recent = &self.recent_partners[..avoided_count];
         fresh.retain(|node| !recent.contains(node));
         if !fresh.is_empty() && (silent.is_empty() || !self.rounds.is_multiple_of(SILENT_TURN)) {
             return fresh.choose(&mut rand::rng()).copied();
         }
+
         let next = silent.iter().find(|node| self.last_silent.is_none_or(|last| **node > last));
         self.last_silent = next.or(silent.first()).copied();
         self.last_silent
@@ -454,13 +468,13 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     /// Expires old records and publishes the rest.
     fn publish_metadata(&mut self) {
         let now = self.now();
-        let then = Instant::now();
+        let published_at = Instant::now();
         self.table.evict_stale(now);
-        let entries = self.table.all().map(|(node, vitals, heard)| {
+        let entries = self.table.all().map(|(node, vitals, heard_at)| {
             let entry = NodeMetaEntry {
                 vitals: vitals.clone(),
-                age_at_publish: now.saturating_sub(heard),
-                published_at: then,
+                age_at_publish: now.saturating_sub(heard_at),
+                published_at,
             };
             (node, entry)
         });

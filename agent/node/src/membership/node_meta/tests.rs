@@ -302,7 +302,6 @@ fn node_id(n: u32) -> NodeId {
     test_keypair(n).node_id()
 }
 
-/// Returns a metadata table for node number `n`.
 fn metadata_table_for_node(n: u32) -> NodeMetaTable {
     NodeMetaTable::new(test_keypair(n), DataCenterId([1; 16]), 1, &NodeMeta::default())
 }

@@ -52,7 +52,8 @@ impl RemovedDialSchedule {
     /// backoff.
     fn next_round(&mut self, targets: BTreeSet<NodeId>, now: Instant) -> Vec<NodeId> {
         if !targets.is_subset(&self.targets) {
-            (self.due, self.rounds) = (now, 0);
+            self.due = now;
+            self.rounds = 0;
         }
         self.targets = targets;
         if now < self.due || self.targets.is_empty() {
@@ -60,9 +61,10 @@ impl RemovedDialSchedule {
         }
         self.due = now + DIAL_BACKOFF.wait(self.rounds);
         self.rounds = self.rounds.saturating_add(1);
-        let (behind, rest): (Vec<_>, Vec<_>) =
+        let (dialled_before, rest): (Vec<_>, Vec<_>) =
             self.targets.iter().copied().partition(|node| Some(*node) <= self.last_dialled);
-        let round: Vec<_> = rest.into_iter().chain(behind).take(DIALS_PER_ROUND_MAX).collect();
+        let round: Vec<_> =
+            rest.into_iter().chain(dialled_before).take(DIALS_PER_ROUND_MAX).collect();
         self.last_dialled = round.last().copied();
         round
     }
@@ -71,24 +73,14 @@ impl RemovedDialSchedule {
 /// Dials removed nodes, periodically and when they dial this node.
 #[derive(Clone)]
 pub struct RemovalNotifier {
-    members: Members,
-    rejections: MembershipRejections,
-    node_meta: NodeMetaHandle,
-    mesh: Mesh,
+    pub(crate) members: Members,
+    pub(crate) rejections: MembershipRejections,
+    /// The other members' metadata lists the removed nodes that they have found.
+    pub(crate) node_meta: NodeMetaHandle,
+    pub(crate) mesh: Mesh,
 }
 
 impl RemovalNotifier {
-    /// Creates the notifier. The other members' metadata lists the removed nodes that they have
-    /// found.
-    pub(crate) fn new(
-        members: Members,
-        rejections: MembershipRejections,
-        node_meta: NodeMetaHandle,
-        mesh: Mesh,
-    ) -> Self {
-        Self { members, rejections, node_meta, mesh }
-    }
-
     /// Periodically dials the removed nodes for which this node is responsible.
     pub(crate) async fn run(self) {
         let mut rounds = RemovedDialSchedule::new(Instant::now());
@@ -129,20 +121,19 @@ impl RemovalNotifier {
         let roster = self.members.roster();
         let removed =
             roster.all().filter(|member| matches!(member.standing, MembershipState::Removed(_)));
-        let mut open: BTreeSet<_> = removed.map(|member| member.id).collect();
-        open.retain(|node| !informed.contains(node) && !self.rejections.contains(node));
-        if open.is_empty() {
-            return open;
+        let mut targets: BTreeSet<_> = removed.map(|member| member.id).collect();
+        targets.retain(|node| !informed.contains(node) && !self.rejections.contains(node));
+        if targets.is_empty() {
+            return targets;
         }
         let node_meta = self.node_meta.all().borrow().clone();
-        let of_members = node_meta.iter().filter(|(node, _)| roster.is_current(node));
+        let of_current_members = node_meta.iter().filter(|(node, _)| roster.is_current(node));
         let found: BTreeSet<_> =
-            of_members.flat_map(|(_, vital)| vital.vitals.objectors.clone()).collect();
-        open.retain(|node| found.contains(node) || self.is_responsible_for(&roster, *node));
-        open
+            of_current_members.flat_map(|(_, entry)| entry.vitals.objectors.clone()).collect();
+        targets.retain(|node| found.contains(node) || self.is_responsible_for(&roster, *node));
+        targets
     }
 
-    /// Whether this node is responsible for dialling the removed `node`.
     fn is_responsible_for(&self, roster: &Roster, node: NodeId) -> bool {
         let Some(MembershipState::Removed(ending)) =
             roster.member(&node).map(|member| &member.standing)

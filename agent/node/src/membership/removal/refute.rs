@@ -6,13 +6,12 @@
 //! first. If its removal then needs a second member's confirmation, the node objects and keeps
 //! running.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use peerage_cluster::roster::{Member, Roster, filter_departure_proof, member_path};
 use peerage_cluster::wire::Refusal;
-use peerage_crdt::{Actor, SignedChange};
+use peerage_crdt::Actor;
 use peerage_host::clock::Clock;
 use peerage_mesh::{DialError, Mesh};
 use peerage_types::id::NodeId;
@@ -20,7 +19,7 @@ use rand::seq::SliceRandom;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::admission::last_membership::PROOF_CHANGES_MAX;
+use crate::admission::last_membership::verify_proof;
 use crate::membership::members::Members;
 use crate::membership::sessions::Sessions;
 use crate::replica::ReplicaHandle;
@@ -32,7 +31,6 @@ const CONSULTED_AT_ONCE: usize = 8;
 /// Total timeout for the syncs that a removed node runs before it accepts its removal.
 const CONSULT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Refutes this node's removal.
 pub(crate) struct RemovalRefuter {
     pub(crate) members: Members,
     pub(crate) replica: ReplicaHandle,
@@ -97,11 +95,9 @@ impl RemovalRefuter {
         }
     }
 
-    /// Merges the evidence of this node's removal from a member's refusal.
     async fn merge_removal_evidence(&self, refusal: &Refusal) {
-        let evidence = refusal.evidence.iter().take(PROOF_CHANGES_MAX);
-        let evidence = evidence.filter_map(|b| SignedChange::verify(Arc::from(b.as_slice())).ok());
-        let endings = filter_departure_proof(evidence.collect(), &self.members.me);
+        let evidence = verify_proof(&refusal.evidence).collect();
+        let endings = filter_departure_proof(evidence, &self.members.me);
         if let Err(error) = self.replica.merge_proof(endings, false).await {
             warn!(%error, "what a member showed of this node's removal could not be kept");
         }

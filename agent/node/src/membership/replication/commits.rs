@@ -9,7 +9,7 @@ use peerage_host::clock::Clock;
 use tokio::sync::{Notify, watch};
 
 use crate::feed::{Feed, FeedEvent, FeedItem, LAZY_BYTES_MAX};
-use crate::membership::outbound::MeshOutbox;
+use crate::membership::outbound::MeshTransport;
 use crate::replica::sync::Pusher;
 use crate::replica::{Outlet, Views};
 
@@ -22,12 +22,12 @@ const EVENTS_PER_COMMIT_MAX: usize = 256;
 
 /// Receives the committed changes of a member's replica.
 pub(crate) struct CommitPublisher {
-    pub(crate) pusher: Pusher<MeshOutbox>,
+    pub(crate) pusher: Pusher<MeshTransport>,
     pub(crate) changes: Feed<SignedChange>,
     pub(crate) events: Feed<FeedEvent>,
     pub(crate) views: watch::Receiver<Views>,
     /// Notified when a commit is too large to be pushed to the other members.
-    pub(crate) large: Arc<Notify>,
+    pub(crate) large_commit: Arc<Notify>,
     pub(crate) clock: Clock,
 }
 
@@ -41,15 +41,16 @@ impl Outlet for CommitPublisher {
         // each peer's pace. Roster changes and other internal records are still pushed immediately.
         let records = changes.iter().filter(|change| change.path.is_reserved());
         self.pusher.push(&records.cloned().collect::<Vec<_>>(), receipt, gc_watermark);
-        self.large.notify_one();
+        self.large_commit.notify_one();
     }
 
-    fn tell(&mut self, changes: &[SignedChange]) {
+    fn notify(&mut self, changes: &[SignedChange]) {
         let at_ms = self.clock.now().wall_ms;
         let views = self.views.borrow();
-        let rights = changes.iter().filter(|change| Access::is_access_path(&change.path));
-        let rights = rights.filter_map(|c| FeedEvent::of_access(c, &views.access, &views.roster));
-        self.events.publish_all(rights.collect::<Vec<_>>(), at_ms);
+        let access_events = changes.iter().filter(|change| Access::is_access_path(&change.path));
+        let access_events = access_events
+            .filter_map(|change| FeedEvent::of_access(change, &views.access, &views.roster));
+        self.events.publish_all(access_events.collect::<Vec<_>>(), at_ms);
         // Approving a destination for secrets changes no settings document, so it is published
         // separately for subscribers to notice it.
         for change in changes {
@@ -66,14 +67,15 @@ impl Outlet for CommitPublisher {
                 self.events.publish_all_lazy(events, at_ms);
             }
             _ => {
-                let sums = FeedEvent::of_many_changes(settings_changes(changes), &views.roster);
-                self.events.publish_all(sums, at_ms);
+                let summaries =
+                    FeedEvent::of_many_changes(settings_changes(changes), &views.roster);
+                self.events.publish_all(summaries, at_ms);
             }
         }
         self.changes.publish_all(settings_changes(changes).cloned(), at_ms);
     }
 
-    fn tell_ended(&mut self, trials: &[SignedChange]) {
+    fn notify_expired_trials(&mut self, trials: &[SignedChange]) {
         let at_ms = self.clock.now().wall_ms;
         let views = self.views.borrow();
         let ended = trials.iter().map(|trial| FeedEvent::of_ended_trial(trial, &views.roster));

@@ -14,7 +14,7 @@ use peerage_monitor_proto::node_meta::ChangeCount;
 use peerage_types::id::NodeId;
 use rand::seq::IndexedRandom;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::membership::inbound::SharedReceiver;
 use crate::membership::liveness::LivenessHandle;
@@ -81,92 +81,138 @@ pub(crate) async fn publish_digest(
 /// Gossips this node's digest, and syncs with members that send a different one.
 pub(crate) async fn compare_digests(
     inbox: SharedReceiver<Message>,
-    mut mismatches: watch::Receiver<Option<NodeId>>,
+    mut heartbeat_mismatches: watch::Receiver<Option<NodeId>>,
     members: Members,
     sessions: Sessions,
     mesh: Mesh,
     tasks: Tasks,
 ) {
     let mut inbox = inbox.lock().await;
-    let session_slots = Arc::new(Semaphore::new(SESSIONS_BEGUN_MAX));
-    let started = Instant::now();
-    let mut differences = DigestMismatches::default();
-    let mut send_at = started + with_jitter(COMPARE_EVERY);
-    // The digest being gossiped, and its remaining sends.
-    let mut gossiped = String::new();
-    let mut sends_left = 0;
-    let mut last_reply_at: Option<Instant> = None;
-    let send_digest =
-        |peer: NodeId| mesh.send_message(peer, StreamKind::Digest, sessions.digest().into());
+    let mut exchange = DigestExchange {
+        members,
+        sessions,
+        mesh,
+        tasks,
+        session_slots: Arc::new(Semaphore::new(SESSIONS_BEGUN_MAX)),
+        started: Instant::now(),
+        mismatches: DigestMismatches::default(),
+        gossiped_digest: String::new(),
+        sends_left: 0,
+        last_reply_at: None,
+    };
+    let mut gossip_at = exchange.started + with_jitter(COMPARE_EVERY);
     loop {
-        let due = differences.deadline().map(|deadline| started + deadline);
+        let sync_at = exchange.mismatches.deadline().map(|deadline| exchange.started + deadline);
         tokio::select! {
             message = inbox.recv() => {
-                let Some(Message { from: peer, bytes: theirs }) = message else { return };
-                let ours = sessions.digest();
-                if sessions.compare_digest(peer, &theirs).await {
-                    differences.record_match(started.elapsed(), Some(peer));
-                    // Reply with our own digest, because the peer could be waiting for a match and
-                    // this node has no other reason to send one.
-                    if sends_left == 0 && last_reply_at.is_none_or(|at| at.elapsed() >= REPLY_INTERVAL) {
-                        last_reply_at = Some(Instant::now());
-                        send_digest(peer);
-                    }
-                } else {
-                    differences.record_mismatch(started.elapsed(), peer, &theirs, ours.as_bytes());
+                let Some(Message { from, bytes }) = message else { return };
+                exchange.on_digest(from, &bytes).await;
+            }
+            Ok(()) = heartbeat_mismatches.changed() => {
+                if let Some(peer) = *heartbeat_mismatches.borrow_and_update() {
+                    exchange.send_digest(peer);
                 }
             }
-            Ok(()) = mismatches.changed() => mismatches.borrow_and_update().iter().copied().for_each(send_digest),
-            () = tokio::time::sleep_until(send_at) => {
-                send_at = Instant::now() + with_jitter(COMPARE_EVERY);
-                let ours = sessions.digest();
-                if ours != gossiped {
-                    (gossiped, sends_left) = (ours, DIGEST_SENDS);
-                }
-                if sessions.has_peer_in_sync() {
-                    differences.record_match(started.elapsed(), None);
-                }
-                let awaits = sessions.awaits_receipts();
-                let alive = if awaits { Vec::from_iter(members.alive()) } else { members.active_view().alive };
-                if let Some(peer) = alive.choose(&mut rand::rng()) {
-                    if sends_left > 0 || awaits || !sessions.has_peer_in_sync() {
-                        sends_left = sends_left.saturating_sub(1);
-                        send_digest(*peer);
-                    }
-                    if rand::random_ratio(1, FORCED_SYNC_ONE_IN) {
-                        try_start_sync_session(*peer, &sessions, &session_slots, &tasks);
-                    }
-                }
+            () = sleep_until(gossip_at) => {
+                gossip_at = Instant::now() + with_jitter(COMPARE_EVERY);
+                exchange.gossip();
             }
-            () = tokio::time::sleep_until(due.unwrap_or(send_at)), if due.is_some() => {
-                let now = started.elapsed();
-                let ours = sessions.digest();
-                while let Some(partner) = differences.poll(now, ours.as_bytes(), session_slots.available_permits() > 0) {
-                    let peer = match partner {
-                        SyncTarget::Differing(peer) => peer,
-                        SyncTarget::DrawnOr(peer) => *members.active_view().alive.choose(&mut rand::rng()).unwrap_or(&peer),
-                    };
-                    try_start_sync_session(peer, &sessions, &session_slots, &tasks);
-                }
+            () = sleep_until(sync_at.unwrap_or(gossip_at)), if sync_at.is_some() => {
+                exchange.start_due_syncs();
             }
         }
     }
 }
 
-/// Spawns a sync session with a member if a slot is free. A session that hangs blocks only its own
-/// slot.
-fn try_start_sync_session(
-    peer: NodeId,
-    sessions: &Sessions,
-    session_slots: &Arc<Semaphore>,
-    tasks: &Tasks,
-) {
-    if let Ok(permit) = session_slots.clone().try_acquire_owned() {
-        let sessions = sessions.clone();
-        tasks.spawn(async move {
+/// The state of [`compare_digests`].
+struct DigestExchange {
+    members: Members,
+    sessions: Sessions,
+    mesh: Mesh,
+    tasks: Tasks,
+    session_slots: Arc<Semaphore>,
+    /// The origin of the times in `mismatches`.
+    started: Instant,
+    mismatches: DigestMismatches,
+    /// The digest being gossiped, and its remaining sends.
+    gossiped_digest: String,
+    sends_left: u32,
+    last_reply_at: Option<Instant>,
+}
+
+impl DigestExchange {
+    async fn on_digest(&mut self, peer: NodeId, theirs: &[u8]) {
+        let ours = self.sessions.digest();
+        if !self.sessions.compare_digest(peer, theirs).await {
+            self.mismatches.record_mismatch(self.started.elapsed(), peer, theirs, ours.as_bytes());
+            return;
+        }
+        self.mismatches.record_match(self.started.elapsed(), Some(peer));
+        // Reply with our own digest, because the peer could be waiting for a match and this node
+        // has no other reason to send one.
+        let may_reply = self.last_reply_at.is_none_or(|at| at.elapsed() >= REPLY_INTERVAL);
+        if self.sends_left == 0 && may_reply {
+            self.last_reply_at = Some(Instant::now());
+            self.send_digest(peer);
+        }
+    }
+
+    /// Runs one gossip round with a random live member.
+    fn gossip(&mut self) {
+        let ours = self.sessions.digest();
+        if ours != self.gossiped_digest {
+            self.gossiped_digest = ours;
+            self.sends_left = DIGEST_SENDS;
+        }
+        if self.sessions.has_peer_in_sync() {
+            self.mismatches.record_match(self.started.elapsed(), None);
+        }
+
+        // A matching digest counts as a receipt, so a waiting writer needs one from every member.
+        let awaits_receipts = self.sessions.awaits_receipts();
+        let candidates = match awaits_receipts {
+            true => Vec::from_iter(self.members.alive()),
+            false => self.members.active_view().alive,
+        };
+        let Some(&peer) = candidates.choose(&mut rand::rng()) else { return };
+        if self.sends_left > 0 || awaits_receipts || !self.sessions.has_peer_in_sync() {
+            self.sends_left = self.sends_left.saturating_sub(1);
+            self.send_digest(peer);
+        }
+        if rand::random_ratio(1, FORCED_SYNC_ONE_IN) {
+            self.try_start_sync(peer);
+        }
+    }
+
+    /// Starts sessions for the mismatches that have lasted long enough.
+    fn start_due_syncs(&mut self) {
+        let now = self.started.elapsed();
+        let ours = self.sessions.digest();
+        loop {
+            let has_free_slot = self.session_slots.available_permits() > 0;
+            let peer = match self.mismatches.poll(now, ours.as_bytes(), has_free_slot) {
+                None => return,
+                Some(SyncTarget::Differing(peer)) => peer,
+                Some(SyncTarget::DrawnOr(fallback)) => {
+                    *self.members.active_view().alive.choose(&mut rand::rng()).unwrap_or(&fallback)
+                }
+            };
+            self.try_start_sync(peer);
+        }
+    }
+
+    /// Spawns a sync session if a slot is free. A session that hangs blocks only its own slot.
+    fn try_start_sync(&self, peer: NodeId) {
+        let Ok(permit) = self.session_slots.clone().try_acquire_owned() else { return };
+        let sessions = self.sessions.clone();
+        self.tasks.spawn(async move {
             let _ = sessions.synchronise(peer).await;
             drop(permit);
         });
+    }
+
+    fn send_digest(&self, peer: NodeId) {
+        self.mesh.send_message(peer, StreamKind::Digest, self.sessions.digest().into());
     }
 }
 

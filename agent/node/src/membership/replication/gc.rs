@@ -57,7 +57,6 @@ const TRIES: usize = 4;
 /// Time for which a member can be offline before a notice warns that it blocks garbage collection.
 const AWAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The result of a GC round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GcRoundOutcome {
     /// There is nothing to collect.
@@ -101,28 +100,32 @@ impl GcCoordinator {
             let wait = if is_full_gc { FULL_GC_RETRY.wait(tries) } else { interval };
             tokio::select! {
                 () = sleep(wait.mul_f64(rand::random_range(0.9..1.1))) => {}
-                () = self.full_gc_requested.notified() => (is_full_gc, tries) = (true, 0),
+                () = self.full_gc_requested.notified() => {
+                    is_full_gc = true;
+                    tries = 0;
+                }
             }
+
             let roster = self.members.roster();
-            let reached = self.members.alive();
-            let offline = roster.others(self.members.me).filter(|node| !reached.contains(node));
+            let alive = self.members.alive();
+            let offline = roster.others(self.members.me).filter(|node| !alive.contains(node));
             let offline: BTreeSet<NodeId> = offline.collect();
             offline_since.retain(|node, _| offline.contains(node));
-            offline
-                .iter()
-                .for_each(|node| _ = offline_since.entry(*node).or_insert_with(Instant::now));
-            let is_first = reached.iter().all(|node| self.members.me < *node);
-            let notice = self.gc_blocked_notice(&roster, &offline_since).filter(|_| is_first);
+            for node in &offline {
+                offline_since.entry(*node).or_insert_with(Instant::now);
+            }
+            // Only one member shows the notice.
+            let has_lowest_id = alive.iter().all(|node| self.members.me < *node);
+            let notice = self.gc_blocked_notice(&roster, &offline_since).filter(|_| has_lowest_id);
             notices.set(NoticeTopic::Away, notice);
-            if offline.is_empty() && (is_full_gc || self.is_proposer(&reached, interval)) {
+
+            if offline.is_empty() && (is_full_gc || self.is_proposer(&alive, interval)) {
                 // A round has a size limit, so repeat until nothing is left.
-                let last = loop {
-                    match self.run_round(&roster, is_full_gc).await {
-                        GcRoundOutcome::Agreed => {}
-                        last => break last,
-                    }
-                };
-                is_full_gc &= last == GcRoundOutcome::NotYet;
+                let mut outcome = GcRoundOutcome::Agreed;
+                while outcome == GcRoundOutcome::Agreed {
+                    outcome = self.run_round(&roster, is_full_gc).await;
+                }
+                is_full_gc &= outcome == GcRoundOutcome::NotYet;
             }
             tries += 1;
         }
@@ -174,13 +177,15 @@ impl GcCoordinator {
         sleep(PROPAGATION_DELAY).await;
         for _ in 0..TRIES {
             let round_members = members.clone();
-            let in_use = active_writers.clone();
+            let writers_in_use = active_writers.clone();
             let now = self.clock.now();
             let before = before.clone();
             let proposing = self.replica.read(move |replica| {
                 let is_stored =
                     replica.gc_watermark().version() == replica.stored_gc_watermark().version();
-                (is_stored, replica.propose_gc(&round_members, &before, &in_use, is_full_gc, now))
+                let proposal =
+                    replica.propose_gc(&round_members, &before, &writers_in_use, is_full_gc, now);
+                (is_stored, proposal)
             });
             let proposal = match proposing.await {
                 Ok((_, Some(proposal))) => proposal,
@@ -188,24 +193,9 @@ impl GcCoordinator {
                 _ => return GcRoundOutcome::Nothing,
             };
             match self.collect_acks(&members, &proposal).await {
-                Ok(acks) => {
-                    debug!(
-                        closes = proposal.closes.len(),
-                        forgets = proposal.forgets.len(),
-                        "agreed"
-                    );
-                    let certificate = GcCertificate { cut: proposal, consents: acks };
-                    if !matches!(
-                        self.replica.add_gc_certificates(vec![certificate.clone()]).await,
-                        Ok(true)
-                    ) {
-                        return GcRoundOutcome::NotYet;
-                    }
-                    self.broadcast_agreement(&members, certificate).await;
-                    return GcRoundOutcome::Agreed;
-                }
-                Err(Some(still)) if !still.is_subset(&active_writers) => {
-                    active_writers.extend(still)
+                Ok(acks) => return self.conclude_round(&members, proposal, acks).await,
+                Err(Some(writers)) if !writers.is_subset(&active_writers) => {
+                    active_writers.extend(writers)
                 }
                 Err(_) => return GcRoundOutcome::NotYet,
             }
@@ -221,28 +211,22 @@ impl GcCoordinator {
         members: &Membership,
         proposal: &GcProposal,
     ) -> Result<Vec<(NodeId, GcAck)>, Option<BTreeSet<Writer>>> {
-        let Ok(Ok(own)) = self.replica.ack_gc_proposal(proposal.clone()).await else {
+        let Ok(Ok(own_ack)) = self.replica.ack_gc_proposal(proposal.clone()).await else {
             return Err(None);
         };
-        let mut acks = vec![(self.members.me, own)];
+        let mut acks = vec![(self.members.me, own_ack)];
         let mut active_writers = BTreeSet::new();
         let request = GcRequest::Agree(proposal.clone()).encode();
         let mut responses = stream::iter(self.other_current_members(members))
-            .map(async |peer| {
-                (
-                    peer,
-                    send_gc_request((&self.members, &self.mesh), peer, &request, RESPONSE_TIMEOUT)
-                        .await,
-                )
-            })
+            .map(async |peer| (peer, self.send_request(peer, &request).await))
             .buffer_unordered(CONCURRENT_REQUESTS);
         while let Some((peer, response)) = responses.next().await {
-            match response.ok().and_then(|response| GcResponse::decode(&response).ok()) {
+            match response {
                 Some(GcResponse::Agreed(consent)) if consent.is_valid_for(&peer, proposal) => {
                     acks.push((peer, consent));
                 }
                 Some(GcResponse::No(GcRejection::Writes(writer))) => {
-                    _ = active_writers.insert(writer)
+                    active_writers.insert(writer);
                 }
                 objection => {
                     debug!(?objection, "the members do not agree on a GC watermark yet");
@@ -253,16 +237,31 @@ impl GcCoordinator {
         if active_writers.is_empty() { Ok(acks) } else { Err(Some(active_writers)) }
     }
 
-    /// Sends the agreed GC certificate to all members. Members that miss it receive it in their
-    /// next sync session.
-    async fn broadcast_agreement(&self, members: &Membership, certificate: GcCertificate) {
+    /// Stores the certificate of an agreed proposal, and then sends it to all members. Members that
+    /// miss it receive it in their next sync session.
+    async fn conclude_round(
+        &self,
+        members: &Membership,
+        proposal: GcProposal,
+        acks: Vec<(NodeId, GcAck)>,
+    ) -> GcRoundOutcome {
+        debug!(closes = proposal.closes.len(), forgets = proposal.forgets.len(), "agreed");
+        let certificate = GcCertificate { cut: proposal, consents: acks };
+        if !matches!(self.replica.add_gc_certificates(vec![certificate.clone()]).await, Ok(true)) {
+            return GcRoundOutcome::NotYet;
+        }
         let request = GcRequest::Add(certificate).encode();
         let requests = stream::iter(self.other_current_members(members))
-            .map(|peer| {
-                send_gc_request((&self.members, &self.mesh), peer, &request, RESPONSE_TIMEOUT)
-            })
+            .map(|peer| self.send_request(peer, &request))
             .buffer_unordered(CONCURRENT_REQUESTS);
         requests.for_each(|_| async {}).await;
+        GcRoundOutcome::Agreed
+    }
+
+    /// Returns a member's response, or `None` if there is no valid one.
+    async fn send_request(&self, peer: NodeId, request: &[u8]) -> Option<GcResponse> {
+        let response = send_gc_request(&self.members, &self.mesh, peer, request, RESPONSE_TIMEOUT);
+        GcResponse::decode(&response.await.ok()?).ok()
     }
 
     fn other_current_members(&self, members: &Membership) -> Vec<NodeId> {
@@ -270,7 +269,6 @@ impl GcCoordinator {
     }
 }
 
-/// Serves GC requests from other members.
 pub(crate) async fn serve_gc_requests(
     requests: SharedReceiver<Session>,
     members: Members,
@@ -315,7 +313,7 @@ async fn handle_gc_request(
     replica: &ReplicaHandle,
     request: GcRequest,
 ) -> Option<GcResponse> {
-    let is_yes = match request {
+    let is_accepted = match request {
         GcRequest::Agree(proposal) => {
             // A node that is leaving refuses to agree, because it could hold the only copy of some
             // changes.
@@ -331,7 +329,7 @@ async fn handle_gc_request(
             .await
             .ok()?,
     };
-    Some(if is_yes { GcResponse::Yes } else { GcResponse::No(GcRejection::Differs) })
+    Some(if is_accepted { GcResponse::Yes } else { GcResponse::No(GcRejection::Differs) })
 }
 
 /// Groups the roster for a GC round: current members, which must all agree, removed members that

@@ -33,14 +33,14 @@ const WRAPPED_AT_ONCE: usize = 64;
 pub(crate) async fn distribute_secret_keys(members: Members, replica: ReplicaHandle) {
     let mut views = replica.views();
     let mut missing_since: BTreeMap<Wrap, Instant> = BTreeMap::new();
-    let mut published = None;
-    let mut repaired = None;
+    let mut published_at = None;
+    let mut repaired_at = None;
     loop {
         views.mark_unchanged();
         // Rate-limit republishing, in case another node keeps overwriting the key.
-        if published.is_none_or(|at: Instant| at.elapsed() >= RETRY) {
+        if published_at.is_none_or(|at: Instant| at.elapsed() >= RETRY) {
             match publish_sealing_key(&members, &replica).await {
-                Ok(true) => published = Some(Instant::now()),
+                Ok(true) => published_at = Some(Instant::now()),
                 Ok(false) => {}
                 Err(()) => {
                     sleep(RETRY).await;
@@ -48,8 +48,8 @@ pub(crate) async fn distribute_secret_keys(members: Members, replica: ReplicaHan
                 }
             }
         }
-        if repaired.is_none_or(|at: Instant| at.elapsed() >= CHECK_INTERVAL) {
-            repaired = Some(Instant::now());
+        if repaired_at.is_none_or(|at: Instant| at.elapsed() >= CHECK_INTERVAL) {
+            repaired_at = Some(Instant::now());
             run_key_repair(&replica).await;
         }
         let next = share_due_keys(&members, &replica, &mut missing_since).await;
@@ -104,9 +104,10 @@ async fn share_due_keys(
     let me = members.me;
     let mut alive = members.alive();
     alive.insert(me);
-    let still: BTreeSet<Wrap> = missing.iter().map(|(wrap, _)| *wrap).collect();
-    missing_since.retain(|wrap, _| still.contains(wrap));
+    let still_missing: BTreeSet<Wrap> = missing.iter().map(|(wrap, _)| *wrap).collect();
+    missing_since.retain(|wrap, _| still_missing.contains(wrap));
 
+    // The live holders of a key take turns in the order of their ids.
     let due = missing.iter().map(|(wrap, holders)| {
         let rank = holders.intersection(&alive).take_while(|node| **node != me).count();
         let since = *missing_since.entry(*wrap).or_insert(now);
@@ -118,8 +119,8 @@ async fn share_due_keys(
     if !wraps.is_empty() {
         // Failed keys are retried later, after the others.
         let is_written = write_wrapped_keys(members, replica, &wraps).await;
-        for wrap in wraps.iter().filter(|_| !is_written) {
-            missing_since.insert(*wrap, now + CHECK_INTERVAL);
+        if !is_written {
+            missing_since.extend(wraps.iter().map(|wrap| (*wrap, now + CHECK_INTERVAL)));
         }
         if ready.len() > wraps.len() {
             return BATCH_PAUSE;
@@ -147,15 +148,15 @@ async fn write_wrapped_keys(
         }
     }
     let wrapped = edits.values().map(|edit| edit.set.len()).sum::<usize>();
-    let mut all = wrapped == expected_count;
+    let mut all_written = wrapped == expected_count;
     for (path, edit) in edits {
         let written = replica.write(path, edit, Actor::agent(), false).await;
         if let Err(error) = written {
             debug!(%error, "a member does not get the keys of secrets yet");
-            all = false;
+            all_written = false;
         }
     }
-    all
+    all_written
 }
 
 /// Repairs this node's own keys if another member has overwritten them.

@@ -29,7 +29,7 @@ impl LagTracker {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(node).copied()
     }
 
-    /// Periodically compares the digests of all members with ours.
+    /// Periodically compares this node's digest with those in the members' gossiped metadata.
     pub(crate) async fn run(
         self,
         members: Members,
@@ -38,30 +38,40 @@ impl LagTracker {
         clock: Clock,
     ) {
         let mut ticks = interval(CHECK_INTERVAL);
-        let mut seen = AllNodeMeta::default();
-        let mut seen_own = None;
+        let mut last_metadata = AllNodeMeta::default();
+        let mut last_digest = None;
         loop {
             ticks.tick().await;
-            let all = node_meta.all().borrow().clone();
-            let own = replica.progress().borrow().digest.clone();
-            // Skip the comparison if neither the members' metadata nor our digest has changed.
-            if Arc::ptr_eq(&all, &seen) && seen_own.as_ref() == Some(&own) {
+            let metadata = node_meta.all().borrow().clone();
+            let digest = replica.progress().borrow().digest.clone();
+            if Arc::ptr_eq(&metadata, &last_metadata) && last_digest.as_ref() == Some(&digest) {
                 continue;
             }
-            seen = all.clone();
-            let own = HEXLOWER.decode(seen_own.insert(own).as_bytes()).ok();
-            let now_ms = clock.now().wall_ms;
-            let mut differing: Vec<NodeId> = members.roster().others(members.me).collect();
-            differing.retain(|node| {
-                let digest = all.get(node).and_then(|entry| entry.vitals.digest.as_ref());
-                digest.is_none() || digest != own.as_ref()
-            });
 
-            let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let before = std::mem::take(&mut *since);
-            for node in differing {
-                since.insert(node, before.get(&node).copied().unwrap_or(now_ms));
-            }
+            let now_ms = clock.now().wall_ms;
+            self.record(out_of_sync_members(&members, &metadata, &digest), now_ms);
+            last_metadata = metadata;
+            last_digest = Some(digest);
         }
     }
+
+    /// Replaces the set of lagging members. One that was already lagging keeps its time.
+    fn record(&self, lagging: Vec<NodeId>, now_ms: u64) {
+        let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let previous = std::mem::take(&mut *since);
+        for node in lagging {
+            since.insert(node, previous.get(&node).copied().unwrap_or(now_ms));
+        }
+    }
+}
+
+/// Returns the other members whose digest is unknown or differs from ours.
+fn out_of_sync_members(members: &Members, metadata: &AllNodeMeta, hex_digest: &str) -> Vec<NodeId> {
+    let ours = HEXLOWER.decode(hex_digest.as_bytes()).ok();
+    let mut others: Vec<NodeId> = members.roster().others(members.me).collect();
+    others.retain(|node| {
+        let theirs = metadata.get(node).and_then(|entry| entry.vitals.digest.as_ref());
+        theirs.is_none() || theirs != ours.as_ref()
+    });
+    others
 }

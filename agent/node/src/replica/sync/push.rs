@@ -49,12 +49,12 @@ impl<B: Outbox> Pusher<B> {
         me: NodeId,
         outbox: Arc<B>,
         mut views: watch::Receiver<Views>,
-        view_rx: watch::Receiver<ActiveView>,
+        active_view: watch::Receiver<ActiveView>,
         seed: u64,
     ) -> Self {
         let others = views.borrow_and_update().roster.others(me).collect();
         let rng = StdRng::seed_from_u64(seed);
-        Self { me, outbox, others, views, active_view: view_rx, router: None, rng }
+        Self { me, outbox, others, views, active_view, router: None, rng }
     }
 
     /// Sends settings along broadcast trees, if the cluster is too large for a full mesh.
@@ -62,19 +62,19 @@ impl<B: Outbox> Pusher<B> {
         Self { router: Some(router), ..self }
     }
 
-    /// Queues changes for this node's push targets. `floor` is the id of this node's GC watermark.
-    pub fn push(&mut self, changes: &[SignedChange], receipt: bool, floor: u64) {
-        let mut gone = Vec::new();
+    /// Queues changes for this node's push targets. `watermark_id` names this node's GC watermark.
+    pub fn push(&mut self, changes: &[SignedChange], receipt: bool, watermark_id: u64) {
+        let mut departed = Vec::new();
         if self.views.has_changed().unwrap_or(false) {
             let roster = &self.views.borrow_and_update().roster;
             let now = roster.others(self.me).collect();
             // Also send to nodes that just left or were removed, so that they learn that their
             // membership ended.
-            gone = std::mem::replace(&mut self.others, now);
-            if gone != self.others {
+            departed = std::mem::replace(&mut self.others, now);
+            if departed != self.others {
                 self.router.iter_mut().for_each(TreeRouter::clear);
             }
-            gone.retain(|node| !roster.is_current(node));
+            departed.retain(|node| !roster.is_current(node));
         }
 
         let active_view = self.active_view.borrow();
@@ -83,9 +83,9 @@ impl<B: Outbox> Pusher<B> {
             for (recipients, changes) in
                 router.route(changes, &self.others, &active_view, &mut self.rng)
             {
-                self.send(&recipients, &changes, true, receipt, floor);
+                self.send(&recipients, &changes, true, receipt, watermark_id);
             }
-            return self.send(&gone, changes, true, receipt, floor);
+            return self.send(&departed, changes, true, receipt, watermark_id);
         }
         // If receipts are needed, send to every member directly: members do not forward changes
         // that they already know, and forwarded changes do not request a receipt.
@@ -93,8 +93,8 @@ impl<B: Outbox> Pusher<B> {
             true => (self.others.clone(), false),
             false => push_targets(&self.others, &active_view, &mut self.rng),
         };
-        recipients.extend(gone);
-        self.send(&recipients, changes, relay, receipt, floor);
+        recipients.extend(departed);
+        self.send(&recipients, changes, relay, receipt, watermark_id);
     }
 
     fn send(
@@ -103,13 +103,14 @@ impl<B: Outbox> Pusher<B> {
         changes: &[SignedChange],
         relay: bool,
         receipt: bool,
-        floor: u64,
+        watermark_id: u64,
     ) {
         if recipients.is_empty() {
             return;
         }
         for changes in chunks(changes) {
-            let frame = Bytes::from(PushFrame::Changes { changes, relay, receipt, floor }.encode());
+            let frame = PushFrame::Changes { changes, relay, receipt, floor: watermark_id };
+            let frame = Bytes::from(frame.encode());
             for node in recipients {
                 self.outbox.enqueue(*node, frame.clone());
             }
@@ -131,34 +132,37 @@ pub async fn handle_push<B: Outbox>(
 ) -> Result<(), SyncError> {
     match PushFrame::decode(frame)? {
         PushFrame::Receipt(dots) => receipts.record(from, dots),
-        PushFrame::Changes { changes, relay, receipt, floor } => {
+        PushFrame::Changes { changes, relay, receipt, floor: watermark_id } => {
             let VerifiedChanges { dots, new } = replica.verify_new_changes(from, changes).await?;
-            let mut owed: BTreeMap<NodeId, Vec<Dot>> = BTreeMap::new();
+            let mut receipts_owed: BTreeMap<NodeId, Vec<Dot>> = BTreeMap::new();
             for dot in dots.iter().filter(|_| receipt) {
                 // Send the receipt to the pushing node as well as to the change's writer. If the
                 // pusher's own write repeated an existing value, it is waiting for the receipts of
                 // that older change.
                 for node in BTreeSet::from([dot.writer.node, from]) {
-                    owed.entry(node).or_default().push(*dot);
+                    receipts_owed.entry(node).or_default().push(*dot);
                 }
             }
-            let push = PushInfo { from, gc_watermark_id: floor, receipt };
+
+            let push = PushInfo { from, gc_watermark_id: watermark_id, receipt };
             if !replica.merge_pushed(new.clone(), relay, push).await? {
+                // The push may have overtaken the sender's watermark or a dependency. Wait for the
+                // watermark and merge again. If a receipt is owed, also wait for the dependencies.
                 let has_watermark = wait_briefly_for(replica, move |replica| {
-                    replica.stored_gc_watermark().descends_from(floor)
+                    replica.stored_gc_watermark().descends_from(watermark_id)
                 });
                 let all_durable = wait_briefly_for(replica, move |replica| {
                     dots.iter().all(|dot| replica.is_durable(dot))
                 });
-                let comes = has_watermark.await
+                let is_stored = has_watermark.await
                     && (replica.merge_pushed(new, relay, push).await?
-                        || !owed.is_empty() && all_durable.await);
-                if !comes {
+                        || !receipts_owed.is_empty() && all_durable.await);
+                if !is_stored {
                     // Send no receipt yet; anti-entropy will deliver the missing changes.
                     return Ok(());
                 }
             }
-            for (node, dots) in owed.into_iter().filter(|(node, _)| *node != me) {
+            for (node, dots) in receipts_owed.into_iter().filter(|(node, _)| *node != me) {
                 outbox.enqueue(node, PushFrame::Receipt(dots).encode().into());
             }
         }

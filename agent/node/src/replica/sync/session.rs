@@ -1,4 +1,12 @@
 //! Anti-entropy sessions: two nodes compare version vectors and send each other what is missing.
+//!
+//! Both sides go through the same phases:
+//!
+//! 1. They exchange summaries. If their GC watermarks differ, they exchange the certificates of
+//!    recent rounds. A side that is still behind then resyncs from the other's full snapshot.
+//! 2. If the summaries call for it, they exchange fingerprints of buckets of changes, to find
+//!    differences that the version vectors do not show.
+//! 3. They send and receive changes concurrently, and finally report what they have stored.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,7 +54,7 @@ pub struct SessionReport {
     pub received: usize,
     /// Whether this node did a full resync from the peer's snapshot. If so, the peer has not yet
     /// received the changes that only this node has.
-    pub returned: bool,
+    pub resynced: bool,
     /// Whether the peer's version vector claimed more than signatures prove. The unproven part was
     /// ignored.
     pub claims_more: bool,
@@ -71,95 +79,77 @@ where
 {
     let mut ours = local_summary(replica).await?;
     let mut theirs = exchange_summaries(&mut send, &mut recv, &ours).await?;
-    let mut has_lost = false;
+    let mut has_lost_changes = false;
     if ours.floor != theirs.floor {
-        let cuts =
-            replica.read(|replica| replica.stored_gc_watermark().recent_rounds().to_vec()).await?;
-        let SyncFrame::Cuts(cuts) =
-            exchange_frames(&mut send, &mut recv, SyncFrame::Cuts(cuts)).await?
-        else {
-            return Err(SyncError::Peer(
-                "did not send its proof of which deleted settings were discarded",
-            ));
-        };
-        if cuts.len() > RECENT_ROUNDS_MAX {
-            return Err(SyncError::Peer("sent too many proofs of discarded settings"));
-        }
-        let certificates = cuts.clone();
-        has_lost = replica
-            .read(move |replica| {
-                certificates.iter().any(|agreed| replica.has_lost_acked_changes(agreed))
-            })
-            .await?;
-        // If the certificates cannot be added, a full resync follows below.
-        replica.add_gc_certificates(cuts).await?;
+        has_lost_changes = exchange_gc_certificates(&mut send, &mut recv, replica).await?;
         ours = local_summary(replica).await?;
         theirs = exchange_summaries(&mut send, &mut recv, &ours).await?;
     }
     let resyncs = ours.floor < theirs.floor;
+    let peer_resyncs = ours.floor > theirs.floor;
     // Have the other members confirm the peer's GC watermark first, because resyncing to a forged
     // one would lose data irrecoverably.
-    if resyncs && !has_lost && !confirm_watermark(theirs.floor.id).await {
-        return Err(SyncError::Alone);
+    if resyncs && !has_lost_changes && !confirm_watermark(theirs.floor.id).await {
+        return Err(SyncError::UnconfirmedWatermark);
     }
-    let mut parts = None;
+
+    let mut peer_buckets = None;
     let salt = ours.salt_with(&theirs);
     if ours.floor == theirs.floor && ours.should_compare_buckets(&theirs) {
-        let own = replica.read(move |replica| replica.bucket_fingerprints(salt)).await?;
-        let SyncFrame::Parts(theirs) =
-            exchange_frames(&mut send, &mut recv, SyncFrame::Parts(own)).await?
-        else {
+        let own_buckets = replica.read(move |replica| replica.bucket_fingerprints(salt)).await?;
+        let reply = exchange_frames(&mut send, &mut recv, SyncFrame::Parts(own_buckets)).await?;
+        let SyncFrame::Parts(buckets) = reply else {
             return Err(SyncError::Peer(
                 "did not complete the comparison of the replicated settings",
             ));
         };
-        parts = Some(theirs);
+        peer_buckets = Some(buckets);
     }
-    let parts = parts.filter(|_| ours.should_repair_buckets(&theirs));
+    let peer_buckets = peer_buckets.filter(|_| ours.should_repair_buckets(&theirs));
+
     let is_large = !resyncs && ours.is_far_behind(&theirs);
     let _sync_permit =
-        replica.sync_limiter.try_begin_sync(peer, is_large).ok_or(SyncError::Brought)?;
+        replica.sync_limiter.try_begin_sync(peer, is_large).ok_or(SyncError::Postponed)?;
     // A resync transfers a member's whole state, so one at a time is enough.
-    let _turn = match resyncs {
-        true => Some(replica.try_resync_permit().ok_or(SyncError::Moved)?),
+    let _resync_permit = match resyncs {
+        true => Some(replica.try_resync_permit().ok_or(SyncError::WatermarkMoved)?),
         false => None,
     };
-    let (kept_here, kept_sender) = tokio::sync::oneshot::channel::<VersionVector>();
+
+    // The sending half ends with the version vector that the receiving half has stored.
+    let (stored_tx, stored_rx) = tokio::sync::oneshot::channel::<VersionVector>();
     let sending = async {
-        let floor = ours.floor;
-        let is_whole = ours.floor > theirs.floor;
+        let watermark = ours.floor;
         let outgoing = replica.read(move |replica| {
-            let is_same_watermark = replica.stored_gc_watermark().version() == floor;
-            is_same_watermark.then(|| match is_whole {
-                true => (replica.snapshot(), true),
-                false => {
-                    let seen = &theirs.vector;
-                    let mut changes = parts
-                        .map_or(Vec::new(), |parts| replica.differing_changes(&parts, salt, seen));
-                    let (lacked, vector) = replica.delta(seen);
-                    let ProvenVector { vector, tallies } = vector;
-                    changes.extend(lacked);
-                    (
-                        ReplicaSnapshot { changes, vector, tallies, ..ReplicaSnapshot::default() },
-                        false,
-                    )
-                }
-            })
+            if replica.stored_gc_watermark().version() != watermark {
+                return Err(SyncError::WatermarkMoved);
+            }
+            if peer_resyncs {
+                return Ok(replica.snapshot());
+            }
+            let mut changes = match peer_buckets {
+                Some(buckets) => replica.differing_changes(&buckets, salt, &theirs.vector),
+                None => Vec::new(),
+            };
+            let (missing, ProvenVector { vector, tallies }) = replica.delta(&theirs.vector);
+            changes.extend(missing);
+            Ok(ReplicaSnapshot { changes, vector, tallies, ..ReplicaSnapshot::default() })
         });
-        let (outgoing, is_whole) = outgoing.await?.ok_or(SyncError::Moved)?;
-        let ReplicaSnapshot { changes, vector, tallies, floor } = match resyncs {
-            true => ReplicaSnapshot::default(),
-            false => outgoing,
-        };
+        let outgoing = outgoing.await??;
+        // A node that resyncs sends nothing in this session.
+        let ReplicaSnapshot { changes, vector, tallies, floor } =
+            if resyncs { ReplicaSnapshot::default() } else { outgoing };
         for changes in chunks(&changes) {
             write_sync_frame(&mut send, SyncFrame::Changes(changes)).await?;
         }
-        for part in watermark_fragments(&floor).into_iter().filter(|_| is_whole) {
-            write_sync_frame(&mut send, SyncFrame::Floor(part)).await?;
+        if peer_resyncs {
+            for part in watermark_fragments(&floor) {
+                write_sync_frame(&mut send, SyncFrame::Floor(part)).await?;
+            }
         }
         write_sync_frame(&mut send, SyncFrame::Done(ProvenVector { vector, tallies })).await?;
-        let kept = kept_sender.await.map_err(|_| SyncError::Peer("did not end the session"))?;
-        write_sync_frame(&mut send, SyncFrame::Kept(kept)).await?;
+        let stored = stored_rx.await.map_err(|_| SyncError::Peer("did not end the session"))?;
+        write_sync_frame(&mut send, SyncFrame::Kept(stored)).await?;
         Ok::<_, SyncError>(changes.len())
     };
     let receiving = async {
@@ -167,11 +157,11 @@ where
             true => (receive_snapshot(peer, &mut recv, replica).await?, true),
             false => receive_changes(peer, &mut recv, replica).await?,
         };
-        let kept = replica.read(|replica| replica.durable_vector().clone()).await?;
-        let _ = kept_here.send(kept);
+        let stored = replica.read(|replica| replica.durable_vector().clone()).await?;
+        let _ = stored_tx.send(stored);
         // Allow more time if the peer is doing a full resync, because it must first verify and
         // store the whole snapshot.
-        let read_timeout = if ours.floor > theirs.floor { RESYNC_TIMEOUT } else { FRAME_TIMEOUT };
+        let read_timeout = if peer_resyncs { RESYNC_TIMEOUT } else { FRAME_TIMEOUT };
         match read_sync_frame_with_timeout(&mut recv, read_timeout).await? {
             SyncFrame::Kept(vector) => {
                 let floor = replica.read(|replica| replica.shared_gc_watermark()).await?;
@@ -182,7 +172,34 @@ where
         Ok(received)
     };
     let (sent, (received, is_proven)) = tokio::try_join!(sending, receiving)?;
-    Ok(SessionReport { sent, received, returned: resyncs, claims_more: !is_proven })
+    Ok(SessionReport { sent, received, resynced: resyncs, claims_more: !is_proven })
+}
+
+/// Exchanges the certificates of recent GC rounds, and applies the peer's. Returns whether they
+/// prove that this node has lost changes that it had acknowledged.
+async fn exchange_gc_certificates(
+    send: &mut (impl AsyncWrite + Unpin),
+    recv: &mut (impl AsyncRead + Unpin),
+    replica: &ReplicaHandle,
+) -> Result<bool, SyncError> {
+    let ours =
+        replica.read(|replica| replica.stored_gc_watermark().recent_rounds().to_vec()).await?;
+    let SyncFrame::Cuts(theirs) = exchange_frames(send, recv, SyncFrame::Cuts(ours)).await? else {
+        return Err(SyncError::Peer(
+            "did not send its proof of which deleted settings were discarded",
+        ));
+    };
+    if theirs.len() > RECENT_ROUNDS_MAX {
+        return Err(SyncError::Peer("sent too many proofs of discarded settings"));
+    }
+    let certificates = theirs.clone();
+    let query = replica.read(move |replica| {
+        certificates.iter().any(|certificate| replica.has_lost_acked_changes(certificate))
+    });
+    let has_lost_changes = query.await?;
+    // If the certificates cannot be added, the watermarks stay different and a resync follows.
+    replica.add_gc_certificates(theirs).await?;
+    Ok(has_lost_changes)
 }
 
 /// Returns the summary of this node's durable state to send to a peer.
@@ -197,15 +214,11 @@ async fn local_summary(replica: &ReplicaHandle) -> Result<SyncSummary, WriteFail
 }
 
 /// Exchanges state summaries with the peer and returns the peer's.
-async fn exchange_summaries<S, R>(
-    send: &mut S,
-    recv: &mut R,
+async fn exchange_summaries(
+    send: &mut (impl AsyncWrite + Unpin),
+    recv: &mut (impl AsyncRead + Unpin),
     ours: &SyncSummary,
-) -> Result<SyncSummary, SyncError>
-where
-    S: AsyncWrite + Unpin,
-    R: AsyncRead + Unpin,
-{
+) -> Result<SyncSummary, SyncError> {
     match exchange_frames(send, recv, SyncFrame::Have(ours.clone())).await? {
         SyncFrame::Have(theirs) => Ok(theirs),
         _ => Err(SyncError::Peer("did not send the summary of its replicated data")),
@@ -213,15 +226,11 @@ where
 }
 
 /// Sends a frame while reading the peer's. Sending first could deadlock if both frames are large.
-async fn exchange_frames<S, R>(
-    send: &mut S,
-    recv: &mut R,
+async fn exchange_frames(
+    send: &mut (impl AsyncWrite + Unpin),
+    recv: &mut (impl AsyncRead + Unpin),
     frame: SyncFrame,
-) -> Result<SyncFrame, SyncError>
-where
-    S: AsyncWrite + Unpin,
-    R: AsyncRead + Unpin,
-{
+) -> Result<SyncFrame, SyncError> {
     let ((), theirs) = tokio::try_join!(write_sync_frame(send, frame), read_sync_frame(recv))?;
     Ok(theirs)
 }
@@ -237,15 +246,15 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
     let mut bytes = 0;
     let ProvenVector { vector, tallies } = loop {
         match read_sync_frame(recv).await? {
-            SyncFrame::Changes(some) => {
-                bytes += some.iter().map(|change| change.len()).sum::<usize>();
-                changes.extend(replica.verify_all_changes(peer, some).await?);
+            SyncFrame::Changes(chunk) => {
+                bytes += chunk.iter().map(|change| change.len()).sum::<usize>();
+                changes.extend(replica.verify_all_changes(peer, chunk).await?);
             }
             SyncFrame::Floor(part) => {
                 bytes += part.len();
                 floor.extend_from_slice(&part);
             }
-            SyncFrame::Done(seen) => break seen,
+            SyncFrame::Done(peer_vector) => break peer_vector,
             _ => return Err(SyncError::Peer("sent an unexpected frame")),
         }
         if bytes > SNAPSHOT_BYTES_MAX {
@@ -254,11 +263,11 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
     };
     let received = changes.len();
     let floor = GcWatermark::decode(&floor)?;
-    let holdings = ReplicaSnapshot { changes, vector: vector.clone(), tallies, floor };
-    if !holdings.is_complete() {
-        return Err(SyncError::Abridged);
+    let snapshot = ReplicaSnapshot { changes, vector: vector.clone(), tallies, floor };
+    if !snapshot.is_complete() {
+        return Err(SyncError::IncompleteChange);
     }
-    replica.apply_snapshot(holdings).await?;
+    replica.apply_snapshot(snapshot).await?;
     // Check that the snapshot took effect. It is skipped if a concurrent GC round has already
     // advanced this node as far, and the peer must then not assume that this node has its changes.
     let has_all = replica.read(move |replica| {
@@ -266,7 +275,7 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
         let floor = replica.stored_gc_watermark();
         vector.iter().all(|(writer, seq)| durable.seen(writer) >= *seq || floor.has_closed(writer))
     });
-    if has_all.await? { Ok(received) } else { Err(SyncError::Moved) }
+    if has_all.await? { Ok(received) } else { Err(SyncError::WatermarkMoved) }
 }
 
 /// Merges the peer's changes. Returns the number received, and whether signatures proved the peer's
@@ -277,7 +286,7 @@ async fn receive_changes<R: AsyncRead + Unpin>(
     replica: &ReplicaHandle,
 ) -> Result<(usize, bool), SyncError> {
     // Pipeline: read and verify the next frames while earlier ones are merged and stored.
-    let (verified, waiting) = mpsc::channel(FRAMES_AHEAD);
+    let (verified, frames_ready) = mpsc::channel(FRAMES_AHEAD);
     let reading = async move {
         let mut received = 0;
         loop {
@@ -288,25 +297,25 @@ async fn receive_changes<R: AsyncRead + Unpin>(
                         replica.verify_new_changes(peer, changes).await?;
                     verified.send(new).await.map_err(|_| WriteFailure::Stopping)?;
                 }
-                SyncFrame::Done(seen) => return Ok((received, seen)),
+                SyncFrame::Done(peer_vector) => return Ok((received, peer_vector)),
                 _ => return Err(SyncError::Peer("sent an unexpected frame")),
             }
         }
     };
     // Use `join`, not `try_join`, so that verified changes are merged even if reading fails.
-    let (read, untaken) = tokio::join!(reading, merge_frames(waiting, replica));
-    let UnmergedChanges { deferred: late, over_quota: flooding } = untaken?;
-    let (received, seen) = read?;
+    let (read, unmerged) = tokio::join!(reading, merge_frames(frames_ready, replica));
+    let UnmergedChanges { deferred, over_quota } = unmerged?;
+    let (received, peer_vector) = read?;
     // Retry the deferred changes. All their dependencies have arrived by now, unless the peer
     // omitted them.
-    if !late.is_empty() && !replica.merge(late, false).await? {
-        return Err(SyncError::Abridged);
+    if !deferred.is_empty() && !replica.merge(deferred, false).await? {
+        return Err(SyncError::IncompleteChange);
     }
     // Leave out the writers whose changes were rejected for exceeding the quota. Those changes must
     // not be marked as seen, even if quota has been freed since.
-    let taken = seen.vector.iter().filter(|(writer, _)| !flooding.contains(*writer));
-    let vector = Vec::from_iter(taken.map(|(writer, seq)| (*writer, *seq))).into();
-    Ok((received, replica.merge_peer_vector(ProvenVector { vector, ..seen }).await?))
+    let accepted = peer_vector.vector.iter().filter(|(writer, _)| !over_quota.contains(*writer));
+    let vector = Vec::from_iter(accepted.map(|(writer, seq)| (*writer, *seq))).into();
+    Ok((received, replica.merge_peer_vector(ProvenVector { vector, ..peer_vector }).await?))
 }
 
 /// Changes from a session that the replica did not accept.
@@ -324,27 +333,27 @@ async fn merge_frames(
     mut frames: mpsc::Receiver<Vec<SignedChange>>,
     replica: &ReplicaHandle,
 ) -> Result<UnmergedChanges, SyncError> {
-    let mut late = Vec::new();
-    let mut late_bytes = 0;
-    let mut flooding = BTreeSet::new();
-    let mut waiting = Vec::new();
-    while frames.recv_many(&mut waiting, FRAMES_AHEAD).await > 0 {
-        let changes = Vec::from_iter(waiting.drain(..).flatten());
+    let mut deferred = Vec::new();
+    let mut deferred_bytes = 0;
+    let mut over_quota = BTreeSet::new();
+    let mut frames_ready = Vec::new();
+    while frames.recv_many(&mut frames_ready, FRAMES_AHEAD).await > 0 {
+        let changes = Vec::from_iter(frames_ready.drain(..).flatten());
         if changes.is_empty() || replica.merge(changes.clone(), false).await? {
             continue;
         }
         let partitioned = replica.query_durable_state(move |replica| {
             changes.into_iter().partition(|change| replica.is_flooded_by(&change.dot.writer.node))
         });
-        let (flood, wanted): (Vec<_>, Vec<_>) = partitioned.await?;
-        flooding.extend(flood.iter().map(|change| change.dot.writer));
-        late_bytes += wanted.iter().map(SignedChange::size_bytes).sum::<usize>();
-        if late_bytes > DEFERRED_BYTES_MAX {
-            return Err(SyncError::Abridged);
+        let (flood, incomplete): (Vec<_>, Vec<_>) = partitioned.await?;
+        over_quota.extend(flood.iter().map(|change| change.dot.writer));
+        deferred_bytes += incomplete.iter().map(SignedChange::size_bytes).sum::<usize>();
+        if deferred_bytes > DEFERRED_BYTES_MAX {
+            return Err(SyncError::IncompleteChange);
         }
-        late.extend(wanted);
+        deferred.extend(incomplete);
     }
-    Ok(UnmergedChanges { deferred: late, over_quota: flooding })
+    Ok(UnmergedChanges { deferred, over_quota })
 }
 
 async fn write_sync_frame<S: AsyncWrite + Unpin>(

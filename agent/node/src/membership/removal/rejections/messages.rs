@@ -48,7 +48,7 @@ pub(super) fn describe_rejection(
                 ),
             }
         }
-        MembershipRejectionReason::PutOutBoth { by: on } => {
+        MembershipRejectionReason::MutualRemoval { by: on } => {
             let here: Vec<_> = by.iter().map(|id| name_with_remover(roster, id)).collect();
             let goes = if by.len() == 1 { "goes" } else { "go" };
             RejectionReport {

@@ -62,7 +62,6 @@ impl MembershipRejections {
         }
     }
 
-    /// Returns whether a rejection from node `by` is recorded.
     pub(crate) fn contains(&self, by: &NodeId) -> bool {
         self.table.contains(by)
     }
@@ -70,8 +69,8 @@ impl MembershipRejections {
     /// Returns a report for each rejection that has lasted long enough to be shown to the operator.
     pub fn persistent_rejections(&self) -> Vec<RejectionReport> {
         let roster = self.members.roster();
-        let standing = self.table.reported_rejections();
-        standing.iter().map(|(reason, by)| describe_rejection(&roster, *reason, by)).collect()
+        let by_reason = self.table.reported_rejections();
+        by_reason.iter().map(|(reason, by)| describe_rejection(&roster, *reason, by)).collect()
     }
 
     /// Returns why `node` rejects this node's membership, if it does.
@@ -80,7 +79,7 @@ impl MembershipRejections {
             MembershipRejectionReason::AdmittedBy(_) => {
                 "it does not accept this node as a member (see `peerage status`)"
             }
-            MembershipRejectionReason::PutOutBoth { .. } => {
+            MembershipRejectionReason::MutualRemoval { .. } => {
                 "it is running, but considers this node removed (see `peerage status`)"
             }
         })
@@ -90,21 +89,7 @@ impl MembershipRejections {
     async fn redial_until_accepted(self, by: NodeId) {
         for attempt in 0.. {
             sleep(REDIAL_BACKOFF.wait(attempt)).await;
-            let is_member = self.members.roster().is_current(&by);
-            let reason = self.table.reason(&by);
-            let matters =
-                is_member == matches!(reason, Some(MembershipRejectionReason::AdmittedBy(_)));
-            // Keep retrying if the node is unreachable. If it rejects this node again, the
-            // handshake code records that.
-            let is_over = !matters
-                || self.mesh.is_connected(by)
-                || match self.mesh.connect(by).await {
-                    // The dial succeeded, or the rejecting host has a new identity.
-                    Ok(()) | Err(DialError::WrongKey { is_self: false, .. }) => true,
-                    Err(DialError::Refused(refusal)) => has_left_cluster(refusal.code),
-                    Err(_) => false,
-                };
-            if is_over {
+            if self.is_rejection_over(by).await {
                 self.table.remove(&by);
                 return self.publish_rejections();
             }
@@ -114,15 +99,34 @@ impl MembershipRejections {
         }
     }
 
+    /// Returns whether a rejection has ended or no longer matters. Dials the node to find out.
+    async fn is_rejection_over(&self, by: NodeId) -> bool {
+        // A void admission matters while the rejecting node is a member, and a mutual removal while
+        // it is not.
+        let is_member = self.members.roster().is_current(&by);
+        let is_void_admission =
+            matches!(self.table.reason(&by), Some(MembershipRejectionReason::AdmittedBy(_)));
+        if is_member != is_void_admission || self.mesh.is_connected(by) {
+            return true;
+        }
+        match self.mesh.connect(by).await {
+            // The dial succeeded, or the rejecting host has a new identity.
+            Ok(()) | Err(DialError::WrongKey { is_self: false, .. }) => true,
+            // If the node rejects this one again, the gate records that.
+            Err(DialError::Refused(refusal)) => has_left_cluster(refusal.code),
+            Err(_) => false,
+        }
+    }
+
     /// Updates the notice about rejections. Also lists the nodes that consider this one removed in
     /// its metadata, so that the other members on this side dial them too.
     fn publish_rejections(&self) {
-        let contested = self.persistent_rejections();
+        let reports = self.persistent_rejections();
         // The grade is the number of distinct reasons, so each reason is announced once, however
         // many nodes report it later.
-        let grade = u8::try_from(contested.len()).unwrap_or(u8::MAX);
-        let messages = Vec::from_iter(contested.iter().map(|report| report.message.as_str()));
-        let hints = Vec::from_iter(contested.iter().map(|report| report.hint.as_str()));
+        let grade = u8::try_from(reports.len()).unwrap_or(u8::MAX);
+        let messages = Vec::from_iter(reports.iter().map(|report| report.message.as_str()));
+        let hints = Vec::from_iter(reports.iter().map(|report| report.hint.as_str()));
         let state = NoticeText::new(messages.join("; "), hints.join("; ")).grade(grade);
         self.notices.set(NoticeTopic::Contested, (grade > 0).then_some(state));
         let mut objectors = self.table.mutually_removed_nodes();

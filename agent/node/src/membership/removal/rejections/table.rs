@@ -21,7 +21,7 @@ pub enum MembershipRejectionReason {
     /// removed before the rejecting node learned of the admission.
     AdmittedBy(NodeId),
     /// Each side removed the other before learning of its own removal.
-    PutOutBoth {
+    MutualRemoval {
         /// The node on which this node's removal was requested.
         by: NodeId,
     },
@@ -49,34 +49,34 @@ impl RejectionTable {
     /// Records a rejection. Returns whether a new entry was added.
     pub(super) fn record_rejection(&self, by: NodeId, reason: MembershipRejectionReason) -> bool {
         let now = Instant::now();
-        let mut objections = self.lock();
-        if let Some(objection) = objections.get_mut(&by) {
-            (objection.reason, objection.last) = (reason, now);
+        let mut entries = self.lock();
+        if let Some(entry) = entries.get_mut(&by) {
+            entry.reason = reason;
+            entry.last = now;
             return false;
         }
-        let has_capacity = objections.len() < REJECTIONS_MAX;
+        let has_capacity = entries.len() < REJECTIONS_MAX;
         if has_capacity {
-            let objection = RejectionEntry { reason, since: now, last: now, is_reported: false };
-            objections.insert(by, objection);
+            let entry = RejectionEntry { reason, since: now, last: now, is_reported: false };
+            entries.insert(by, entry);
         }
         has_capacity
     }
 
-    /// Returns the nodes with reported rejections, grouped by reason.
     pub(super) fn reported_rejections(&self) -> BTreeMap<MembershipRejectionReason, Vec<NodeId>> {
-        let mut standing: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (by, objection) in self.lock().iter().filter(|(_, objection)| objection.is_reported) {
-            standing.entry(objection.reason).or_default().push(*by);
+        let mut by_reason: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (by, entry) in self.lock().iter().filter(|(_, entry)| entry.is_reported) {
+            by_reason.entry(entry.reason).or_default().push(*by);
         }
-        standing
+        by_reason
     }
 
     /// Returns the nodes that were removed here and are reported to have removed this node in turn.
     pub(super) fn mutually_removed_nodes(&self) -> Vec<NodeId> {
-        let objections = self.lock();
-        let mutual = objections.iter().filter(|(_, entry)| {
+        let entries = self.lock();
+        let mutual = entries.iter().filter(|(_, entry)| {
             entry.is_reported
-                && matches!(entry.reason, MembershipRejectionReason::PutOutBoth { .. })
+                && matches!(entry.reason, MembershipRejectionReason::MutualRemoval { .. })
         });
         mutual.map(|(by, _)| *by).collect()
     }
@@ -85,15 +85,14 @@ impl RejectionTable {
         self.lock().contains_key(by)
     }
 
-    /// Returns the reason for a node's rejection.
     pub(super) fn reason(&self, by: &NodeId) -> Option<MembershipRejectionReason> {
-        self.lock().get(by).map(|objection| objection.reason)
+        self.lock().get(by).map(|entry| entry.reason)
     }
 
     /// Returns the reason for a node's rejection, if it has been reported.
     pub(super) fn reported_reason(&self, by: &NodeId) -> Option<MembershipRejectionReason> {
-        let objection = self.lock().get(by).copied();
-        objection.filter(|objection| objection.is_reported).map(|objection| objection.reason)
+        let entry = self.lock().get(by).copied();
+        entry.filter(|entry| entry.is_reported).map(|entry| entry.reason)
     }
 
     pub(super) fn remove(&self, by: &NodeId) {
@@ -105,10 +104,11 @@ impl RejectionTable {
         &self,
         by: &NodeId,
     ) -> Option<MembershipRejectionReason> {
-        let mut objections = self.lock();
-        let objection = objections.get_mut(by).filter(|o| o.is_persistent() && !o.is_reported)?;
-        objection.is_reported = true;
-        Some(objection.reason)
+        let mut entries = self.lock();
+        let entry =
+            entries.get_mut(by).filter(|entry| entry.is_persistent() && !entry.is_reported)?;
+        entry.is_reported = true;
+        Some(entry.reason)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, RejectionEntry>> {
