@@ -251,7 +251,7 @@ impl CertScheduler {
             Some(((subject, CertState::Failing), why.clone()))
         });
         let unfit = fleet.catalog.specs.iter().filter_map(|(name, setting)| {
-            let why = setting.value.as_ref().err()?.clone();
+            let why = setting.value.as_ref().err()?.to_string();
             Some(((format!("the certificate {name}"), CertState::Failing), why))
         });
         let all: BTreeMap<_, _> = of_orders.chain(of_jobs).chain(unfit).collect();

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Document, Path, Replica};
-use peerage_settings::{deserialize_document, last_valid_state};
+use peerage_settings::{FieldProblem, deserialize_document, last_valid_state};
 use peerage_types::id::NodeId;
 use serde::de::DeserializeOwned;
 
@@ -31,6 +31,20 @@ const NAME_BYTES_MAX: usize = 64;
 /// milliseconds. The record counts towards the CA's rate limits for this long.
 const ORPHAN_KEPT_MS: u64 = 7 * DAY_MS;
 
+/// Why a stored document cannot be parsed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SettingError {
+    /// No writer's version of the document is valid.
+    #[error("it does not match the schema of its section: see `peerage settings get {path}`")]
+    NoValidState {
+        /// The path of the document.
+        path: Path,
+    },
+    /// The fields do not deserialize.
+    #[error(transparent)]
+    Fields(#[from] FieldProblem),
+}
+
 /// Why a document of the catalog cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
@@ -38,18 +52,18 @@ pub enum CatalogError {
     #[error("the {kind} {name:.80} does not exist")]
     Missing { kind: &'static str, name: String },
     #[error("the {kind} {name} cannot be used: {why}")]
-    Invalid { kind: &'static str, name: String, why: String },
+    Invalid { kind: &'static str, name: String, why: SettingError },
     #[error("the cluster has no internal CA: create one with `peerage ca init`")]
     NoAuthority,
     #[error("the cluster's CA cannot be used: {why}")]
-    InvalidAuthority { why: String },
+    InvalidAuthority { why: SettingError },
 }
 
 /// A parsed settings document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting<T> {
     /// The parsed value, or why it is invalid.
-    pub value: Result<T, String>,
+    pub value: Result<T, SettingError>,
     /// Time of the last change, in milliseconds since the Unix epoch.
     pub changed_ms: u64,
     /// The node that wrote the last change.
@@ -164,9 +178,9 @@ impl Catalog {
     pub fn slots_of(&self, node: NodeId, roster: &Roster) -> impl Iterator<Item = Slot> {
         self.specs.iter().filter_map(move |(name, setting)| {
             let spec = setting.value.as_ref().ok()?;
-            let own = (spec.shape != Shape::Shared).then_some(node);
-            let is_named = spec.is_for(roster.member(&node)?, roster);
-            is_named.then(|| Slot { name: name.to_string(), node: own })
+            let owner = (spec.shape != Shape::Shared).then_some(node);
+            let is_recipient = spec.is_for(roster.member(&node)?, roster);
+            is_recipient.then(|| Slot { name: name.to_string(), node: owner })
         })
     }
 
@@ -195,12 +209,12 @@ impl Catalog {
 }
 
 fn lookup_valid<'c, T>(
-    all: &'c Named<T>,
+    settings: &'c Named<T>,
     kind: &'static str,
     name: &str,
 ) -> Result<&'c T, CatalogError> {
     let setting =
-        all.get(name).ok_or_else(|| CatalogError::Missing { kind, name: name.to_owned() })?;
+        settings.get(name).ok_or_else(|| CatalogError::Missing { kind, name: name.to_owned() })?;
     setting.value.as_ref().map_err(|why| CatalogError::Invalid {
         kind,
         name: name.to_owned(),
@@ -209,7 +223,7 @@ fn lookup_valid<'c, T>(
 }
 
 fn update_entry<T: DeserializeOwned>(
-    all: &mut Named<T>,
+    settings: &mut Named<T>,
     root: &str,
     path: &Path,
     document: Option<&Document>,
@@ -219,8 +233,8 @@ fn update_entry<T: DeserializeOwned>(
         return;
     }
     match document.and_then(|document| parse_setting(path, document)) {
-        Some(setting) => all.insert(name.into(), setting),
-        None => all.remove(name),
+        Some(setting) => settings.insert(name.into(), setting),
+        None => settings.remove(name),
     };
 }
 
@@ -232,11 +246,10 @@ fn parse_setting<T: DeserializeOwned>(path: &Path, document: &Document) -> Optio
     if path.begins_with(PLUGINS) {
         Plugin::add_defaults_of_provider(&mut fields);
     }
-    let value = match fields.is_empty() {
-        true => Err(format!(
-            "it does not match the schema of its section: see `peerage settings get {path}`"
-        )),
-        false => deserialize_document(path.as_str(), fields).map_err(|problem| problem.message),
+    let value = if fields.is_empty() {
+        Err(SettingError::NoValidState { path: path.clone() })
+    } else {
+        deserialize_document(path.as_str(), fields).map_err(SettingError::from)
     };
     let stamp = document.stamp()?;
     Some(Arc::new(Setting { value, changed_ms: stamp.at.wall_ms(), writer: stamp.dot.writer.node }))

@@ -35,7 +35,9 @@ pub use authority::Authority;
 pub use backup::StoredCertificate;
 pub use budget::{Bucket, Limit, RateLimitUsage};
 pub use caa::{Caa, CaaError};
-pub use catalog::{ACCOUNTS, AUTHORITY, CERTS, Catalog, CatalogError, PLUGINS, Setting};
+pub use catalog::{
+    ACCOUNTS, AUTHORITY, CERTS, Catalog, CatalogError, PLUGINS, Setting, SettingError,
+};
 pub use fleet::Fleet;
 pub use pause::{CaRequestKind, Pauses};
 pub use peerage_settings::dns_provider::{
