@@ -26,46 +26,42 @@ pub(super) struct KindDescription {
 /// [`super::references`].
 pub fn section_violations(path: &str, fields: &Fields) -> Vec<Violation> {
     let Some(section) = Section::of(path) else { return Vec::new() };
-    let mut faults = Vec::new();
-    match (section.id, section.id_in(path)) {
-        (Some(form), Some(id)) if form.fits(id) => {}
-        (None, None) => {}
-        (form, _) => {
-            let expected = match form {
-                Some(form) => format!("{}/ and {}", section.name, form.expected),
-                None => {
-                    format!("the path {}, because this section has only one document", section.name)
-                }
-            };
-            let id = form.map(|form| format!("/{}", form.example)).unwrap_or_default();
-            let example = format!("{}{id}", section.name);
-            let wrong = ViolationKind::Value { found: path.to_owned(), expected, example };
-            faults.push(Violation { place: String::new(), wrong });
-        }
-    }
-    let named = fields.get(TYPE).copied();
-    let of_type = named.and_then(Value::as_str).and_then(|name| section.of_type(name));
+    let mut violations = Vec::from_iter(path_violation(section, path));
+
+    let of_type = section.type_of(fields);
     if !section.types.is_empty() && of_type.is_none() {
-        let wrong = match named {
+        let violation_kind = match fields.get(TYPE) {
             Some(Value::String(_)) => {
-                let names = Vec::from_iter(section.types.iter().map(|one| one.name));
+                let names = Vec::from_iter(section.types.iter().map(|of_type| of_type.name));
                 ViolationKind::UnknownType { known: names.join(", ") }
             }
             Some(other) => invalid_value(other, describe_types(section)),
-            None => {
-                let KindDescription { expected, example } = describe_types(section);
-                ViolationKind::Missing { expected, example }
-            }
+            None => missing_value(describe_types(section)),
         };
-        faults.push(Violation { place: TYPE.to_owned(), wrong });
+        violations.push(Violation::new(TYPE, violation_kind));
         // The other fields cannot be validated without a known type.
-        return faults;
+        return violations;
     }
     let rules: Vec<&Rule> = section.rules(of_type).collect();
     let is_typed = !section.types.is_empty();
     let others = fields.iter().filter(|(name, _)| !(is_typed && **name == TYPE));
-    check_fields(&rules, others.map(|(name, value)| (*name, *value)), "", &mut faults);
-    faults
+    check_fields(&rules, others.map(|(name, value)| (*name, *value)), "", &mut violations);
+    violations
+}
+
+/// Checks that `path` has a valid ID, or none if the section is a singleton.
+fn path_violation(section: &Section, path: &str) -> Option<Violation> {
+    let expected = match (section.id, section.id_in(path)) {
+        (Some(form), Some(id)) if form.fits(id) => return None,
+        (None, None) => return None,
+        (Some(form), _) => format!("{}/ and {}", section.name, form.expected),
+        (None, Some(_)) => {
+            format!("the path {}, because this section has only one document", section.name)
+        }
+    };
+    let id = section.id.map(|form| format!("/{}", form.example)).unwrap_or_default();
+    let example = format!("{}{id}", section.name);
+    Some(Violation::new("", ViolationKind::Value { found: path.to_owned(), expected, example }))
 }
 
 /// Returns the violations that a write would introduce, including changes to immutable fields.
@@ -74,27 +70,23 @@ pub fn new_violations(path: &str, before: &Fields, after: &Fields) -> Vec<Violat
     if after.is_empty() {
         return Vec::new();
     }
-    let mut known = BTreeSet::new();
-    if !before.is_empty() {
-        known.extend(section_violations(path, before));
+    let mut new = section_violations(path, after);
+    if before.is_empty() {
+        return new;
     }
-    let mut new: Vec<Violation> = section_violations(path, after)
-        .into_iter()
-        .filter(|fault| !known.contains(fault))
-        .collect();
-    let Some(section) = Section::of(path).filter(|_| !before.is_empty()) else { return new };
-    let of_type = before.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
+    let existing = BTreeSet::from_iter(section_violations(path, before));
+    new.retain(|violation| !existing.contains(violation));
+
+    let Some(section) = Section::of(path) else { return new };
+    let of_type = section.type_of(before);
     let fixed = section.rules(of_type).filter(|rule| rule.fixed).map(|rule| rule.name);
     let fixed = fixed.chain(of_type.map(|_| TYPE));
     for name in fixed {
-        if let (Some(was), is) = (before.get(name), after.get(name))
-            && is != Some(was)
+        if let Some(old) = before.get(name)
+            && after.get(name) != Some(old)
         {
-            new.retain(|fault| fault.place != name);
-            new.push(Violation {
-                place: name.to_owned(),
-                wrong: ViolationKind::Fixed { value: format_value(was) },
-            });
+            new.retain(|violation| violation.place != name);
+            new.push(Violation::new(name, ViolationKind::Fixed { value: format_value(old) }));
         }
     }
     new
@@ -104,7 +96,7 @@ fn check_fields<'v>(
     rules: &[&'static Rule],
     fields: impl Iterator<Item = (&'v str, &'v Value)>,
     parent_path: &str,
-    faults: &mut Vec<Violation>,
+    violations: &mut Vec<Violation>,
 ) {
     let mut missing: BTreeMap<&str, &Rule> =
         rules.iter().filter(|rule| rule.required).map(|rule| (rule.name, *rule)).collect();
@@ -114,27 +106,22 @@ fn check_fields<'v>(
             // An encrypted secret cannot be inspected; it was validated before encryption.
             Some(rule) if rule.secret && is_sealed(value) => {}
             Some(rule) => {
-                let known = faults.len();
-                check_value(&rule.kind, value, &child_path(parent_path, name), faults);
+                let first_new = violations.len();
+                check_value(&rule.kind, value, &child_path(parent_path, name), violations);
                 if rule.secret {
-                    faults[known..].iter_mut().for_each(Violation::redact_value);
+                    violations[first_new..].iter_mut().for_each(Violation::redact_value);
                 }
             }
             None => {
                 let near = closest_name(name, rules.iter().map(|rule| rule.name));
-                faults.push(Violation {
-                    place: child_path(parent_path, name),
-                    wrong: ViolationKind::Unknown { near },
-                });
+                let kind = ViolationKind::Unknown { near };
+                violations.push(Violation::new(child_path(parent_path, name), kind));
             }
         }
     }
     for (name, rule) in missing {
-        let KindDescription { expected, example } = describe_kind(&rule.kind);
-        faults.push(Violation {
-            place: child_path(parent_path, name),
-            wrong: ViolationKind::Missing { expected, example },
-        });
+        let kind = missing_value(describe_kind(&rule.kind));
+        violations.push(Violation::new(child_path(parent_path, name), kind));
     }
 }
 
@@ -146,7 +133,7 @@ pub(super) fn check_value(
     kind: &'static Kind,
     value: &Value,
     field_path: &str,
-    faults: &mut Vec<Violation>,
+    violations: &mut Vec<Violation>,
 ) {
     let fits = match (kind, value) {
         (Kind::Text(form), Value::String(text)) => form.fits(text),
@@ -157,34 +144,31 @@ pub(super) fn check_value(
         }
         (Kind::Document(..) | Kind::Node, Value::String(text)) => !text.is_empty(),
         (Kind::List(each), Value::Array(values)) => {
-            let mut seen = BTreeSet::new();
+            let mut distinct = BTreeSet::new();
             for (at, value) in values.iter().enumerate() {
-                check_value(each, value, &format!("{field_path}[{at}]"), faults);
-                if !seen.insert(value.to_string()) {
-                    let wrong = ViolationKind::Twice { value: format_value(value) };
-                    faults.push(Violation { place: field_path.to_owned(), wrong });
+                check_value(each, value, &format!("{field_path}[{at}]"), violations);
+                if !distinct.insert(value.to_string()) {
+                    let violation_kind = ViolationKind::Twice { value: format_value(value) };
+                    violations.push(Violation::new(field_path, violation_kind));
                 }
             }
             true
         }
         (Kind::Group(rules), Value::Object(fields)) => {
             let rules: Vec<&Rule> = rules.iter().collect();
-            check_fields(&rules, object_entries(fields), field_path, faults);
+            check_fields(&rules, object_entries(fields), field_path, violations);
             true
         }
         (Kind::Named(each), Value::Object(fields)) => {
             for (name, value) in fields {
-                check_value(each, value, &format!("{field_path}.{name}"), faults);
+                check_value(each, value, &format!("{field_path}.{name}"), violations);
             }
             true
         }
         _ => false,
     };
     if !fits {
-        faults.push(Violation {
-            place: field_path.to_owned(),
-            wrong: invalid_value(value, describe_kind(kind)),
-        });
+        violations.push(Violation::new(field_path, invalid_value(value, describe_kind(kind))));
     }
 }
 
@@ -213,7 +197,7 @@ pub(super) fn coerce_to_kind(kind: &Kind, value: Value) -> Value {
         (kind, Value::Number(number)) if is_text(kind) && !number.is_f64() => {
             number.to_string().into()
         }
-        (kind, Value::Bool(is)) if is_text(kind) => is.to_string().into(),
+        (kind, Value::Bool(flag)) if is_text(kind) => flag.to_string().into(),
         (_, value) => value,
     }
 }
@@ -233,8 +217,12 @@ fn invalid_value(
     ViolationKind::Value { found: format_value(value), expected, example }
 }
 
+fn missing_value(KindDescription { expected, example }: KindDescription) -> ViolationKind {
+    ViolationKind::Missing { expected, example }
+}
+
 fn describe_types(section: &Section) -> KindDescription {
-    let names: Vec<_> = section.types.iter().map(|one| one.name).collect();
+    let names: Vec<_> = section.types.iter().map(|of_type| of_type.name).collect();
     KindDescription {
         expected: format!("one of {}", names.join(", ")),
         example: names[0].to_owned(),
@@ -299,7 +287,7 @@ fn closest_name(
     name: &str,
     candidates: impl Iterator<Item = &'static str>,
 ) -> Option<&'static str> {
-    let distance =
-        candidates.map(|candidates| (levenshtein(name, candidates), candidates)).min()?;
-    (distance.0 <= 2 && distance.0 < name.chars().count()).then_some(distance.1)
+    let (distance, closest) =
+        candidates.map(|candidate| (levenshtein(name, candidate), candidate)).min()?;
+    (distance <= 2 && distance < name.chars().count()).then_some(closest)
 }

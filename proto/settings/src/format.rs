@@ -171,17 +171,7 @@ pub(super) const IP: &Form =
         .spelled(spelling::host);
 
 pub(super) const NETWORK: &Form =
-    &Form::new("a network as address/prefix", "10.0.0.0/24", |text| {
-        is_address_with_prefix(text) && {
-            let (ip, prefix) = text.split_once('/').expect("it has a prefix");
-            let ip: IpAddr = ip.parse().expect("as above");
-            let prefix: u32 = prefix.parse().expect("as above");
-            match ip {
-                IpAddr::V4(ip) => ip.to_bits().checked_shl(prefix).unwrap_or(0) == 0,
-                IpAddr::V6(ip) => ip.to_bits().checked_shl(prefix).unwrap_or(0) == 0,
-            }
-        }
-    });
+    &Form::new("a network as address/prefix", "10.0.0.0/24", is_network);
 
 const ADDRESS_IN_NETWORK: &Form = &Form::new(
     "an IP address with the prefix of its network",
@@ -424,14 +414,25 @@ fn is_host_name_or_ip(text: &str) -> bool {
 }
 
 fn is_address_with_prefix(text: &str) -> bool {
-    let Some((ip, prefix)) = text.split_once('/') else { return false };
-    let most = match ip.parse::<IpAddr>() {
-        Ok(IpAddr::V4(_)) => 32,
-        Ok(IpAddr::V6(_)) => 128,
-        Err(_) => return false,
-    };
-    prefix.bytes().all(|byte| byte.is_ascii_digit())
-        && prefix.parse::<u32>().is_ok_and(|prefix| prefix <= most)
+    parse_address_with_prefix(text).is_some()
+}
+
+/// Whether `text` is an address with a prefix, and has no host bits set.
+fn is_network(text: &str) -> bool {
+    match parse_address_with_prefix(text) {
+        Some((IpAddr::V4(ip), prefix)) => ip.to_bits().unbounded_shl(prefix) == 0,
+        Some((IpAddr::V6(ip), prefix)) => ip.to_bits().unbounded_shl(prefix) == 0,
+        None => false,
+    }
+}
+
+fn parse_address_with_prefix(text: &str) -> Option<(IpAddr, u32)> {
+    let (ip, digits) = text.split_once('/')?;
+    let ip: IpAddr = ip.parse().ok()?;
+    let prefix = digits.parse().ok()?;
+    let prefix_max = if ip.is_ipv4() { 32 } else { 128 };
+    (prefix <= prefix_max && digits.bytes().all(|byte| byte.is_ascii_digit()))
+        .then_some((ip, prefix))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Path, Replica};
 use peerage_types::id::NodeId;
+use serde_json::Value;
 
 use super::{SECTIONS, Section};
 
@@ -13,12 +14,13 @@ pub fn documents_with_nodes(replica: &Replica) -> impl Iterator<Item = (&Path, V
             Section::of(path.as_str()).is_some_and(|owner| owner.name == section.name)
         })
     });
-    documents.filter(|(_, document)| document.value("disable") != Some(&true.into())).filter_map(
-        |(path, document)| {
-            let nodes = document.value("nodes")?.as_array()?.iter();
-            Some((path, nodes.filter_map(|node| node.as_str()?.parse().ok()).collect()))
-        },
-    )
+    documents.filter_map(|(path, document)| {
+        if document.value("disable") == Some(&Value::Bool(true)) {
+            return None;
+        }
+        let nodes = document.value("nodes")?.as_array()?.iter();
+        Some((path, nodes.filter_map(|node| node.as_str()?.parse().ok()).collect()))
+    })
 }
 
 /// Returns the former members among a document's `nodes`, if a host may be missing the document

@@ -185,20 +185,29 @@ impl Section {
 
     /// Returns whether this section's documents can refer to documents of `other`.
     pub fn can_reference(&self, other: &Self) -> bool {
-        let all = self.types.iter().flat_map(|one| one.fields.iter().copied().flatten());
-        all.chain(self.fields).any(|rule| references::can_reference_section(&rule.kind, other.name))
+        self.all_rules().any(|rule| references::can_reference_section(&rule.kind, other.name))
     }
 
     /// Returns the schema of the field with this name, from any of the section's types. Types can
     /// have different bounds for a field, but always agree on its kind.
     pub fn rule(&self, name: &str) -> Option<&'static Rule> {
-        let all = self.types.iter().flat_map(|one| one.fields.iter().copied().flatten());
-        all.chain(self.fields).find(|rule| rule.name == name)
+        self.all_rules().find(|rule| rule.name == name)
     }
 
     /// Returns the type with this name.
     pub fn of_type(&self, name: &str) -> Option<&'static Type> {
-        self.types.iter().find(|one| one.name == name)
+        self.types.iter().find(|of_type| of_type.name == name)
+    }
+
+    /// Returns the type that a document's field `type` names.
+    fn type_of(&self, fields: &Fields) -> Option<&'static Type> {
+        self.of_type(fields.get(TYPE)?.as_str()?)
+    }
+
+    /// Returns the fields of all types, and then the common ones.
+    fn all_rules(&self) -> impl Iterator<Item = &'static Rule> {
+        let groups = self.types.iter().flat_map(|of_type| of_type.fields);
+        groups.copied().flatten().chain(self.fields)
     }
 
     /// Returns the fields of documents of this type, excluding `type` itself.
@@ -206,8 +215,9 @@ impl Section {
         &self,
         of_type: Option<&'static Type>,
     ) -> impl Iterator<Item = &'static Rule> + Clone {
-        let own = of_type.into_iter().flat_map(|one| one.fields.iter().copied().flatten());
-        own.chain(self.fields)
+        let specific =
+            of_type.into_iter().flat_map(|of_type| of_type.fields.iter().copied().flatten());
+        specific.chain(self.fields)
     }
 }
 

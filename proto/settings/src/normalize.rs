@@ -38,12 +38,14 @@ const ALIASES_MAX: usize = 16;
 pub fn normalize_fields(path: &str, stored: &Fields, set: &mut BTreeMap<String, Value>) {
     let Some(section) = Section::of(path) else { return };
     if let Some(Value::String(name)) = set.get_mut(TYPE).filter(|_| !section.types.is_empty()) {
-        let types = Vec::from_iter(section.types.iter().map(|one| one.name));
+        let types = Vec::from_iter(section.types.iter().map(|of_type| of_type.name));
         *name = normalize_choice(&types, name);
     }
     if section.name == "acme/plugins" {
         plugin_spelling::normalize_plugin(stored, set);
     }
+
+    // A network share is mounted below `/mnt` by default.
     if let Some(id) = path.strip_prefix("storage/")
         && matches!(set.get(TYPE).and_then(Value::as_str), Some("cephfs" | "cifs" | "nfs"))
     {
@@ -53,10 +55,16 @@ pub fn normalize_fields(path: &str, stored: &Fields, set: &mut BTreeMap<String, 
     }
     let type_name = set.get(TYPE).or(stored.get(TYPE).copied()).and_then(Value::as_str);
     let rules = section.rules(type_name.and_then(|name| section.of_type(name)));
-    let sender = set.get("from-address").and_then(Value::as_str).map(spelling::split_mailbox);
-    if let Some(name) = sender.map(|(name, _)| name.to_owned()).filter(|name| !name.is_empty()) {
-        set.entry("author".to_owned()).or_insert(name.into());
+
+    // The name in `Name <address>` becomes the default author.
+    if let Some(sender) = set.get("from-address").and_then(Value::as_str)
+        && let (name, _) = spelling::split_mailbox(sender)
+        && !name.is_empty()
+    {
+        let name = Value::from(name);
+        set.entry("author".to_owned()).or_insert(name);
     }
+
     for rule in rules {
         let Some(value) = set.get_mut(rule.name) else { continue };
         if stored.get(rule.name) != Some(&&*value) && !is_sealed(value) {
@@ -156,10 +164,10 @@ fn parse_scalar(kind: &Kind, text: &str) -> Option<Value> {
 fn normalize_choice(words: &[&str], text: &str) -> String {
     let text = spelling::trim(text);
     // YAML 1.1 tools turn an unquoted `off` or `no` into false.
-    let meant = words.iter().find(|word| {
+    let matching = words.iter().find(|word| {
         word.eq_ignore_ascii_case(&text) || (text == "false" && ["off", "no"].contains(word))
     });
-    meant.map_or(text, |word| (*word).to_owned())
+    matching.map_or(text, |word| (*word).to_owned())
 }
 
 /// Parses a property string of Proxmox VE, such as `keep-last=3,keep-daily=7`.
@@ -179,25 +187,24 @@ fn split_aliases(entries: Value) -> Value {
     let Some(lists) = entries.as_object().filter(|map| map.values().all(Value::is_array)) else {
         return entries;
     };
-    let mut split: BTreeMap<String, Vec<(String, Value)>> = BTreeMap::new();
+    let mut split: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for (names, addresses) in lists {
         let mut aliases = spelling::split_words(names);
         aliases.retain(|name| !name.is_empty());
         // Each alias copies the addresses. An absurd entry stays whole, and is rejected.
         if aliases.len() > ALIASES_MAX {
             aliases = vec![names];
+        } else if aliases.is_empty() {
+            aliases = vec![""];
         }
-        for name in if aliases.is_empty() { vec![""] } else { aliases } {
-            let known = split.entry(spelling::host(name)).or_default();
-            let addresses = addresses.as_array().into_iter().flatten();
-            known.extend(addresses.map(|address| (address.to_string(), address.clone())));
+        for name in aliases {
+            let list = split.entry(spelling::host(name)).or_default();
+            list.extend(addresses.as_array().into_iter().flatten().cloned());
         }
     }
-    split.into_iter().map(|(name, addresses)| (name, without_duplicates(addresses))).collect()
-}
-
-fn without_duplicates(mut addresses: Vec<(String, Value)>) -> Value {
-    let mut seen = BTreeSet::new();
-    addresses.retain(|(text, _)| seen.insert(text.clone()));
-    Value::from_iter(addresses.into_iter().map(|(_, address)| address))
+    for addresses in split.values_mut() {
+        let mut distinct = BTreeSet::new();
+        addresses.retain(|address| distinct.insert(address.to_string()));
+    }
+    split.into_iter().collect()
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::check::{Fields, TYPE};
+use super::check::Fields;
 use super::{Kind, Rule, Section};
 
 /// A reference from one document to another.
@@ -21,11 +21,8 @@ pub fn references(path: &str, fields: &Fields) -> Vec<Reference> {
     let mut found = Vec::new();
     visit_document_values(path, fields, &mut |kind, field_path, value| {
         if let (Kind::Document(section, types), Some(id)) = (kind, value.as_str()) {
-            found.push(Reference {
-                place: field_path.to_owned(),
-                path: format!("{section}/{id}"),
-                types,
-            });
+            let path = format!("{section}/{id}");
+            found.push(Reference { place: field_path.to_owned(), path, types });
         }
     });
     found
@@ -93,8 +90,8 @@ fn visit_document_values(
     visitor: &mut dyn FnMut(&'static Kind, &str, &Value),
 ) {
     let Some(section) = Section::of(path) else { return };
-    let of_type = fields.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
-    for rule in section.rules(of_type) {
+
+    for rule in section.rules(section.type_of(fields)) {
         if let Some(value) = fields.get(rule.name) {
             visit_value(&rule.kind, rule.name, value, visitor);
         }

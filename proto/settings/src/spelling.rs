@@ -90,13 +90,9 @@ pub(super) fn email(text: &str) -> String {
 
 pub(super) fn mode(text: &str) -> String {
     let text = trim(text);
-    match text
-        .strip_prefix("0o")
-        .map(|digits| digits.strip_prefix('0').filter(|rest| rest.len() == 3).unwrap_or(digits))
-    {
-        Some(digits) => format!("0{digits:0>3}"),
-        None => text,
-    }
+    let Some(digits) = text.strip_prefix("0o") else { return text };
+    let digits = digits.strip_prefix('0').filter(|rest| rest.len() == 3).unwrap_or(digits);
+    format!("0{digits:0>3}")
 }
 
 pub(super) fn document_path(text: &str) -> String {
@@ -177,7 +173,11 @@ pub(super) fn split_mailboxes(text: &str) -> Vec<&str> {
         is_quoted ^= c == '"';
         !is_quoted && ",;\n".contains(c)
     });
-    mailboxes.flat_map(|one| if one.contains('<') { vec![one] } else { split_words(one) }).collect()
+    mailboxes
+        .flat_map(
+            |mailbox| if mailbox.contains('<') { vec![mailbox] } else { split_words(mailbox) },
+        )
+        .collect()
 }
 
 /// Splits conditions, whose own values may contain commas.

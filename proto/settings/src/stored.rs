@@ -37,21 +37,17 @@ fn display_node(roster: &Roster, id: &str) -> String {
 /// Returns `None` if the document is valid as it is, and an empty map if no writer's version is
 /// valid.
 pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
-    let section = Section::of(path.as_str())?;
+    // A free-form document is always valid.
+    Section::of(path.as_str())?;
     let conflicts = document.conflicts();
-    // Unknown fields are normally tolerated as coming from a newer version. If the writers disagree
-    // on `type`, though, a field of another type comes from the other writer and must be dropped.
+
     let has_two_types = conflicts.iter().any(|conflict| conflict.field.as_str() == TYPE);
-    let is_foreign = |fault: &Violation| {
-        has_two_types && fault.may_be_newer() && section.rule(&fault.place).is_some()
-    };
-    let fits = |fields: &BTreeMap<Field, Value>| {
-        violations(path, fields).iter().all(|fault| fault.may_be_newer() && !is_foreign(fault))
-    };
     let current = stored_fields(document);
-    if fits(&current) {
+    if is_usable(path, &current, has_two_types) {
         return None;
     }
+
+    // Try the side of each writer, the latest first.
     let sides =
         conflicts.iter().flat_map(|conflict| conflict.losers.iter().chain([&conflict.winner]));
     let writers: BTreeMap<_, _> =
@@ -60,28 +56,42 @@ pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Fie
     for node in writers.values().rev() {
         let mut fields = current.clone();
         for conflict in &conflicts {
-            let own = conflict.losers.iter().find(|side| side.change.dot.writer.node == *node);
-            match own.map(|side| &side.value) {
+            let losing_side =
+                conflict.losers.iter().find(|side| side.change.dot.writer.node == *node);
+            match losing_side.map(|side| &side.value) {
                 Some(Some(value)) => drop(fields.insert(conflict.field.clone(), value.clone())),
                 Some(None) => drop(fields.remove(&conflict.field)),
                 None => {}
             }
         }
-        for foreign in violations(path, &fields).into_iter().filter(is_foreign) {
-            fields.remove(foreign.place.as_str());
+        for violation in violations(path, &fields) {
+            if has_two_types && is_of_another_type(path, &violation) {
+                fields.remove(violation.place.as_str());
+            }
         }
-        if !fields.is_empty() && fits(&fields) {
+        if !fields.is_empty() && is_usable(path, &fields, has_two_types) {
             return Some(fields);
         }
     }
     Some(BTreeMap::new())
 }
 
+/// Unknown fields are normally tolerated as coming from a newer version. If the writers disagree on
+/// `type`, though, a field of another type comes from the other writer and must be dropped.
+fn is_usable(path: &Path, fields: &BTreeMap<Field, Value>, has_two_types: bool) -> bool {
+    violations(path, fields).iter().all(|violation| {
+        violation.may_be_newer() && !(has_two_types && is_of_another_type(path, violation))
+    })
+}
+
+fn is_of_another_type(path: &Path, violation: &Violation) -> bool {
+    let rule = Section::of(path.as_str()).and_then(|section| section.rule(&violation.place));
+    violation.may_be_newer() && rule.is_some()
+}
+
 fn violations(path: &Path, fields: &BTreeMap<Field, Value>) -> Vec<Violation> {
-    section_violations(
-        path.as_str(),
-        &fields.iter().map(|(name, value)| (name.as_str(), value)).collect(),
-    )
+    let fields = fields.iter().map(|(name, value)| (name.as_str(), value)).collect();
+    section_violations(path.as_str(), &fields)
 }
 
 /// Validates a stored document against the user-defined schema of its nearest ancestor that has
@@ -134,11 +144,11 @@ pub fn effective_fields_for_node(
 pub fn applies_to_node(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) -> bool {
     let name = roster.name_of(node);
     let id = node.to_string();
-    let is_off = fields.get("disable").and_then(Value::as_bool).unwrap_or(false);
+    let is_disabled = fields.get("disable").and_then(Value::as_bool).unwrap_or(false);
     let nodes = fields.get("nodes").and_then(Value::as_array);
     let is_for_others =
         nodes.is_some_and(|nodes| !nodes.iter().any(|named| *named == name || *named == id));
-    !is_off && !is_for_others
+    !is_disabled && !is_for_others
 }
 
 /// Deserializes a document's fields into `T`, filling in the section's defaults for missing fields.

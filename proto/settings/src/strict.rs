@@ -3,7 +3,7 @@
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
-use super::check::{Fields, TYPE};
+use super::check::Fields;
 use super::references::visit_value;
 use super::violation::format_value;
 use super::{Kind, Rule, Section, usable};
@@ -11,16 +11,13 @@ use crate::field_problem::FieldProblem;
 
 /// Returns a message for each value that matches the schema but that no node could use.
 pub fn unusable_values(section: &Section, fields: &Fields) -> Vec<FieldProblem> {
-    let of_type = fields.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
     let mut problems = Vec::new();
-    for rule in section.rules(of_type) {
+    for rule in section.rules(section.type_of(fields)) {
         let Some(value) = fields.get(rule.name).filter(|value| !is_sealed(value)) else { continue };
         if value.as_array().is_some_and(Vec::is_empty) && (rule.required || rule.name == "nodes") {
             let otherwise = if rule.required { "" } else { ", or unset it for all nodes" };
-            problems.push(FieldProblem::at(
-                rule.name,
-                format!("{} is empty: name at least one{otherwise}", rule.name),
-            ));
+            let message = format!("{} is empty: name at least one{otherwise}", rule.name);
+            problems.push(FieldProblem::at(rule.name, message));
         }
         for key in value.as_object().into_iter().flat_map(|map| map.keys()) {
             if let Err(why) = check_key(rule, key) {
@@ -37,14 +34,15 @@ pub fn unusable_values(section: &Section, fields: &Fields) -> Vec<FieldProblem> 
                 // The position in a list is left out, so that an existing problem is recognized
                 // after the list has changed.
                 let place = place.split('[').next().unwrap_or_default();
-                problems.push(FieldProblem::at(
-                    rule.name,
-                    match rule.secret || text.contains('@') && text.contains("://") {
-                        true => format!("{} {why}", rule.name),
-                        false if text.contains('\n') => format!("{place} {why}"),
-                        false => format!("{place} {} {why}", format_value(value)),
-                    },
-                ));
+                let may_have_password = text.contains('@') && text.contains("://");
+                let message = if rule.secret || may_have_password {
+                    format!("{} {why}", rule.name)
+                } else if text.contains('\n') {
+                    format!("{place} {why}")
+                } else {
+                    format!("{place} {} {why}", format_value(value))
+                };
+                problems.push(FieldProblem::at(rule.name, message));
             }
         });
     }
@@ -58,7 +56,10 @@ fn check_key(rule: &Rule, key: &str) -> usable::Verdict {
         "header" | "otel-headers" => usable::header_name(key),
         "content-dirs" => {
             let content = Section::of("storage").and_then(|storage| storage.rule("content"));
-            let is_known = matches!(content.map(|rule| rule.kind), Some(Kind::List(Kind::Choice(types))) if types.contains(&key));
+            let is_known = match content.map(|rule| rule.kind) {
+                Some(Kind::List(Kind::Choice(types))) => types.contains(&key),
+                _ => false,
+            };
             usable::require(is_known, "must be a content type, such as backup or iso")
         }
         _ => Ok(()),

@@ -61,6 +61,10 @@ pub enum ViolationKind {
 }
 
 impl Violation {
+    pub(super) fn new(place: impl Into<String>, kind: ViolationKind) -> Self {
+        Self { place: place.into(), wrong: kind }
+    }
+
     /// Redacts the value, for a field that is a secret.
     pub(super) fn redact_value(&mut self) {
         if let ViolationKind::Value { found: value, .. }

@@ -8,7 +8,7 @@ use peerage_types::text::strip_bom;
 use serde_json::{Map, Value};
 
 use crate::check::{Fields, TYPE};
-use crate::dns_provider::DnsProvider;
+use crate::dns_provider::{DnsProvider, trim_value};
 
 const DATA: &str = "data";
 
@@ -42,9 +42,8 @@ pub(crate) fn normalize_plugin(stored: &Fields, set: &mut BTreeMap<String, Value
     if set.keys().any(|field| is_provider_variable(field))
         && set.get(DATA).is_none_or(Value::is_object)
     {
-        let variables: BTreeMap<_, _>;
-        (variables, *set) =
-            std::mem::take(set).into_iter().partition(|(field, _)| is_provider_variable(field));
+        let variables: Vec<_> =
+            set.extract_if(.., |field, _| is_provider_variable(field)).collect();
         if let Value::Object(data) = set.entry(DATA.to_owned()).or_insert(Map::new().into()) {
             data.extend(variables);
         }
@@ -80,15 +79,12 @@ fn parse_assignments(text: &str) -> Option<Map<String, Value>> {
     {
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
         let name = name.trim();
-        let value = value.trim();
-        let unquoted = ['"', '\'']
-            .into_iter()
-            .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+
         if !is_variable_name(name) || variables.contains_key(name) {
             return None;
         }
         // Proxmox VE's form leaves the variables that are not needed empty.
-        if let Some(value) = Some(unquoted.unwrap_or(value)).filter(|value| !value.is_empty()) {
+        if let Some(value) = trim_value(value) {
             variables.insert(name.to_owned(), value.into());
         }
     }

@@ -142,11 +142,11 @@ impl Section {
     /// ones, then the rest.
     pub fn form_fields(&self, type_name: Option<&str>) -> Vec<&'static Rule> {
         let mut rules = Vec::from_iter(self.rules(type_name.and_then(|name| self.of_type(name))));
-        rules.sort_by_key(|rule| match rule.required {
-            true => None,
-            false => Some(
-                self.position_in(fields::ESSENTIAL, type_name, rule.name).unwrap_or(usize::MAX),
-            ),
+        rules.sort_by_key(|rule| {
+            if rule.required {
+                return None;
+            }
+            Some(self.position_in(fields::ESSENTIAL, type_name, rule.name).unwrap_or(usize::MAX))
         });
         rules
     }

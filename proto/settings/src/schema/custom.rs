@@ -8,6 +8,10 @@
 //! visit each value once. References, combinators and patterns can keep a full validator busy for
 //! hours.
 
+use std::cmp::Ordering::{Greater, Less};
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, Ipv6Addr};
+
 use peerage_types::sealing::is_sealed;
 use serde_json::{Map, Value};
 
@@ -68,18 +72,18 @@ pub fn schemas_above(path: &str) -> impl Iterator<Item = &str> {
 
 /// Validates a user-defined schema itself, and returns its violations.
 pub fn schema_violations(schema: &Value) -> Vec<Violation> {
-    let mut faults = Vec::new();
-    check_schema(schema, SCHEMA, &mut faults);
-    faults
+    let mut violations = Vec::new();
+    check_schema(schema, SCHEMA, &mut violations);
+    violations
 }
 
-fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
+fn check_schema(schema: &Value, field_path: &str, violations: &mut Vec<Violation>) {
     let Value::Object(keywords) = schema else {
         let example = "{\"required\": [\"address\"]}";
-        faults.push(wrong_value(field_path, schema, "a JSON Schema", example));
+        violations.push(wrong_value(field_path, schema, "a JSON Schema", example));
         return;
     };
-    let mut below = Vec::new();
+    let mut subschemas = Vec::new();
     for (keyword, value) in keywords {
         let at = format!("{field_path}.{keyword}");
         let is_count = value.is_u64();
@@ -88,28 +92,28 @@ fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
                 let fits = is_type_name(value)
                     || value
                         .as_array()
-                        .is_some_and(|all| !all.is_empty() && all.iter().all(is_type_name));
+                        .is_some_and(|list| !list.is_empty() && list.iter().all(is_type_name));
                 (fits, "a JSON type, or a list of JSON types", "\"string\"")
             }
             "enum" => {
                 let fits =
-                    value.as_array().is_some_and(|all| (1..=LISTED_MAX).contains(&all.len()));
+                    value.as_array().is_some_and(|list| (1..=LISTED_MAX).contains(&list.len()));
                 (fits, "a list of 1 to 64 values", "[\"a4\", \"a5\"]")
             }
             "properties" => {
                 let named = value.as_object().into_iter().flatten();
-                below.extend(named.map(|(name, schema)| (format!("{at}.{name}"), schema)));
+                subschemas.extend(named.map(|(name, schema)| (format!("{at}.{name}"), schema)));
                 (value.is_object(), "an object with a schema for each name", "{\"a\": {}}")
             }
             "required" => {
-                let fits = value
-                    .as_array()
-                    .is_some_and(|all| all.len() <= LISTED_MAX && all.iter().all(Value::is_string));
+                let fits = value.as_array().is_some_and(|list| {
+                    list.len() <= LISTED_MAX && list.iter().all(Value::is_string)
+                });
                 (fits, "a list of up to 64 names", "[\"address\"]")
             }
             "additionalProperties" if value.is_boolean() => continue,
             "additionalProperties" | "items" => {
-                below.push((at, value));
+                subschemas.push((at, value));
                 continue;
             }
             "minItems" | "maxItems" | "minLength" | "maxLength" => (is_count, "a count", "3"),
@@ -124,136 +128,150 @@ fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
             ),
         };
         if !fits {
-            faults.push(wrong_value(&at, value, expected, example));
+            violations.push(wrong_value(&at, value, expected, example));
         }
     }
-    for (field_path, schema) in below {
-        check_schema(schema, &field_path, faults);
+    for (field_path, schema) in subschemas {
+        check_schema(schema, &field_path, violations);
     }
 }
 
 fn is_type_name(name: &Value) -> bool {
-    TYPES.iter().any(|(one, ..)| name == one)
+    TYPES.iter().any(|(known, ..)| name == known)
 }
 
 fn wrong_value(place: &str, found: &Value, expected: &str, example: &str) -> Violation {
-    let wrong = ViolationKind::Value {
+    let violation_kind = ViolationKind::Value {
         found: format_value(found),
         expected: expected.to_owned(),
         example: example.to_owned(),
     };
-    Violation { place: place.to_owned(), wrong }
+    Violation::new(place, violation_kind)
 }
 
 /// Validates a document against a user-defined schema, and returns up to `VIOLATIONS_MAX` violations.
 /// Unsupported keywords are ignored.
 pub fn custom_violations(schema: &Value, fields: &Fields) -> Vec<Violation> {
-    let (mut faults, Value::Object(keywords)) = (Vec::new(), schema) else { return Vec::new() };
-    check_object(keywords, fields.iter().map(|(name, value)| (*name, *value)), "", &mut faults);
-    faults.truncate(VIOLATIONS_MAX);
-    faults
+    let Value::Object(keywords) = schema else { return Vec::new() };
+    let mut violations = Vec::new();
+    check_object(keywords, fields.iter().map(|(name, value)| (*name, *value)), "", &mut violations);
+    violations.truncate(VIOLATIONS_MAX);
+    violations
 }
 
 /// Returns whether the list of violations is complete rather than truncated.
-pub fn is_violation_list_complete(faults: &[Violation]) -> bool {
-    faults.len() < VIOLATIONS_MAX
+pub fn is_violation_list_complete(violations: &[Violation]) -> bool {
+    violations.len() < VIOLATIONS_MAX
 }
 
 fn check_object<'v>(
     schema: &Map<String, Value>,
     fields: impl Iterator<Item = (&'v str, &'v Value)> + Clone,
     parent_path: &str,
-    faults: &mut Vec<Violation>,
+    violations: &mut Vec<Violation>,
 ) {
-    let known = schema.get("properties").and_then(Value::as_object);
-    let others = schema.get("additionalProperties").unwrap_or(&Value::Bool(true));
+    let properties = schema.get("properties").and_then(Value::as_object);
+    let additional = schema.get("additionalProperties").unwrap_or(&Value::Bool(true));
     let required = schema.get("required").and_then(Value::as_array);
-    let mut missing: std::collections::BTreeSet<&str> =
+    let mut missing: BTreeSet<&str> =
         required.into_iter().flatten().take(LISTED_MAX).filter_map(Value::as_str).collect();
     for (name, value) in fields {
         missing.remove(name);
-        match (known.and_then(|known| known.get(name)), others) {
+        match (properties.and_then(|properties| properties.get(name)), additional) {
             (Some(schema), _) | (None, schema @ Value::Object(_)) => {
-                check_value(schema, value, &child_path(parent_path, name), faults);
+                check_value(schema, value, &child_path(parent_path, name), violations);
             }
             (None, Value::Bool(false)) => {
-                faults.push(Violation {
-                    place: child_path(parent_path, name),
-                    wrong: ViolationKind::Unknown { near: None },
-                });
+                let kind = ViolationKind::Unknown { near: None };
+                violations.push(Violation::new(child_path(parent_path, name), kind));
             }
             _ => {}
         }
-        if faults.len() >= VIOLATIONS_MAX {
+        if violations.len() >= VIOLATIONS_MAX {
             return;
         }
     }
     for name in missing.into_iter().take(VIOLATIONS_MAX) {
-        let schema = known.and_then(|known| known.get(name)).unwrap_or(&Value::Null);
+        let schema = properties.and_then(|properties| properties.get(name)).unwrap_or(&Value::Null);
         let (expected, example) = describe_schema(schema);
-        faults.push(Violation {
-            place: child_path(parent_path, name),
-            wrong: ViolationKind::Missing { expected, example },
-        });
+        let kind = ViolationKind::Missing { expected, example };
+        violations.push(Violation::new(child_path(parent_path, name), kind));
     }
 }
 
-fn check_value(schema: &Value, value: &Value, field_path: &str, faults: &mut Vec<Violation>) {
+fn check_value(schema: &Value, value: &Value, field_path: &str, violations: &mut Vec<Violation>) {
     // An encrypted secret cannot be inspected; it was validated before encryption.
     let Some(schema) = schema.as_object().filter(|_| !is_sealed(value)) else { return };
-    let is_one = match schema.get("enum") {
-        Some(Value::Array(all)) => all.iter().take(LISTED_MAX).any(|one| is_json_equal(one, value)),
+    let matches_enum = match schema.get("enum") {
+        Some(Value::Array(list)) => {
+            list.iter().take(LISTED_MAX).any(|allowed| is_json_equal(allowed, value))
+        }
         _ => true,
     };
-    let is_right = schema.get("const").is_none_or(|one| is_json_equal(one, value));
-    if !is_one || !is_right || !schema.get("type").is_none_or(|of| has_type(of, value)) {
+    let matches_const = schema.get("const").is_none_or(|allowed| is_json_equal(allowed, value));
+    if !matches_enum
+        || !matches_const
+        || !schema.get("type").is_none_or(|types| has_type(types, value))
+    {
         let (expected, example) = describe_schema(&Value::Object(schema.clone()));
-        faults.push(wrong_value(field_path, value, &expected, &example));
+        violations.push(wrong_value(field_path, value, &expected, &example));
         return;
     }
-    let size = match value {
-        Value::String(text) => Some((text.chars().count() as f64, "Length", "characters")),
-        Value::Array(all) => Some((all.len() as f64, "Items", "values")),
-        Value::Number(number) => number.as_f64().map(|number| (number, "imum", "")),
-        _ => None,
-    };
-    if let Some((size, what, unit)) = size {
-        for (end, words, is_out) in
-            [("min", "at least", f64::lt as fn(&f64, &f64) -> bool), ("max", "at most", f64::gt)]
-        {
-            if let Some(bound) = schema.get(&format!("{end}{what}"))
-                && bound.as_f64().is_some_and(|bound| is_out(&size, &bound))
-            {
-                let expected = format!("{words} {bound} {unit}");
-                let example = bound.to_string();
-                faults.push(wrong_value(field_path, value, expected.trim_end(), &example));
-            }
+    check_bounds(schema, value, field_path, violations);
+    match (schema.get("format").and_then(Value::as_str), value.as_str()) {
+        (Some("ipv4"), Some(text)) if text.parse::<Ipv4Addr>().is_err() => {
+            violations.push(wrong_value(field_path, value, "an IPv4 address", "192.0.2.7"));
         }
-    }
-    let address = schema.get("format").and_then(Value::as_str).zip(value.as_str());
-    match address {
-        Some(("ipv4", text)) if text.parse::<std::net::Ipv4Addr>().is_err() => {
-            faults.push(wrong_value(field_path, value, "an IPv4 address", "192.0.2.7"));
-        }
-        Some(("ipv6", text)) if text.parse::<std::net::Ipv6Addr>().is_err() => {
-            faults.push(wrong_value(field_path, value, "an IPv6 address", "2001:db8::7"));
+        (Some("ipv6"), Some(text)) if text.parse::<Ipv6Addr>().is_err() => {
+            violations.push(wrong_value(field_path, value, "an IPv6 address", "2001:db8::7"));
         }
         _ => {}
     }
+
     match (value, schema.get("items")) {
         (Value::Object(fields), _) => {
             let fields = fields.iter().map(|(name, value)| (name.as_str(), value));
-            check_object(schema, fields, field_path, faults);
+            check_object(schema, fields, field_path, violations);
         }
         (Value::Array(all), Some(items)) => {
             for (at, value) in all.iter().enumerate() {
-                check_value(items, value, &format!("{field_path}[{at}]"), faults);
-                if faults.len() >= VIOLATIONS_MAX {
+                check_value(items, value, &format!("{field_path}[{at}]"), violations);
+                if violations.len() >= VIOLATIONS_MAX {
                     return;
                 }
             }
         }
         _ => {}
+    }
+}
+
+/// Checks the length of a string or a list, or the range of a number.
+fn check_bounds(
+    schema: &Map<String, Value>,
+    value: &Value,
+    field_path: &str,
+    violations: &mut Vec<Violation>,
+) {
+    let (size, min, max, unit) = match value {
+        Value::String(text) => {
+            (Some(text.chars().count() as f64), "minLength", "maxLength", "characters")
+        }
+        Value::Array(items) => (Some(items.len() as f64), "minItems", "maxItems", "values"),
+        _ => (value.as_f64(), "minimum", "maximum", ""),
+    };
+    let Some(size) = size else { return };
+    for (keyword, words, violating) in [(min, "at least", Less), (max, "at most", Greater)] {
+        if let Some(bound) = schema.get(keyword)
+            && bound.as_f64().is_some_and(|bound| size.partial_cmp(&bound) == Some(violating))
+        {
+            let expected = format!("{words} {bound} {unit}");
+            violations.push(wrong_value(
+                field_path,
+                value,
+                expected.trim_end(),
+                &bound.to_string(),
+            ));
+        }
     }
 }
 
@@ -301,19 +319,19 @@ fn is_of_type(value: &Value, name: &Value) -> bool {
 
 /// Returns a description of the values that a schema accepts, and an example.
 fn describe_schema(schema: &Value) -> (String, String) {
-    if let Some(one) = schema.get("const") {
-        return (format_value(one), format_value(one));
+    if let Some(constant) = schema.get("const") {
+        return (format_value(constant), format_value(constant));
     }
     if let Some([first, ..]) = schema.get("enum").and_then(Value::as_array).map(Vec::as_slice) {
         return (format!("one of {}", format_value(&schema["enum"])), format_value(first));
     }
     let named = match schema.get("type") {
-        Some(Value::Array(all)) => all.first(),
+        Some(Value::Array(list)) => list.first(),
         named => named,
     };
     let of_type = TYPES.iter().find(|(name, ..)| named.is_some_and(|named| named == name));
     let (_, words, example) = of_type.copied().unwrap_or(("", "a value", "\"a text\""));
-    let given = schema.get("examples").and_then(|all| all.get(0)).or(schema.get("default"));
+    let given = schema.get("examples").and_then(|list| list.get(0)).or(schema.get("default"));
     (words.to_owned(), given.map_or(example.to_owned(), format_value))
 }
 

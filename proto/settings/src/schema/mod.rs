@@ -13,27 +13,24 @@ pub fn json_schema(section: &'static Section) -> Value {
     let mut schema = match section.types {
         [] => document_schema(section, None),
         types => {
-            let schemas = types.iter().map(|one| document_schema(section, Some(one)));
+            let schemas = types.iter().map(|of_type| document_schema(section, Some(of_type)));
             json!({ "oneOf": schemas.collect::<Vec<_>>() })
         }
     };
-    let named = schema.as_object_mut().expect("it is an object");
-    named.insert("$schema".into(), "https://json-schema.org/draft/2020-12/schema".into());
-    named.insert("title".into(), section.name.into());
-    named.insert("description".into(), section.help.english.into());
+    schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
+    schema["title"] = section.name.into();
+    schema["description"] = section.help.english.into();
     schema
 }
 
 /// Returns the schema of one type of document, annotated for forms.
 fn document_schema(section: &Section, of_type: Option<&'static Type>) -> Value {
     let mut schema = object_schema(section.rules(of_type), of_type);
-    let type_name = of_type.map(|one| one.name);
+    let type_name = of_type.map(|of_type| of_type.name);
     for rule in section.rules(of_type) {
         let property = &mut schema["properties"][rule.name];
-        property["title"] = section
-            .field_label(type_name, rule.name)
-            .map_or(rule.name, |label| label.english)
-            .into();
+        let label = section.field_label(type_name, rule.name);
+        property["title"] = label.map_or(rule.name, |label| label.english).into();
         property["x-group"] = section.field_group(type_name, rule).as_str().into();
         property["x-widget"] = rule.widget().as_str().into();
     }
@@ -49,10 +46,10 @@ fn object_schema(
     let mut required: Vec<&str> =
         rules.filter(|rule| rule.required).map(|rule| rule.name).collect();
     let mut schema = json!({ "type": "object" });
-    if let Some(one) = of_type {
-        properties.insert(TYPE.into(), json!({ "const": one.name }));
+    if let Some(of_type) = of_type {
+        properties.insert(TYPE.into(), json!({ "const": of_type.name }));
         required.push(TYPE);
-        schema["description"] = one.help.english.into();
+        schema["description"] = of_type.help.english.into();
     }
     schema["properties"] = properties.into();
     if !required.is_empty() {
