@@ -138,27 +138,20 @@ fn check_webhook(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
 }
 
 fn check_options(fields: &Fields) -> Result<(), FieldProblem> {
-    for (name, threshold) in
-        fields.iter().filter(|(name, value)| name.starts_with("alert-") && value.is_object())
-    {
+    let alerts =
+        fields.iter().filter(|(name, value)| name.starts_with("alert-") && value.is_object());
+    for (name, threshold) in alerts {
         let default = ["alert-disk", "alert-inodes"].contains(name).then_some(90);
-        match threshold["above"].as_i64().or(default) {
+        let message = match threshold["above"].as_i64().or(default) {
             None if threshold["disable"] != true => {
-                return Err(FieldProblem::at(
-                    name,
-                    format!("{name} needs an alert threshold in percent"),
-                ));
+                format!("{name} needs an alert threshold in percent")
             }
             Some(above) if threshold["clear"].as_i64() > Some(above) => {
-                return Err(FieldProblem::at(
-                    name,
-                    format!(
-                        "the alert for {name} must clear at or below its threshold of {above}%"
-                    ),
-                ));
+                format!("the alert for {name} must clear at or below its threshold of {above}%")
             }
-            _ => {}
-        }
+            _ => continue,
+        };
+        return Err(FieldProblem::at(name, message));
     }
 
     let range = fields.get("next-id").copied().unwrap_or(&Value::Null);
@@ -170,32 +163,34 @@ fn check_options(fields: &Fields) -> Result<(), FieldProblem> {
 
 fn check_subnet(fields: &Fields) -> Result<(), FieldProblem> {
     let Some(cidr) = text(fields, "cidr") else { return Ok(()) };
-    // An IPv6 gateway is often link-local.
     let gateway = fields.get("gateway").and_then(|value| parse_ip(value));
-    let gateway = gateway.filter(
-        |gateway| !matches!(gateway, IpAddr::V6(ip) if ip.is_unicast_link_local() && cidr.contains(':')),
-    );
-    // A single routed address has its gateway elsewhere.
-    let gateway =
-        gateway.filter(|gateway| !cidr.ends_with(if gateway.is_ipv4() { "/32" } else { "/128" }));
+    let gateway = gateway.filter(|gateway| needs_to_be_inside(gateway, cidr));
     let mut addresses = Vec::from_iter(gateway.map(|gateway| ("gateway", gateway)));
-    for (start, end) in items(fields, "dhcp-range")
-        .filter_map(|range| parse_ip(&range["start"]).zip(parse_ip(&range["end"])))
-    {
+    for range in items(fields, "dhcp-range") {
+        let (Some(start), Some(end)) = (parse_ip(&range["start"]), parse_ip(&range["end"])) else {
+            continue;
+        };
         if start > end {
-            return Err(FieldProblem::at(
-                "dhcp-range",
-                format!("dhcp-range starts at {start}, after its end {end}"),
-            ));
+            let message = format!("dhcp-range starts at {start}, after its end {end}");
+            return Err(FieldProblem::at("dhcp-range", message));
         }
         addresses.extend([("dhcp-range", start), ("dhcp-range", end)]);
     }
-    match addresses.into_iter().find(|(_, address)| network_contains(cidr, *address) == Some(false))
-    {
-        Some((field, address)) => {
-            Err(FieldProblem::at(field, format!("{field} has {address}, which is outside {cidr}")))
+    for (field, address) in addresses {
+        if network_contains(cidr, address) == Some(false) {
+            let message = format!("{field} has {address}, which is outside {cidr}");
+            return Err(FieldProblem::at(field, message));
         }
-        None => Ok(()),
+    }
+    Ok(())
+}
+
+/// An IPv6 gateway is often link-local, and a single routed address has its gateway elsewhere.
+fn needs_to_be_inside(gateway: &IpAddr, cidr: &str) -> bool {
+    match gateway {
+        IpAddr::V4(_) => !cidr.ends_with("/32"),
+        IpAddr::V6(ip) if ip.is_unicast_link_local() && cidr.contains(':') => false,
+        IpAddr::V6(_) => !cidr.ends_with("/128"),
     }
 }
 
