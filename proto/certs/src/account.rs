@@ -23,14 +23,14 @@ pub fn open_directories() -> impl Iterator<Item = &'static str> {
 /// # Errors
 /// A message that names the alternatives.
 pub fn check_ca_is_open(directory: &str) -> Result<(), FieldProblem> {
-    match directory.starts_with("https://api.buypass.com/") {
-        true => Err(FieldProblem::at(
+    if directory.starts_with("https://api.buypass.com/") {
+        return Err(FieldProblem::at(
             "directory",
-            "Buypass stopped issuing certificates in October 2025: add an account at \
-                     letsencrypt, zerossl or google",
-        )),
-        false => Ok(()),
+            "Buypass stopped issuing certificates in October 2025: add an account at letsencrypt, \
+             zerossl or google",
+        ));
     }
+    Ok(())
 }
 
 /// An ACME account, parsed from a document under `acme/accounts/`. Its secret fields stay

@@ -51,15 +51,17 @@ impl Authority {
     /// Returns the name constraints for a new root: the requested ones, private domains and
     /// networks, and the members' names and addresses.
     pub fn constraints(requested: &[String], roster: &Roster) -> Vec<String> {
-        let usual = ["internal", "localhost"].into_iter().chain(PRIVATE_NETWORKS);
-        let given = usual.chain(requested.iter().map(String::as_str)).map(to_subtree);
-        let given = Self { permitted: given.collect(), ..Self::default() };
-        // A name of letters alone may be a top-level domain: a node called `dev` must not permit all of `.dev`.
+        let defaults = ["internal", "localhost"].into_iter().chain(PRIVATE_NETWORKS);
+        let subtrees = defaults.chain(requested.iter().map(String::as_str)).map(to_subtree);
+        let base = Self { permitted: subtrees.collect(), ..Self::default() };
+
         let names = roster.current().map(|member| member.given_name.clone());
         let hosts = roster.current().flat_map(|member| &member.addresses).map(|at| at.host());
-        let own = names.chain(hosts).filter(|name| is_host_name(name) && !given.permits(name));
-        let own = own.take(HOSTS_MAX).map(|name| to_subtree(&name));
-        Vec::from_iter(own.chain(given.permitted.iter().cloned()).collect::<BTreeSet<_>>())
+        let uncovered = names.chain(hosts).filter(|name| is_host_name(name) && !base.permits(name));
+        let mut permitted: BTreeSet<_> =
+            uncovered.take(HOSTS_MAX).map(|name| to_subtree(&name)).collect();
+        permitted.extend(base.permitted);
+        Vec::from_iter(permitted)
     }
 
     /// Returns the roots that clients should trust, in PEM.
@@ -96,6 +98,8 @@ fn to_subtree(text: &str) -> String {
     }
 }
 
+/// A name of letters alone does not count, because it may be a top-level domain: a node called
+/// `dev` must not permit all of `.dev`.
 fn is_host_name(name: &str) -> bool {
     !name.bytes().all(|byte| byte.is_ascii_alphabetic())
         && (name.parse::<IpAddr>().is_ok() || name.parse::<HostName>().is_ok())

@@ -38,12 +38,17 @@ impl StoredCertificate {
 
     /// Returns the edit that stores this shared certificate in a new cluster, with `key` encrypted
     /// for its only member. A revocation and the usage of the CA's rate limits are kept.
-    pub fn restore_edit(self, key: &str, new: &Replica, rng: &mut impl CryptoRng) -> (Path, Edit) {
+    pub fn restore_edit(
+        self,
+        key: &str,
+        replica: &Replica,
+        rng: &mut impl CryptoRng,
+    ) -> (Path, Edit) {
         let Self { slot, mut issued, material, record } = self;
         let path = slot.path();
-        let me = new.node_id();
-        let location = Material::key_location(new.datacenter(), &path);
-        let key = Envelope::seal(location, key, [(me, new.keyring().own().public())], rng);
+        let me = replica.node_id();
+        let location = Material::key_location(replica.datacenter(), &path);
+        let key = Envelope::seal(location, key, [(me, replica.keyring().own().public())], rng);
         issued.key.nodes = [me].into();
         let issued = Entry::Issued(issued.into(), Material { key: Some(key), ..material });
         let entries = [issued, Entry::Spent(record.spent), Entry::Renew(record.renew)];

@@ -73,13 +73,13 @@ impl RateLimitUsage {
     /// Whether this usage is recent enough to still affect its rate limit. Domain usage is kept for
     /// a year, because a long queue of orders can keep that bucket empty for months.
     pub(super) fn is_relevant(&self, now_ms: u64) -> bool {
-        let kept = match self.limit {
+        let retention_ms = match self.limit {
             Limit::Failures => HOUR_MS,
             Limit::Orders => DAY_MS,
             Limit::Set => 30 * DAY_MS,
             Limit::Domain => 365 * DAY_MS,
         };
-        self.at_ms.saturating_add(kept) > now_ms
+        self.at_ms.saturating_add(retention_ms) > now_ms
     }
 }
 
@@ -107,32 +107,38 @@ impl Budget {
     }
 
     pub(super) fn charge_bucket(&mut self, bucket: Bucket, at_ms: u64, weight: u64) {
-        if bucket.0 == Limit::Failures {
-            return self.failures.entry(bucket.1).or_default().push(at_ms);
+        let (limit, subject) = bucket;
+        if limit == Limit::Failures {
+            self.failures.entry(subject).or_default().push(at_ms);
+            return;
         }
-        let (size, refill_ms) = bucket.0.bucket();
-        let full = self.full_ms.entry(bucket).or_default();
+        let (size, refill_ms) = limit.bucket();
+        let full_at_ms = self.full_ms.entry((limit, subject)).or_default();
         let cost = (refill_ms.saturating_mul(weight) / 100).min(size * refill_ms);
-        *full = at_ms.max(*full).saturating_add(cost);
+        *full_at_ms = at_ms.max(*full_at_ms).saturating_add(cost);
     }
 
     /// Returns the time at which `count` tokens are available.
     pub(super) fn available_at_ms(&self, bucket: &Bucket, count: u64, now_ms: u64) -> u64 {
-        let (size, refill_ms) = bucket.0.bucket();
-        if bucket.0 == Limit::Failures {
-            let failures = self.failures.get(&bucket.1).into_iter().flatten();
+        let (limit, subject) = bucket;
+        let (size, refill_ms) = limit.bucket();
+        if *limit == Limit::Failures {
+            // Failures are counted in a sliding window.
+            let failures = self.failures.get(subject).into_iter().flatten();
             let oldest = failures.rev().nth(size as usize - 1);
             return oldest.map_or(0, |at_ms| at_ms.saturating_add(refill_ms));
         }
-        let full = self.full_ms.get(bucket).map_or(now_ms, |full| now_ms.max(*full));
-        full.saturating_add(count * refill_ms).saturating_sub(size * refill_ms)
+        let full_at_ms =
+            self.full_ms.get(bucket).map_or(now_ms, |full_at_ms| now_ms.max(*full_at_ms));
+        full_at_ms.saturating_add(count * refill_ms).saturating_sub(size * refill_ms)
     }
 
     /// Returns the number of tokens available now.
     pub(super) fn tokens_left(&self, bucket: &Bucket, now_ms: u64) -> u64 {
-        let counts = 1..=bucket.0.bucket().0;
-        counts.take_while(|count| self.available_at_ms(bucket, *count, now_ms) <= now_ms).count()
-            as u64
+        let (size, _) = bucket.0.bucket();
+        (1..=size)
+            .take_while(|count| self.available_at_ms(bucket, *count, now_ms) <= now_ms)
+            .count() as u64
     }
 }
 

@@ -49,8 +49,9 @@ impl Caa {
                 "a critical CAA record has the unknown tag {tag:?}: remove it"
             )));
         }
-        let is_wild = name.starts_with("*.") && records.iter().any(|one| one.has_tag("issuewild"));
-        let tag = if is_wild { "issuewild" } else { "issue" };
+        let uses_issuewild =
+            name.starts_with("*.") && records.iter().any(|record| record.has_tag("issuewild"));
+        let tag = if uses_issuewild { "issuewild" } else { "issue" };
         let mut refusal = None;
         for record in records.iter().filter(|record| record.has_tag(tag)) {
             let (issuer, parameters) = record.value.split_once(';').unwrap_or((&record.value, ""));
@@ -103,7 +104,7 @@ fn parameter_violation(parameters: &str, claim: &Claim, method: &str) -> Option<
         Some(CaaError::Forbidden(format!(
             "the CAA record is for another account: add one with accounturi={account}"
         )))
-    } else if methods.first().is_some_and(|list| list.split(',').all(|one| one != method)) {
+    } else if methods.first().is_some_and(|list| list.split(',').all(|listed| listed != method)) {
         Some(CaaError::Forbidden(format!(
             "the CAA record does not allow {method}: add it to validationmethods"
         )))

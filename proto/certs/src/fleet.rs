@@ -71,10 +71,11 @@ impl Fleet {
 
     /// Returns the remaining budget at the CA with this directory URL.
     pub(super) fn rate_limit_budget(&self, directory: &str) -> Budget {
-        let all = self.catalog.records.values().flat_map(|record| &record.spent);
+        let usages = self.catalog.records.values().flat_map(|record| &record.spent);
         let ca = digest(&directory);
         Budget::from_usage(
-            all.filter(|spent| spent.ca == ca && self.is_plausible_timestamp(spent.at_ms))
+            usages
+                .filter(|spent| spent.ca == ca && self.is_plausible_timestamp(spent.at_ms))
                 .collect(),
         )
     }

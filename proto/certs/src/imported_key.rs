@@ -17,8 +17,8 @@ pub fn current_imported_key(record: &Document) -> Option<(String, &SignedChange)
     if imported.is_empty() {
         return None;
     }
-    let in_force = Record::from_document(record).issued?.key.id;
-    imported.into_iter().find(|(id, _)| *id == in_force)
+    let current_id = Record::from_document(record).issued?.key.id;
+    imported.into_iter().find(|(id, _)| *id == current_id)
 }
 
 /// If `edit` writes a user-imported key to a certificate's record, returns that key's ID.

@@ -37,7 +37,8 @@ impl CaRequestKind {
     /// kind for `account` are paused for `wait`, starting at `at_ms`.
     pub(super) fn edit_recording_pause(
         self,
-        (account, directory): (&str, &str),
+        account: &str,
+        directory: &str,
         at_ms: u64,
         wait: Duration,
         message: &str,
@@ -65,12 +66,19 @@ pub struct Pauses {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Pause {
+pub(super) struct Pause {
     /// The hash of the CA's directory URL, because the account name may be reused for another CA.
     ca: u64,
-    at_ms: u64,
+    pub(super) at_ms: u64,
     wait_ms: u64,
-    words: String,
+    /// The CA's message.
+    pub(super) words: String,
+}
+
+impl Pause {
+    pub(super) fn until_ms(&self) -> u64 {
+        self.at_ms.saturating_add(self.wait_ms.min(PAUSE_MAX_MS))
+    }
 }
 
 impl Pauses {
@@ -80,18 +88,12 @@ impl Pauses {
         Self { account, window }
     }
 
-    /// Returns the latest pause of a request kind at this CA: start, end and the CA's message.
-    pub(super) fn latest_pause(
-        &self,
-        kind: CaRequestKind,
-        directory: &str,
-    ) -> Option<(u64, u64, &str)> {
+    /// Returns the latest pause of a request kind at this CA.
+    pub(super) fn latest_pause(&self, kind: CaRequestKind, directory: &str) -> Option<&Pause> {
         let pause = match kind {
             CaRequestKind::Account => &self.account,
             CaRequestKind::Window => &self.window,
         };
-        let Pause { at_ms, wait_ms, words: message, .. } =
-            pause.as_ref().filter(|pause| pause.ca == digest(&directory))?;
-        Some((*at_ms, at_ms.saturating_add((*wait_ms).min(PAUSE_MAX_MS)), message))
+        pause.as_ref().filter(|pause| pause.ca == digest(&directory))
     }
 }

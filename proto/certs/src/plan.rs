@@ -68,29 +68,25 @@ impl Fleet {
                 name_sets.push(plan.example.clone());
             }
         }
-        let nodes = nodes.filter(|_| spec.shape != Shape::Shared).map_or(0, u64::from);
-        for number in plan.certificates..nodes {
-            let names: BTreeSet<_> = spec
-                .names
-                .iter()
-                .filter(|name| *name != "{address}")
-                .map(|name| name.replace("{node}", &format!("node-{number}")).to_lowercase())
-                .collect();
-            // A future node's address is not known yet. Use a unique placeholder, so that it shares
-            // no rate limit with another address.
-            let is_by_address = spec.shape == Shape::Address || names.len() < spec.names.len();
-            let address = is_by_address.then(|| format!("the address of node-{number}"));
-            name_sets.push(names.into_iter().chain(address).collect());
-            plan.certificates += 1;
+
+        if let Some(nodes) = nodes
+            && spec.shape != Shape::Shared
+        {
+            for number in plan.certificates..u64::from(nodes) {
+                name_sets.push(names_of_future_node(spec, number));
+                plan.certificates += 1;
+            }
         }
+
         plan.orders = name_sets.len() as u64;
-        plan.costs = spec
-            .account()
-            .map(|account| self.rate_limit_costs(account, &name_sets))
-            .unwrap_or_default();
+        if let Some(account) = spec.account() {
+            plan.costs = self.rate_limit_costs(account, &name_sets);
+        }
         plan.seconds = plan.costs.iter().map(|cost| cost.seconds).max().unwrap_or(0);
         plan.days = plan.seconds / (DAY_MS / 1000);
-        plan.cheaper = suggest_cheaper_spec(spec).filter(|_| plan.seconds > 0 && plan.orders > 1);
+        if plan.seconds > 0 && plan.orders > 1 {
+            plan.cheaper = suggest_cheaper_spec(spec);
+        }
         Ok(plan)
     }
 
@@ -152,6 +148,18 @@ impl Fleet {
         }
         costs
     }
+}
+
+/// Returns the names that a certificate would have on a node that has not joined yet.
+fn names_of_future_node(spec: &Spec, number: u64) -> Vec<String> {
+    let patterns = spec.names.iter().filter(|name| *name != "{address}");
+    let names: BTreeSet<_> = patterns
+        .map(|name| name.replace("{node}", &format!("node-{number}")).to_lowercase())
+        .collect();
+    // The address is not known yet. A unique placeholder shares no rate limit with another address.
+    let is_by_address = spec.shape == Shape::Address || names.len() < spec.names.len();
+    let address = is_by_address.then(|| format!("the address of node-{number}"));
+    names.into_iter().chain(address).collect()
 }
 
 fn suggest_cheaper_spec(spec: &Spec) -> Option<String> {

@@ -2,7 +2,7 @@
 //! section 8).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use peerage_types::id::NodeId;
@@ -127,6 +127,12 @@ impl Plugin {
         matches!(self.method, Method::Rfc2136 { .. } | Method::Exec { .. })
     }
 
+    /// Whether the challenge type suits a name: dns-01 cannot validate an IP address, and http-01
+    /// cannot validate a wildcard.
+    pub(super) fn can_validate(&self, name: &str) -> bool {
+        if self.is_dns() { name.parse::<IpAddr>().is_err() } else { !name.starts_with('*') }
+    }
+
     /// Returns the built-in provider that the plugin names. A hook of that name takes precedence.
     pub fn provider(&self) -> Option<DnsProvider> {
         let Method::Exec { run, .. } = &self.method else { return None };
@@ -173,7 +179,7 @@ impl Plugin {
     /// Whether a node can order with this plugin. For http-01, other nodes can serve the challenge
     /// on its behalf.
     pub fn can_order(&self, node: &NodeId) -> bool {
-        self.is_for(node) || !self.disable && !self.is_dns()
+        self.is_for(node) || (!self.disable && !self.is_dns())
     }
 }
 

@@ -18,7 +18,7 @@ impl<'f> CertCase<'f> {
     /// Returns the order entry for a new attempt by this node. It resumes the existing order at the
     /// CA if the names, issuer and key are unchanged.
     pub fn queued_order(&self, key: &Key, attempt: u64) -> Order {
-        let before = self.record.order.as_ref();
+        let previous_order = self.record.order.as_ref();
         let subject = self.order_inputs_hash(key);
         Order {
             holder: self.fleet.me,
@@ -27,18 +27,18 @@ impl<'f> CertCase<'f> {
             at_ms: self.fleet.now_ms,
             subject,
             replaces: self.record.serial().map(str::to_owned),
-            url: before
+            url: previous_order
                 .filter(|order| order.subject == subject)
                 .and_then(|order| order.url.clone()),
-            challenges: before.map(|order| order.challenges.clone()).unwrap_or_default(),
+            challenges: previous_order.map(|order| order.challenges.clone()).unwrap_or_default(),
         }
     }
 
     /// Returns the entry for a certificate that was issued at `at_ms` under the current spec.
     pub fn issued_entry(&self, leaf: Leaf, key: Key, source: Source, at_ms: u64) -> Issued {
         let window = self.record.window.as_ref();
-        let before = self.record.issued.as_ref();
-        let hurried = before
+        let previous = self.record.issued.as_ref();
+        let hurried = previous
             .filter(|issued| issued.source == source)
             .map_or(0, |issued| issued.next_early_renewal_count(window));
         let ordered = self.names_hash();
@@ -71,8 +71,11 @@ impl<'f> CertCase<'f> {
     /// and account know the ID.
     pub fn replaced_renewal_id(&self) -> Option<&'f str> {
         let issued = self.record.issued.as_ref()?;
-        let is_same = self.source().is_ok_and(|source| source == issued.source);
-        issued.leaf.renewal_id.as_deref().filter(|_| is_same && issued.ordered == self.names_hash())
+        let has_same_source = self.source().is_ok_and(|source| source == issued.source);
+        if !has_same_source || issued.ordered != self.names_hash() {
+            return None;
+        }
+        issued.leaf.renewal_id.as_deref()
     }
 
     /// Returns the rate-limit buckets that the next certificate is charged to. A renewal is charged
@@ -83,25 +86,26 @@ impl<'f> CertCase<'f> {
             return Vec::new();
         };
         let Ok(acme_account) = self.fleet.catalog.account(account) else { return Vec::new() };
-        let is_in_window =
-            |window: &super::Window| (window.from_ms..window.until_ms).contains(&self.fleet.now_ms);
-        let is_free = self.record.window.as_ref().is_some_and(is_in_window)
+        let window = self.record.window.as_ref();
+        let is_exempt = window
+            .is_some_and(|window| (window.from_ms..window.until_ms).contains(&self.fleet.now_ms))
             && self.replaced_renewal_id().is_some();
-        if is_free || acme_account.limits() == Limits::None {
+        if is_exempt || acme_account.limits() == Limits::None {
             return Vec::new();
         }
+
         let is_renewal = self.record.issued.as_ref().is_some_and(|issued| {
             issued.leaf.names == *names
                 && matches!(&issued.source, Source::Acme { directory, .. } if *directory == acme_account.directory)
         });
         let is_open = self.record.order.as_ref().is_some_and(|order| order.url.is_some());
-        let mut all = buckets_for_new_certificate(account, names);
-        all.retain(|(limit, _)| match limit {
+        let mut buckets = buckets_for_new_certificate(account, names);
+        buckets.retain(|(limit, _)| match limit {
             Limit::Orders => !is_renewal && !is_open,
             Limit::Domain => !is_renewal,
             Limit::Set | Limit::Failures => true,
         });
-        all
+        buckets
     }
 
     /// Returns the [buckets](Self::buckets) that the CA charges at issuance, not when the order is

@@ -87,8 +87,8 @@ pub type OrderBlockers = BTreeMap<Slot, OrderBlocker>;
 impl Fleet {
     /// Returns the blocked orders of all accounts.
     pub fn blocked_orders(&self) -> OrderBlockers {
-        let turns = self.catalog.accounts.keys().flat_map(|account| self.queue(account));
-        turns.filter_map(|queued| Some((queued.slot, queued.hold?))).collect()
+        let orders = self.catalog.accounts.keys().flat_map(|account| self.queue(account));
+        orders.filter_map(|queued| Some((queued.slot, queued.hold?))).collect()
     }
 
     /// Returns an account's orders that wait for a permit, most urgent first.
@@ -119,14 +119,20 @@ impl Fleet {
             return Vec::new();
         }
         waiting.sort_by_key(|case| {
-            let ends = case.record.issued.as_ref().map_or(u64::MAX, |issued| issued.leaf.until_ms);
-            (ends, case.record.order.as_ref().map(|order| order.at_ms))
+            let expires_ms =
+                case.record.issued.as_ref().map_or(u64::MAX, |issued| issued.leaf.until_ms);
+            (expires_ms, case.record.order.as_ref().map(|order| order.at_ms))
         });
+
+        // These block all orders of the account.
         let (pause, open_max) = self.pause_and_open_order_limit(account);
-        let is_recent =
+        let is_recently_changed =
             self.catalog.accounts[account].changed_ms.abs_diff(self.now_ms) < ROLLOVER_MAX_MS;
-        let is_held = acme_account.has_pending_setup() && (acme_account.url.is_none() || is_recent);
-        let common = is_held.then_some(OrderBlocker::Account).or(pause);
+        let awaits_account =
+            acme_account.has_pending_setup() && (acme_account.url.is_none() || is_recently_changed);
+        let common_blocker = awaits_account.then_some(OrderBlocker::Account).or(pause);
+
+        // Open orders use their share of the limits first.
         let mut open_orders = OpenOrders {
             budget: self.rate_limit_budget(&acme_account.directory),
             names: BTreeSet::new(),
@@ -138,7 +144,7 @@ impl Fleet {
 
         let mut queue = Vec::new();
         for case in waiting {
-            let mut hold = common.clone().or_else(|| open_orders.blocker_for(&case));
+            let mut hold = common_blocker.clone().or_else(|| open_orders.blocker_for(&case));
             if hold.is_none()
                 && let Some(plugin) = exclusive_plugin(&case)
                 && !busy_plugins.insert(plugin)
@@ -165,10 +171,10 @@ impl Fleet {
         self.catalog.records.iter().filter_map(move |(slot, record)| {
             let order = record.order.as_ref().filter(|order| order.attempt.is_some())?;
             let case = self.case(slot).filter(|case| case.spec.account() == Some(account))?;
-            let is_held = self.roster.is_current(&order.holder)
+            let is_active = self.roster.is_current(&order.holder)
                 && !self.away.contains_key(&order.holder)
                 && !case.spec.disable;
-            (is_held && case.stall_deadline_ms() > self.now_ms).then_some(case)
+            (is_active && case.stall_deadline_ms() > self.now_ms).then_some(case)
         })
     }
 
@@ -195,27 +201,24 @@ impl Fleet {
         let mut issued =
             self.records_of_account(account).filter_map(|record| record.issued.as_ref());
         let open_max = if issued.any(|issued| issued.at_ms > until_ms) { OPEN_MAX } else { 1 };
-        (
-            (until_ms > self.now_ms).then(|| OrderBlocker::Paused(until_ms, message.to_owned())),
-            open_max,
-        )
+        let is_paused = until_ms > self.now_ms;
+        (is_paused.then(|| OrderBlocker::Paused(until_ms, message.to_owned())), open_max)
     }
 
     /// Returns the remaining pause for a request kind of an account and the CA's message, or `None`
     /// if it may proceed.
     pub fn pause_of(&self, account: &str, kind: CaRequestKind) -> Option<(Duration, &str)> {
         let directory = &self.catalog.account(account).ok()?.directory;
-        let own = self
-            .catalog
-            .pauses
-            .get(account)
-            .and_then(|pauses| pauses.latest_pause(kind, directory));
-        let own = own.filter(|(at_ms, ..)| self.is_plausible_timestamp(*at_ms));
-        let own = own.map(|(_, until_ms, message)| (until_ms, message));
+        let pauses = self.catalog.pauses.get(account);
+        let of_kind = pauses
+            .and_then(|pauses| pauses.latest_pause(kind, directory))
+            .filter(|pause| self.is_plausible_timestamp(pause.at_ms))
+            .map(|pause| (pause.until_ms(), pause.words.as_str()));
         // A pause on orders does not block account requests, because a compromised account key must
         // be replaceable at any time.
         let of_orders = self.latest_order_pause(account).filter(|_| kind == CaRequestKind::Window);
-        let (until_ms, message) = own.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
+        let (until_ms, message) =
+            of_kind.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
         Some((Duration::from_millis(until_ms - self.now_ms), message))
     }
 
@@ -230,7 +233,7 @@ impl Fleet {
         message: &str,
     ) -> Option<(Path, Edit)> {
         let directory = &self.catalog.account(account).ok()?.directory;
-        kind.edit_recording_pause((account, directory), self.now_ms, wait, message)
+        kind.edit_recording_pause(account, directory, self.now_ms, wait, message)
     }
 
     /// Returns the end of the latest pause that an order of this account received, and the CA's
@@ -261,8 +264,8 @@ impl Fleet {
     /// version or have a full disk.
     pub fn permit_due_ms(&self, rank: usize, slot: &Slot, since_ms: u64) -> Option<u64> {
         let order = self.catalog.record(slot).order.as_ref();
-        let may = rank <= STANDBYS || order.is_some_and(|order| order.holder == self.me);
-        may.then(|| since_ms + rank.min(STANDBYS + 1) as u64 * STANDBY_DELAY_MS)
+        let may_permit = rank <= STANDBYS || order.is_some_and(|order| order.holder == self.me);
+        may_permit.then(|| since_ms + rank.min(STANDBYS + 1) as u64 * STANDBY_DELAY_MS)
     }
 }
 
@@ -299,7 +302,7 @@ impl OpenOrders {
 /// Returns the name of an order's plugin, if that serves one order at a time.
 fn exclusive_plugin(case: &CertCase) -> Option<String> {
     let Issuer::Acme { plugin, .. } = &case.spec.issuer else { return None };
-    (!case.fleet.catalog.plugin(plugin).ok()?.allows_concurrent_orders()).then(|| plugin.clone())
+    if case.plugin()?.allows_concurrent_orders() { None } else { Some(plugin.clone()) }
 }
 
 /// Returns the names that the CA validates. A wildcard is validated at its base domain.

@@ -3,6 +3,10 @@
 //! A node orders its own certificates. For a shared one, the listed nodes are ranked by rendezvous
 //! hashing. The next takes over when the order's holder has been down for `takeover` seconds or has
 //! made no progress for ten minutes.
+//!
+//! An ACME certificate goes through the actions `MakeKey`, `Enqueue` and, once the account's
+//! coordinator has written a permit, `Order`. The internal CA needs only `Sign`. Each action ends
+//! with a write to the record, from which the next one is derived, so a crash repeats at most one.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +15,8 @@ use peerage_types::id::NodeId;
 
 use super::fleet::{STARTUP_GRACE_MS, rank_nodes_for_job};
 use super::{
-    DAY_MS, FailedAttempt, Fleet, Issuer, Key, MINUTE_MS, Outcome, Plugin, Record, SECOND_MS,
-    Shape, Slot, Source, Spec, digest,
+    Account, DAY_MS, FailedAttempt, Fleet, Issuer, Key, MINUTE_MS, Order, Outcome, Plugin, Record,
+    SECOND_MS, Shape, Slot, Source, Spec, digest,
 };
 
 /// Time without progress after which an order counts as stalled, in milliseconds.
@@ -97,46 +101,64 @@ impl<'f> CertCase<'f> {
     /// Returns this node's next action.
     pub fn next_action(&self) -> NextAction {
         let Fleet { me, now_ms, started_ms, .. } = *self.fleet;
-        let is_old_news = self.nodes.len() > 1 && self.changed_ms() < started_ms;
-        if is_old_news && now_ms < started_ms + STARTUP_GRACE_MS {
+        // Another node may have acted on a change from before this agent started.
+        let may_be_stale = self.nodes.len() > 1 && self.changed_ms() < started_ms;
+        if may_be_stale && now_ms < started_ms + STARTUP_GRACE_MS {
             return NextAction::Rest(started_ms + STARTUP_GRACE_MS);
         }
         if let Some(action) = self.maintenance_action() {
             return action;
         }
-        let attempt = self.record.order.as_ref().filter(|order| order.attempt.is_some());
-        let own = attempt.filter(|order| order.holder == me);
-        let (Ok(source), Some(rank), false) =
-            (self.source(), self.ordering_rank(), self.spec.disable)
-        else {
-            return own.map_or(NextAction::Rest(u64::MAX), |_| NextAction::Cancel);
-        };
+
+        // Cancel an attempt of this node that is no longer possible or needed.
+        let my_attempt = self.current_attempt().filter(|order| order.holder == me);
+        let idle =
+            if my_attempt.is_some() { NextAction::Cancel } else { NextAction::Rest(u64::MAX) };
+        let (Ok(source), Some(rank)) = (self.source(), self.ordering_rank()) else { return idle };
+        if self.spec.disable {
+            return idle;
+        }
         let due_ms = self.attempt_ms();
-        if own.is_some() && (due_ms > now_ms || self.spec.account().is_none()) {
+        if my_attempt.is_some() && (due_ms > now_ms || self.spec.account().is_none()) {
             return NextAction::Cancel;
         }
-        let is_held = attempt.is_some_and(|order| self.is_ordering_candidate(&order.holder));
-        let turn_ms = match (rank as u64, is_held) {
-            (0, _) => due_ms,
-            (rank, true) => {
-                self.stall_deadline_ms().max(due_ms).saturating_add((rank - 1) * STALL_MS)
-            }
-            (rank, false) => due_ms.max(started_ms).saturating_add(rank * STALL_MS),
-        };
+
+        let turn_ms = self.turn_ms(rank as u64, due_ms);
         let has_turn = turn_ms <= now_ms;
         let is_acme = matches!(source, Source::Acme { .. });
-        let key = self.next_key();
-        match (own, key) {
+        match (my_attempt, self.next_key()) {
             _ if !is_acme && has_turn => NextAction::Sign,
             (_, None) if is_acme && (has_turn || rank == 0) => NextAction::MakeKey,
             (Some(order), Some(key))
                 if order.subject == self.order_inputs_hash(key)
                     && self.stall_deadline_ms() > now_ms =>
             {
-                self.record.permit.map_or(NextAction::Rest(u64::MAX), |_| NextAction::Order)
+                if self.record.permit.is_some() {
+                    NextAction::Order
+                } else {
+                    NextAction::Rest(u64::MAX)
+                }
             }
             _ if has_turn => NextAction::Enqueue,
             _ => NextAction::Rest(turn_ms.min(self.next_takeover_ms())),
+        }
+    }
+
+    /// Returns the order, if an attempt at it is queued or running.
+    fn current_attempt(&self) -> Option<&'f Order> {
+        self.record.order.as_ref().filter(|order| order.attempt.is_some())
+    }
+
+    /// Returns when the node of this rank may act on a certificate that is due at `due_ms`. Each
+    /// standby gives the one before it [`STALL_MS`] to make progress.
+    fn turn_ms(&self, rank: u64, due_ms: u64) -> u64 {
+        let attempt = self.current_attempt();
+        if rank == 0 {
+            due_ms
+        } else if attempt.is_some_and(|order| self.is_ordering_candidate(&order.holder)) {
+            self.stall_deadline_ms().max(due_ms).saturating_add((rank - 1) * STALL_MS)
+        } else {
+            due_ms.max(self.fleet.started_ms).saturating_add(rank * STALL_MS)
         }
     }
 
@@ -144,11 +166,12 @@ impl<'f> CertCase<'f> {
     /// responsible for it ([`Self::is_maintainer`]).
     fn maintenance_action(&self) -> Option<NextAction> {
         let key = &self.record.issued.as_ref()?.key;
-        let is_asked = self.record.revocation_outcome() == Some(&Outcome::Asked);
-        let action = match is_asked {
-            true => NextAction::Revoke,
-            false if !self.recipients().is_subset(&key.nodes) => NextAction::ShareKey,
-            false => return None,
+        let action = if self.record.revocation_outcome() == Some(&Outcome::Asked) {
+            NextAction::Revoke
+        } else if !self.recipients().is_subset(&key.nodes) {
+            NextAction::ShareKey
+        } else {
+            return None;
         };
         self.is_maintainer().then_some(action)
     }
@@ -157,9 +180,9 @@ impl<'f> CertCase<'f> {
     /// that have the key.
     pub fn is_maintainer(&self) -> bool {
         let Some(issued) = &self.record.issued else { return false };
-        let have = issued.key.nodes.intersection(&self.nodes).copied();
-        let present = have.filter(|node| !self.fleet.away.contains_key(node));
-        rank_nodes_for_job(&self.slot.name, present).first() == Some(&self.fleet.me)
+        let key_holders = issued.key.nodes.intersection(&self.nodes).copied();
+        let online = key_holders.filter(|node| !self.fleet.away.contains_key(node));
+        rank_nodes_for_job(&self.slot.name, online).first() == Some(&self.fleet.me)
     }
 
     /// Returns the issuer of the next certificate.
@@ -170,59 +193,56 @@ impl<'f> CertCase<'f> {
         let catalog = &self.fleet.catalog;
         let names = self.names.as_ref().map_err(FieldProblem::clone)?;
         if self.nodes.is_empty() {
-            return Err(FieldProblem::at(
-                "nodes",
-                "none of its nodes is a member of the cluster: choose other nodes",
-            ));
+            let message = "none of its nodes is a member of the cluster: choose other nodes";
+            return Err(FieldProblem::at("nodes", message));
         }
-        let (account, name, profile) = match &self.spec.issuer {
-            Issuer::Acme { account, plugin, profile } => (account, plugin, profile.clone()),
+        match &self.spec.issuer {
+            Issuer::Acme { account, plugin, profile } => {
+                let directory = self.usable_account(account, plugin, names)?.directory.clone();
+                Ok(Source::Acme { directory, account: account.clone(), profile: profile.clone() })
+            }
             &Issuer::Internal { lifetime } => {
                 let authority =
                     catalog.authority().map_err(|why| FieldProblem::general(why.to_string()))?;
-                return Ok(Source::Internal { generation: authority.generation(), lifetime });
+                Ok(Source::Internal { generation: authority.generation(), lifetime })
             }
-            Issuer::Manual => {
-                return Err(FieldProblem::at(
-                    "account",
-                    "it is not renewed automatically: import a new one, or give it an account",
-                ));
-            }
-        };
+            Issuer::Manual => Err(FieldProblem::at(
+                "account",
+                "it is not renewed automatically: import a new one, or give it an account",
+            )),
+        }
+    }
+
+    /// Returns an account, if it can order `names` with the plugin called `name`.
+    fn usable_account(
+        &self,
+        account: &str,
+        name: &str,
+        names: &[String],
+    ) -> Result<&'f Account, FieldProblem> {
+        let catalog = &self.fleet.catalog;
         let acme_account =
             catalog.account(account).map_err(|why| FieldProblem::at("account", why.to_string()))?;
         let plugin =
             catalog.plugin(name).map_err(|why| FieldProblem::at("plugin", why.to_string()))?;
-        let unprovable = names.iter().find(|name| match plugin.is_dns() {
-            true => name.parse::<std::net::IpAddr>().is_ok(),
-            false => name.starts_with('*'),
-        });
+
         if acme_account.deactivated {
-            Err(FieldProblem::at(
-                "account",
-                format!(
-                    "the ACME account {account} is deactivated: choose another account for \
-                     this certificate"
-                ),
-            ))
-        } else if let Some(wrong) = unprovable {
-            let other = if plugin.is_dns() { "an HTTP" } else { "a DNS" };
-            Err(FieldProblem::at(
-                "plugin",
-                format!("the plugin {name} cannot validate {wrong}: use {other} plugin"),
-            ))
-        } else if !self.nodes.iter().any(|node| plugin.can_order(node)) {
-            Err(FieldProblem::at(
-                "plugin",
-                format!("the plugin {name} is disabled, or is limited to other nodes"),
-            ))
-        } else {
-            Ok(Source::Acme {
-                directory: acme_account.directory.clone(),
-                account: account.clone(),
-                profile,
-            })
+            let message = format!(
+                "the ACME account {account} is deactivated: choose another account for this \
+                 certificate"
+            );
+            return Err(FieldProblem::at("account", message));
         }
+        if let Some(wrong) = names.iter().find(|name| !plugin.can_validate(name)) {
+            let other = if plugin.is_dns() { "an HTTP" } else { "a DNS" };
+            let message = format!("the plugin {name} cannot validate {wrong}: use {other} plugin");
+            return Err(FieldProblem::at("plugin", message));
+        }
+        if !self.nodes.iter().any(|node| plugin.can_order(node)) {
+            let message = format!("the plugin {name} is disabled, or is limited to other nodes");
+            return Err(FieldProblem::at("plugin", message));
+        }
+        Ok(acme_account)
     }
 
     /// Returns the certificate's challenge plugin.
@@ -319,9 +339,11 @@ impl<'f> CertCase<'f> {
     /// those that have published a public encryption key.
     pub fn recipients(&self) -> BTreeSet<NodeId> {
         let Fleet { me, roster, .. } = self.fleet;
-        let can =
-            |id: &&NodeId| *id == me || roster.member(id).is_some_and(|m| m.sealing.is_some());
-        self.nodes.iter().filter(can).copied().collect()
+        let mut nodes = self.nodes.clone();
+        nodes.retain(|id| {
+            id == me || roster.member(id).is_some_and(|member| member.sealing.is_some())
+        });
+        nodes
     }
 
     /// Returns the time at which the order counts as stalled, so that another node can take it
@@ -356,7 +378,7 @@ impl<'f> CertCase<'f> {
         let mut nodes = rank_nodes_for_job(&self.slot.name, candidates);
         let first = self.record.order.as_ref().and_then(|order| {
             let holder = nodes.iter().position(|node| *node == order.holder)?;
-            Some((holder + usize::from(order.attempt.is_none())) % nodes.len())
+            Some(if order.attempt.is_some() { holder } else { (holder + 1) % nodes.len() })
         });
         nodes.rotate_left(first.unwrap_or(0));
         nodes.iter().position(|node| *node == self.fleet.me)
@@ -373,16 +395,16 @@ impl<'f> CertCase<'f> {
     }
 
     fn next_takeover_ms(&self) -> u64 {
-        let all = self.nodes.iter().filter_map(|node| self.takeover_ms(node));
-        all.filter(|at_ms| *at_ms > self.fleet.now_ms).min().unwrap_or(u64::MAX)
+        let takeovers = self.nodes.iter().filter_map(|node| self.takeover_ms(node));
+        takeovers.filter(|at_ms| *at_ms > self.fleet.now_ms).min().unwrap_or(u64::MAX)
     }
 
     /// Returns the time of the last change that may require a new certificate.
     pub fn changed_ms(&self) -> u64 {
         let holders = self.record.issued.iter().flat_map(|issued| &issued.key.nodes);
-        let ended = holders.filter_map(|node| self.fleet.roster.member(node)?.ending());
-        let all = self.change_times().into_iter().chain(ended.map(|ending| ending.at_ms));
-        all.fold(self.record.changed_ms, u64::max)
+        let departures = holders.filter_map(|node| self.fleet.roster.member(node)?.ending());
+        let times = self.change_times().into_iter().chain(departures.map(|ending| ending.at_ms));
+        times.fold(self.record.changed_ms, u64::max)
     }
 
     /// Returns the last change times of the spec, the plugin and the issuer.
@@ -395,8 +417,8 @@ impl<'f> CertCase<'f> {
             ),
             _ => (None, catalog.ca.as_ref().map(|ca| ca.changed_ms)),
         };
-        let own = catalog.specs.get(self.slot.name.as_str()).map(|spec| spec.changed_ms);
-        [own, plugin, issuer].map(Option::unwrap_or_default)
+        let spec_ms = catalog.specs.get(self.slot.name.as_str()).map(|spec| spec.changed_ms);
+        [spec_ms, plugin, issuer].map(Option::unwrap_or_default)
     }
 
     /// Returns when a user last requested a renewal, for this node or for all.
@@ -406,8 +428,13 @@ impl<'f> CertCase<'f> {
 
     /// Returns a hash that changes when a failed attempt should be retried immediately.
     pub fn retry_trigger_hash(&self) -> u64 {
-        let of_all = self.fleet.catalog.record(&self.slot.of(None)).retry;
-        digest(&(self.change_times(), self.renewal_requested_ms(), self.record.retry, of_all))
+        let shared_retry_ms = self.fleet.catalog.record(&self.slot.of(None)).retry;
+        digest(&(
+            self.change_times(),
+            self.renewal_requested_ms(),
+            self.record.retry,
+            shared_retry_ms,
+        ))
     }
 
     pub(super) fn order_inputs_hash(&self, key: &Key) -> u64 {

@@ -115,10 +115,9 @@ pub enum Entry {
 }
 
 impl Record {
+    /// Reads a record. Fields merge one by one, so those that belong to an earlier certificate or
+    /// attempt are ignored.
     pub(super) fn from_document(document: &Document) -> Self {
-        fn read_field<T: DeserializeOwned + Default>(document: &Document, name: &str) -> T {
-            document.value(name).and_then(|value| T::deserialize(value).ok()).unwrap_or_default()
-        }
         let issued = newest_issued_certificate(document).map(|(issued, _)| issued);
         let serial = issued.as_ref().map(|issued| issued.leaf.serial.clone());
         let order =
@@ -154,12 +153,13 @@ impl Record {
 
     /// Returns the outcome of the request to revoke the current certificate.
     pub(super) fn revocation_outcome(&self) -> Option<&Outcome> {
-        let own = self
-            .revocation
-            .as_ref()
-            .filter(|revocation| Some(revocation.serial.as_str()) == self.serial());
-        own.map(|revocation| &revocation.outcome)
+        let revocation = self.revocation.as_ref()?;
+        (revocation.serial == self.serial()?).then_some(&revocation.outcome)
     }
+}
+
+fn read_field<T: DeserializeOwned + Default>(document: &Document, name: &str) -> T {
+    document.value(name).and_then(|value| T::deserialize(value).ok()).unwrap_or_default()
 }
 
 /// Returns the newest certificate among concurrent writes.
@@ -190,10 +190,11 @@ impl Material {
 
     /// Returns the material that a record holds for this key ID.
     pub fn of(document: &Document, key: &str) -> Option<Self> {
-        let issued = newest_issued_certificate(document).filter(|(issued, _)| issued.key.id == key);
-        let next =
-            || document.value("next").filter(|pair| pair[0]["id"] == key).map(|pair| &pair[1]);
-        Self::deserialize(issued.map(|(_, material)| material).or_else(next)?).ok()
+        let material = match newest_issued_certificate(document) {
+            Some((issued, material)) if issued.key.id == key => material,
+            _ => &document.value("next").filter(|pair| pair[0]["id"] == key)?[1],
+        };
+        Self::deserialize(material).ok()
     }
 }
 

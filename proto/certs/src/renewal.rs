@@ -22,17 +22,19 @@ impl Issued {
     /// same on every node.
     pub fn renewal_ms(&self, window: Option<&Window>) -> u64 {
         let leaf = &self.leaf;
-        let usual = if leaf.life_ms() < SHORT_LIFE_MS { 500 } else { 667 };
+        let default_thousandths = if leaf.life_ms() < SHORT_LIFE_MS { 500 } else { 667 };
         let (from, until) = match window {
             Some(window) => (window.from_ms, window.until_ms),
-            None => (leaf.at_ms(usual - 10), leaf.at_ms(usual + 10)),
+            None => (leaf.at_ms(default_thousandths - 10), leaf.at_ms(default_thousandths + 10)),
         };
-        let moment = from + digest(&leaf.serial) % until.saturating_sub(from).max(1);
+        let jittered_ms = from + digest(&leaf.serial) % until.saturating_sub(from).max(1);
         // Clamp the time, so that a wrong window from the CA can neither let the certificate expire
         // nor cause constant renewals. Each consecutive early window quadruples the minimum
         // certificate age, until the window is effectively ignored.
-        let least = 4u64.saturating_pow(self.hurried).min(usual - 10);
-        moment.max(self.at_ms.saturating_add(leaf.life_ms() / 1000 * least)).min(leaf.at_ms(900))
+        let min_thousandths = 4u64.saturating_pow(self.hurried).min(default_thousandths - 10);
+        jittered_ms
+            .max(self.at_ms.saturating_add(leaf.life_ms() / 1000 * min_thousandths))
+            .min(leaf.at_ms(900))
     }
 
     /// Returns the count of consecutive early renewal requests ([`hurried`](Self::hurried)) for the

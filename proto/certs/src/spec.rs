@@ -149,33 +149,30 @@ impl Spec {
         authority: Option<&Authority>,
     ) -> Result<Vec<String>, FieldProblem> {
         let authority = authority.filter(|_| matches!(self.issuer, Issuer::Internal { .. }));
-        let permitted = |name: &String| authority.is_none_or(|ca| ca.permits(name));
+
         let widen = "to sign for more domains, run `peerage ca rotate --permit DOMAIN` and then \
              `--finish`";
         let implied = (self.shape == Shape::Address).then_some(ADDRESS);
         let mut names = BTreeSet::new();
         for name in self.names.iter().map(String::as_str).chain(implied) {
-            match (name.contains('{'), member) {
-                (true, Some(member)) => {
-                    names.extend(
-                        self.expand_placeholders(name, member).into_iter().filter(permitted),
-                    );
-                }
-                (true, None) => {
-                    return Err(names_problem(format!(
-                        "a certificate that all nodes share cannot contain the per-node name {name}"
-                    )));
-                }
-                (false, _) if permitted(&canonicalize_name(name)) => {
-                    names.insert(canonicalize_name(name));
-                }
-                (false, _) => {
+            if !name.contains('{') {
+                let canonical = canonicalize_name(name);
+                if authority.is_some_and(|ca| !ca.permits(&canonical)) {
                     return Err(names_problem(format!(
                         "the cluster's CA may not sign for {name}: {widen}"
                     )));
                 }
+                names.insert(canonical);
+            } else if let Some(member) = member {
+                let expanded = self.expand_placeholders(name, member).into_iter();
+                names.extend(expanded.filter(|name| authority.is_none_or(|ca| ca.permits(name))));
+            } else {
+                return Err(names_problem(format!(
+                    "a certificate that all nodes share cannot contain the per-node name {name}"
+                )));
             }
         }
+
         match names.len() {
             0 if authority.is_some() && !self.names.is_empty() => Err(names_problem(format!(
                 "the name constraints of the cluster's CA allow none of the \

@@ -135,7 +135,9 @@ impl ChallengeRequest {
                 is_valid_name(&claim.plugin)
                     && is_token(&claim.thumbprint)
                     && challenges.len() <= NAMES_MAX
-                    && challenges.iter().all(|one| is_valid_name(&one.name) && is_token(&one.token))
+                    && challenges.iter().all(|challenge| {
+                        is_valid_name(&challenge.name) && is_token(&challenge.token)
+                    })
             }
         }
     }
@@ -175,21 +177,23 @@ impl Reply {
     /// came from another node. Truncates each string, replaces control characters with spaces, and
     /// keeps at most [`FINDINGS_MAX`] observations, failures first.
     pub fn bounded(mut self) -> Self {
-        let bound =
-            |text: &mut String| *text = truncate_message(text).replace(char::is_control, " ");
         match &mut self {
             Self::Done => {}
-            Self::Refused(why) => bound(why),
+            Self::Refused(why) => sanitize(why),
             Self::Seen(observations) => {
-                observations.sort_by_key(|one| (one.fault.is_none(), one.is_blind));
+                observations.sort_by_key(|result| (result.fault.is_none(), result.is_blind));
                 observations.truncate(FINDINGS_MAX);
                 for ChallengeObservation { name, target, fault, .. } in observations {
-                    [name, target].into_iter().chain(fault).for_each(bound);
+                    [name, target].into_iter().chain(fault).for_each(sanitize);
                 }
             }
         }
         self
     }
+}
+
+fn sanitize(text: &mut String) {
+    *text = truncate_message(text).replace(char::is_control, " ");
 }
 
 /// One node's result of checking a challenge. The requesting node adds the node's name to turn it
