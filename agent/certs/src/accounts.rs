@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_access_proto::approval::{Author, approval_record_edits};
-use peerage_certs_proto::{ACCOUNTS, Account, CaRequestKind, Catalog, KeyType};
+use peerage_certs_proto::{ACCOUNTS, Account, CaRequestKind, KeyType};
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::{Actor, Edit, Field, Path, Replica};
 use peerage_node::replica::{AcknowledgedWrite, Edits};
@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{CertContext, CertError, x509};
 use crate::acme::{AccountKey, AcmeError, Client, ExternalAccountBinding};
+use crate::approval::check_secret_destination;
 
 /// Timeout for the online members to confirm that they have stored a new account key.
 const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,9 +30,8 @@ impl CertContext {
         name: &str,
         account: &Account,
     ) -> Result<AccountKey, CertError> {
-        AccountKey::read(
-            &self.decrypt_secret(&account_path(name), "key", account.key.as_ref()).await?,
-        )
+        let pem = self.decrypt_secret(&account_path(name), "key", account.key.as_ref()).await?;
+        AccountKey::read(&pem)
     }
 
     /// Opens a session with an account's CA.
@@ -46,15 +46,15 @@ impl CertContext {
         account: &Account,
         key: AccountKey,
     ) -> Result<Client, CertError> {
-        let own = name.to_owned();
+        let account_name = name.to_owned();
         let expected = account.clone();
-        let is_current =
-            move |now: &Catalog| now.account(&own).is_ok_and(|now| has_same_ca(now, &expected));
-        crate::approval::check_secret_destination(
+        check_secret_destination(
             &self.membership,
             account_path(name),
             Vec::new(),
-            is_current,
+            move |catalog| {
+                catalog.account(&account_name).is_ok_and(|current| has_same_ca(current, &expected))
+            },
         )
         .await?;
         let session = self.outside.session(account.ca.as_deref());
@@ -66,17 +66,17 @@ impl CertContext {
     /// Completes an account's pending registration and key rollover, unless the CA has requested a
     /// pause.
     pub async fn reconcile_account(&self, name: &str) -> Result<(), CertError> {
-        let _turn = self.account_lock.lock().await;
+        let _guard = self.account_lock.lock().await;
         if self.find_account_settings(name)?.has_pending_setup()
             && let Some((_, message)) = self.fleet().pause_of(name, CaRequestKind::Account)
         {
             return Err(CertError::Account(format!("requests to the CA are paused: {message}")));
         }
-        let settled = self.complete_account_setup(name).await;
-        if let Err(error) = &settled {
+        let result = self.complete_account_setup(name).await;
+        if let Err(error) = &result {
             self.record_pause(name, CaRequestKind::Account, error).await?;
         }
-        settled
+        result
     }
 
     /// Records the pause that the CA requests in `error`, so that all nodes respect it.
@@ -93,15 +93,15 @@ impl CertContext {
         self.commit_edits(move |_, fleet| {
             Some(vec![fleet.pause_edit(&name, kind, wait, &message)?])
         })
-        .await
-        .map(drop)
+        .await?;
+        Ok(())
     }
 
     async fn complete_account_setup(&self, name: &str) -> Result<(), CertError> {
         let account = self.find_account_settings(name)?;
         if account.key.is_none() {
-            self.update_account(name, &account, [("key", Some(x509::generate(KeyType::P256)?))])
-                .await?;
+            let key = x509::generate(KeyType::P256)?;
+            self.update_account(name, &account, [("key", Some(key))]).await?;
         }
         // Finish a key rollover before registering. Otherwise the old key could be registered again
         // after the CA has accepted the new one.
@@ -156,33 +156,14 @@ impl CertContext {
     async fn roll_over_key(&self, name: &str, account: &Account) -> Result<(), CertError> {
         let key =
             self.decrypt_secret(&account_path(name), "next-key", account.next_key.as_ref()).await?;
-        let mut new = self.client_with_key(name, account, AccountKey::read(&key)?).await?;
-        let changed = async {
-            if new.find_account().await?.is_some() {
-                return Ok(());
-            }
-            self.replicate_next_key(name).await?;
-            let quiet = timeout(
-                OPEN_ORDERS_TIMEOUT,
-                self.wait_for_state(|fleet| !fleet.has_open_orders(name)),
-            )
-            .await;
-            quiet
-                .map_err(|_| CertError::Account("the account still has open orders".to_owned()))?;
-            match self.client(name).await?.change_key(&new.key).await {
-                // Fail only if the CA does not know the new key. The change can succeed despite an
-                // error, if the reply was lost or another node did it first.
-                Err(error) if new.find_account().await?.is_none() => Err(CertError::Ca(error)),
-                _ => Ok(()),
-            }
-        };
-        match changed.await {
+        let mut new_client = self.client_with_key(name, account, AccountKey::read(&key)?).await?;
+        match self.change_key_at_ca(name, &mut new_client).await {
             Ok(()) => {
                 self.update_account(name, account, [("key", Some(key)), ("next-key", None)]).await
             }
             Err(CertError::Ca(refusal)) if !refusal.is_transient() => {
                 // Discard the new key only if the CA confirms that it does not know it.
-                if new.find_account().await?.is_none() {
+                if new_client.find_account().await?.is_none() {
                     self.update_account(name, account, [("next-key", None)]).await?;
                 }
                 Err(refusal.into())
@@ -191,20 +172,42 @@ impl CertContext {
         }
     }
 
+    /// Makes the key of `new_client` the account's key at the CA, unless it already is.
+    async fn change_key_at_ca(&self, name: &str, new_client: &mut Client) -> Result<(), CertError> {
+        if new_client.find_account().await?.is_some() {
+            return Ok(());
+        }
+        // Replicate first: if this node failed after the change, the only valid key would be lost.
+        self.replicate_next_key(name).await?;
+        let orders_ended = self.wait_for_state(|fleet| !fleet.has_open_orders(name));
+        if timeout(OPEN_ORDERS_TIMEOUT, orders_ended).await.is_err() {
+            return Err(CertError::Account("the account still has open orders".to_owned()));
+        }
+        match self.client(name).await?.change_key(&new_client.key).await {
+            // Fail only if the CA does not know the new key. The change can succeed despite an
+            // error, if the reply was lost or another node did it first.
+            Err(error) if new_client.find_account().await?.is_none() => Err(CertError::Ca(error)),
+            _ => Ok(()),
+        }
+    }
+
     /// Waits until all online members have stored the new key.
     async fn replicate_next_key(&self, name: &str) -> Result<(), CertError> {
         let name = name.to_owned();
         let members = &self.membership.members;
-        let asked = self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
-            rewrite_next_key(replica, &name).map(|edits| ((), edits)).ok_or(())
-        });
-        let Ok(((), AcknowledgedWrite { receipts: Some(receipts), .. })) = asked.await else {
+        let transaction =
+            self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
+                rewrite_next_key(replica, &name).map(|edits| ((), edits)).ok_or(())
+            });
+        let Ok(((), AcknowledgedWrite { receipts: Some(receipts), .. })) = transaction.await else {
             return Err(CertError::Account(
                 "the certificate's new key cannot be sent to the members".to_owned(),
             ));
         };
         let deadline = Instant::now() + RECEIPTS_TIMEOUT;
-        receipts.wait_for_confirmations(deadline, |have| members.alive().is_subset(have)).await;
+        receipts
+            .wait_for_confirmations(deadline, |confirmed| members.alive().is_subset(confirmed))
+            .await;
         match members.alive().difference(&receipts.nodes()).next() {
             Some(node) => Err(CertError::Account(format!(
                 "{} lacks the new key",
@@ -225,13 +228,14 @@ impl CertContext {
         let name = name.to_owned();
         let expected = expected.clone();
         let written = self.commit_edits(move |replica, fleet| {
-            let now = fleet.catalog.account(&name).ok()?;
-            if (&now.key, &now.next_key, &now.url)
+            let current = fleet.catalog.account(&name).ok()?;
+            if (&current.key, &current.next_key, &current.url)
                 != (&expected.key, &expected.next_key, &expected.url)
-                || !has_same_ca(now, &expected)
+                || !has_same_ca(current, &expected)
             {
                 return None;
             }
+
             let path = Path::setting(&account_path(&name)).ok()?;
             let mut edit = Edit::default();
             let mut sealer = Sealer::new(replica, &fleet.roster);

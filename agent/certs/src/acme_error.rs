@@ -53,9 +53,11 @@ impl AcmeError {
 
     /// Returns the delay that the CA requests, or a default for a 429 response without one.
     pub fn retry_delay(&self) -> Option<Duration> {
-        let is_too_many =
-            matches!(self, Self::Refused { status: StatusCode::TOO_MANY_REQUESTS, .. });
-        self.retry_after().filter(|_| self.is_transient()).or(is_too_many.then_some(DEFAULT_PAUSE))
+        match self {
+            Self::Refused { retry_after: Some(delay), .. } if self.is_transient() => Some(*delay),
+            Self::Refused { status: StatusCode::TOO_MANY_REQUESTS, .. } => Some(DEFAULT_PAUSE),
+            _ => None,
+        }
     }
 
     /// Returns the `Retry-After` delay.

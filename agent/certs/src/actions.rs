@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use peerage_certs_proto::{
-    AUTHORITY, CaRequestKind, CertCase, Entry, Issued, NextAction, Outcome, Revocation, Source,
-    Window,
+    AUTHORITY, CaRequestKind, CertCase, Entry, Issued, NextAction, Order, Outcome, Revocation,
+    Source, Window,
 };
 use peerage_host::clock::rfc3339;
 
@@ -25,7 +25,7 @@ impl CertContext {
         case: &CertCase<'_>,
         action: NextAction,
     ) -> Result<(), CertError> {
-        let done = match action {
+        let result = match action {
             NextAction::Rest(_) => Ok(()),
             NextAction::MakeKey => self.generate_next_key(case).await,
             NextAction::ShareKey => self.share_key_with_recipients(case).await,
@@ -35,62 +35,62 @@ impl CertContext {
             NextAction::Sign => self.issue_from_internal_ca(case).await,
             NextAction::Revoke => self.revoke_certificate(case).await,
         };
-        if let (Err(error), None) = (&done, case.last_failure()) {
+        if let (Err(error), None) = (&result, case.last_failure()) {
             // Record no retry delay. These attempts never reach the CA, so the job's own backoff is
             // enough.
             let mut failure = case.failure_entry(&error.to_string(), self.now_ms(), 0);
             failure.retry_ms = failure.at_ms;
             self.write_record(&case.slot, vec![Entry::Trouble(Some(failure))]).await?;
         }
-        done
+        result
     }
 
     async fn generate_next_key(&self, case: &CertCase<'_>) -> Result<(), CertError> {
-        let pair = KeyAndChain {
-            key: self.vault.generate_key(case.spec.key_type).await?,
-            chain: String::new(),
-        };
+        let key = self.vault.generate_key(case.spec.key_type).await?;
+        let pair = KeyAndChain { key, chain: String::new() };
         let (key, material) = self.vault.store_key_and_chain(case, pair).await?;
         let entry = Entry::Next(Some(key), material);
-        self.update_record(&case.slot, |now| now.next_key().is_none().then(|| vec![entry]))
+        self.update_record(&case.slot, |latest| latest.next_key().is_none().then(|| vec![entry]))
             .await
             .map(drop)
     }
 
     async fn share_key_with_recipients(&self, case: &CertCase<'_>) -> Result<(), CertError> {
-        let (before, pair) = self.current_certificate(case).await?;
-        let mut issued = Box::new(before.clone());
-        let before = before.clone();
+        let (current, pair) = self.current_certificate(case).await?;
+        let mut issued = Box::new(current.clone());
+        let current = current.clone();
         let (key, material) = self.vault.store_key_and_chain(case, pair).await?;
         // Keep listing the nodes that received the key earlier. A listed node that should no longer
         // have it causes the key to be replaced.
         issued.key.nodes.extend(key.nodes);
         let entries = vec![Entry::Issued(issued, material)];
-        self.update_record(&case.slot, move |now| {
-            (now.record.issued == Some(before)).then_some(entries)
+        self.update_record(&case.slot, move |latest| {
+            (latest.record.issued == Some(current)).then_some(entries)
         })
         .await
         .map(drop)
     }
 
     async fn enqueue_order(&self, case: &CertCase<'_>) -> Result<(), CertError> {
-        self.update_record(&case.slot, |now| {
-            let key = now.next_key().filter(|_| now.next_action() == NextAction::Enqueue)?;
-            Some(vec![Entry::Order(Some(now.queued_order(key, rand::random())))])
-        })
-        .await
-        .map(drop)
+        let written = self.update_record(&case.slot, |latest| {
+            if latest.next_action() != NextAction::Enqueue {
+                return None;
+            }
+            let order = latest.queued_order(latest.next_key()?, rand::random());
+            Some(vec![Entry::Order(Some(order))])
+        });
+        written.await.map(drop)
     }
 
     async fn cancel_order(&self, case: &CertCase<'_>) -> Result<(), CertError> {
-        self.update_record(&case.slot, |now| {
-            let mut order =
-                now.record.order.clone().filter(|_| now.next_action() == NextAction::Cancel)?;
-            order.attempt = None;
+        let written = self.update_record(&case.slot, |latest| {
+            if latest.next_action() != NextAction::Cancel {
+                return None;
+            }
+            let order = Order { attempt: None, ..latest.record.order.clone()? };
             Some(vec![Entry::Order(Some(order))])
-        })
-        .await
-        .map(drop)
+        });
+        written.await.map(drop)
     }
 
     async fn issue_from_internal_ca(&self, case: &CertCase<'_>) -> Result<(), CertError> {
@@ -103,7 +103,7 @@ impl CertContext {
         let key = self.vault.generate_key(case.spec.key_type).await?;
         let names = case.names.clone()?;
         let chain =
-            ca::sign_leaf_certificate((authority, &ca_key), &key, &names, self.now_ms(), lifetime)?;
+            ca::sign_leaf_certificate(authority, &ca_key, &key, &names, self.now_ms(), lifetime)?;
         self.commit_issued_certificate(case, Chain::checked(&chain, &key)?, key).await
     }
 
@@ -117,18 +117,19 @@ impl CertContext {
         let Chain { leaf, pem, .. } = chain;
         let until = rfc3339(leaf.until_ms);
         let what = format!("was issued by {}: serial {}, until {until}", leaf.issuer, leaf.serial);
+        // Store the key before the record that refers to it.
         let (key, material) =
             self.vault.store_key_and_chain(case, KeyAndChain { key, chain: pem }).await?;
         let issued = case.issued_entry(leaf, key, case.source()?, self.now_ms());
         let replaces = case.record.serial().map(str::to_owned);
-        let taken = case.buckets_of_issuance();
-        let written = self.update_record(&case.slot, move |now| {
+        let charged = case.buckets_of_issuance();
+        let written = self.update_record(&case.slot, move |latest| {
             let mut entries = vec![Entry::Order(None), Entry::Trouble(None)];
             if let Source::Acme { directory, .. } = &issued.source {
-                entries.push(Entry::Spent(now.usage_after(directory, taken)));
+                entries.push(Entry::Spent(latest.usage_after(directory, charged)));
             }
             entries.push(Entry::Issued(issued.into(), material));
-            (now.record.serial() == replaces.as_deref()).then_some(entries)
+            (latest.record.serial() == replaces.as_deref()).then_some(entries)
         });
         if written.await? {
             self.emit_event(&case.slot.name, &what);
@@ -139,8 +140,8 @@ impl CertContext {
     async fn revoke_certificate(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let Some(revocation) = case.record.revocation.clone() else { return Ok(()) };
         let revoking = async {
-            let leaf =
-                x509::certificates(&self.current_certificate(case).await?.1.chain)?.swap_remove(0);
+            let (_, pair) = self.current_certificate(case).await?;
+            let leaf = x509::certificates(&pair.chain)?.swap_remove(0);
             let account = issuing_account(case).ok_or_else(|| {
                 CertError::Account("the certificate has no ACME account".to_owned())
             })?;
@@ -157,11 +158,8 @@ impl CertContext {
         // Also discard the key prepared for the next certificate: an attacker who stole the current
         // one could have it too.
         let no_next = Entry::Next(None, Default::default());
-        self.write_record(
-            &case.slot,
-            vec![Entry::Revocation(Revocation { outcome, ..revocation }), no_next],
-        )
-        .await
+        let revocation = Entry::Revocation(Revocation { outcome, ..revocation });
+        self.write_record(&case.slot, vec![revocation, no_next]).await
     }
 
     /// Fetches the CA's renewal window and returns the delay until the next check. If the request
@@ -170,25 +168,25 @@ impl CertContext {
         let leaf = &case.record.issued.as_ref()?.leaf;
         let account = issuing_account(case)?;
         let id = leaf.renewal_id.as_ref()?;
-        let least = WINDOW_CHECK_MIN.min(Duration::from_millis(leaf.life_ms() / 100));
+        let min_delay = WINDOW_CHECK_MIN.min(Duration::from_millis(leaf.life_ms() / 100));
         if let Some(left) = self.window_pause(account) {
             return Some(left);
         }
-        let asking = async {
+        let fetching = async {
             Ok::<_, CertError>(self.client(account).await?.fetch_renewal_window(id).await?)
         };
-        let (range, again) = match asking.await {
+        let (range, next_check) = match fetching.await {
             Ok(Some(suggested)) => suggested,
             Ok(None) => return Some(WINDOW_CHECK_MAX),
             Err(error) => {
                 self.record_pause(account, CaRequestKind::Window, &error).await.ok()?;
-                return self.window_pause(account).map(|left| left.max(least));
+                return self.window_pause(account).map(|left| left.max(min_delay));
             }
         };
         let window =
             Window { serial: leaf.serial.clone(), from_ms: range.start, until_ms: range.end };
         self.write_record(&case.slot, vec![Entry::Window(window)]).await.ok()?;
-        Some(again.unwrap_or(WINDOW_CHECK_DEFAULT).clamp(least, WINDOW_CHECK_MAX))
+        Some(next_check.unwrap_or(WINDOW_CHECK_DEFAULT).clamp(min_delay, WINDOW_CHECK_MAX))
     }
 
     /// Returns the rest of the pause in requests for renewal windows, if the CA has asked for one.

@@ -35,12 +35,9 @@ impl Root {
         // Allow one CA below this root, for the next root that it cross-signs during a rotation.
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let subtree = |text: &String| match text.parse() {
-            Ok(network) => GeneralSubtree::IpAddress(network),
-            Err(_) => GeneralSubtree::DnsName(text.clone()),
-        };
+
         parameters.name_constraints = (!permitted.is_empty()).then(|| NameConstraints {
-            permitted_subtrees: permitted.iter().map(subtree).collect(),
+            permitted_subtrees: permitted.iter().map(|text| parse_subtree(text)).collect(),
             excluded_subtrees: Vec::new(),
         });
         Ok(Self { parameters, key: KeyPair::generate().map_err(generation_error)? })
@@ -58,18 +55,16 @@ impl Root {
 
     /// Returns the certificate cross-signed by the previous root, in PEM.
     pub fn cross_signed(&self, old_root: &str, old_key: &str) -> Result<String, CertError> {
-        Ok(self
-            .parameters
-            .signed_by(&self.key, &load_issuer(old_root, old_key)?)
-            .map_err(generation_error)?
-            .pem())
+        let issuer = load_issuer(old_root, old_key)?;
+        Ok(self.parameters.signed_by(&self.key, &issuer).map_err(generation_error)?.pem())
     }
 }
 
 /// Signs a leaf with a lifetime of `seconds` and returns its chain. `ca_key` is the key of the
 /// newest root.
 pub(super) fn sign_leaf_certificate(
-    (authority, ca_key): (&Authority, &str),
+    authority: &Authority,
+    ca_key: &str,
     key: &str,
     names: &[String],
     now_ms: u64,
@@ -99,6 +94,13 @@ pub(super) fn sign_leaf_certificate(
     let leaf = parameters.signed_by(&key, &load_issuer(root, ca_key)?).map_err(generation_error)?;
     // Without an intermediate the root ends the chain, because servers reject an empty `chain.pem`.
     Ok(leaf.pem() + authority.cross_certificate.as_ref().unwrap_or(root))
+}
+
+fn parse_subtree(text: &str) -> GeneralSubtree {
+    match text.parse() {
+        Ok(network) => GeneralSubtree::IpAddress(network),
+        Err(_) => GeneralSubtree::DnsName(text.to_owned()),
+    }
 }
 
 fn load_issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, CertError> {

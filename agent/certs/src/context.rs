@@ -75,7 +75,7 @@ impl CertContext {
         Fleet {
             catalog,
             roster,
-            away: away.map(|(node, standing)| (*node, wall_ms(standing.since))).collect(),
+            away: away.map(|(node, status)| (*node, wall_ms(status.since))).collect(),
             me: self.membership.me,
             started_ms: wall_ms(self.started),
             now_ms: now.wall_ms,
@@ -106,24 +106,29 @@ impl CertContext {
         field: &str,
         sealed: Option<&Value>,
     ) -> Result<String, CertError> {
-        let place = Path::setting(path).ok().zip(Field::named(field).ok()).zip(sealed.cloned());
-        let place =
-            place.ok_or_else(|| CertError::Unavailable(format!("{path} has no {field} yet")))?;
+        let (Ok(document), Ok(name), Some(sealed)) =
+            (Path::setting(path), Field::named(field), sealed)
+        else {
+            return Err(CertError::Unavailable(format!("{path} has no {field} yet")));
+        };
         let replica = &self.membership.replica;
         let deadline = Instant::now() + KEY_WAIT_TIMEOUT;
         let mut views = replica.views();
         loop {
             views.mark_unchanged();
-            let ((at, name), sealed) = place.clone();
-            let opened = replica.read(move |replica| replica.open(&at, &name, &sealed)).await;
-            let may_come = match opened? {
+            let document = document.clone();
+            let name = name.clone();
+            let sealed = sealed.clone();
+            let opened = replica.read(move |replica| replica.open(&document, &name, &sealed)).await;
+            let key_may_arrive = match opened? {
                 Ok(Value::String(text)) => return Ok(text),
                 Err(DecryptError::NoKey(holders)) => {
                     self.fleet().present().any(|node| holders.contains(&node))
                 }
                 _ => false,
             };
-            if !may_come || !matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(()))) {
+            if !key_may_arrive || !matches!(timeout_at(deadline, views.changed()).await, Ok(Ok(())))
+            {
                 return Err(CertError::Unavailable(format!(
                     "this node cannot decrypt the {field} of {path}: `peerage settings get {path} \
                      --reveal` shows why"

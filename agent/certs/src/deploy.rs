@@ -1,9 +1,10 @@
 //! Deploys a certificate to this host's programs. Deployment is complete when the configured port
 //! serves it.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
-use peerage_certs_proto::{CERTS, CertCase, Deployed, Entry, Files, Reason, Source};
+use peerage_certs_proto::{CERTS, CertCase, Deployed, Entry, Files, Leaf, Reason, Source};
 use peerage_helper_proto::{CertFiles, Request};
 use peerage_node::command_output::mask_secrets;
 use peerage_types::address::Address;
@@ -24,40 +25,35 @@ impl CertContext {
         let (Some(subject), Some(issued)) = (case.deployment_hash(), &case.record.issued) else {
             return Ok(());
         };
-        let own = case.slot.of(Some(case.fleet.me));
+        let node_slot = case.slot.of(Some(case.fleet.me));
         // Request a renewal if the key is lost. A node restored from a backup has the record of its
         // own certificate, but not the key.
-        let is_lost =
-            own == case.slot && self.vault.load_key_and_chain(&own, &issued.key).await?.is_none();
-        if is_lost && case.renewal_reason_and_time().0 == Reason::Age {
+        let is_key_lost = node_slot == case.slot
+            && self.vault.load_key_and_chain(&node_slot, &issued.key).await?.is_none();
+        if is_key_lost && case.renewal_reason_and_time().0 == Reason::Age {
             let asked_ms = self.now_ms().max(issued.fulfils.saturating_add(1));
-            self.write_record(&own, vec![Entry::Renew(asked_ms)]).await?;
+            self.write_record(&node_slot, vec![Entry::Renew(asked_ms)]).await?;
         }
+
         let outcome = self.install_and_verify(case).await;
         let fault = outcome.as_ref().err().map(ToString::to_string);
         let serial = &issued.leaf.serial;
         // Compare only success or failure, not the error text. A failing command's message can
         // differ each time, which must not cause a commit each time.
-        if case
-            .deployment_status(case.fleet.me)
-            .is_some_and(|status| status.fault.is_some() == fault.is_some())
-        {
+        let status = case.deployment_status(case.fleet.me);
+        if status.is_some_and(|status| status.fault.is_some() == fault.is_some()) {
             return outcome;
         }
-        let last = case
-            .fleet
-            .catalog
-            .record(&own)
-            .deployed
-            .as_ref()
-            .and_then(|deployed| deployed.serial.clone());
+
+        let previous = case.fleet.catalog.record(&node_slot).deployed.as_ref();
+        let previous_serial = previous.and_then(|deployed| deployed.serial.clone());
         let (serial, what) = match &fault {
             None => (Some(serial.clone()), format!("is deployed: serial {serial}")),
-            Some(why) => (last, format!("is issued, not deployed: {why}")),
+            Some(why) => (previous_serial, format!("is issued, not deployed: {why}")),
         };
         let deployed = Deployed { serial, subject, basis: case.retry_trigger_hash(), fault };
-        self.write_record(&own, vec![Entry::Deployed(deployed)]).await?;
-        self.emit_event(&own.name, &what);
+        self.write_record(&node_slot, vec![Entry::Deployed(deployed)]).await?;
+        self.emit_event(&node_slot.name, &what);
         outcome
     }
 
@@ -71,13 +67,18 @@ impl CertContext {
         let key_id = key_id.to_owned();
         let path = format!("{CERTS}{}", slot.name);
         let records = vec![slot.path()];
-        approval::check_secret_destination(&self.membership, path, records, move |now| {
-            now.spec(&slot.name) == Ok(&spec)
-                && now.record(&slot).issued.as_ref().is_some_and(|issued| issued.key.id == key_id)
+        approval::check_secret_destination(&self.membership, path, records, move |catalog| {
+            catalog.spec(&slot.name) == Ok(&spec)
+                && catalog
+                    .record(&slot)
+                    .issued
+                    .as_ref()
+                    .is_some_and(|issued| issued.key.id == key_id)
         })
         .await
     }
 
+    /// Writes the files, runs the reload command and probes the port, as far as the spec has them.
     async fn install_and_verify(&self, case: &CertCase<'_>) -> Result<(), CertError> {
         let Files { folder, owner, group, mode, adopt, reload, check } = case.spec.files.clone();
         let (issued, KeyAndChain { key, chain }) = self.current_certificate(case).await?;
@@ -89,7 +90,8 @@ impl CertContext {
                     .to_owned(),
             ));
         }
-        let mut is_new =
+
+        let mut needs_reload =
             case.deployment_status(case.fleet.me).is_none_or(|status| status.fault.is_some());
         if let Some(folder) = folder {
             if issued.source == Source::Imported {
@@ -101,27 +103,40 @@ impl CertContext {
             let files = CertFiles { folder, serial, key, chain, mode, owner, group, adopt };
             if self.helper.request(&Request::Deploy(files)).await.map_err(CertError::helper)? {
                 info!(certificate = %case.slot.name, serial = leaf.serial, "wrote the files");
-                is_new = true;
+                needs_reload = true;
             }
         }
-        if let Some(command) = reload.filter(|_| is_new) {
+
+        if needs_reload && let Some(command) = reload {
             info!(certificate = %case.slot.name, "running the reload command");
             let input = format!("{}\n", case.slot.name);
             let run = Request::Run { command, input, has_secrets: false, loads: None };
-            mask_secrets(&self.membership, self.helper.run(&run).await)
-                .await
-                .map_err(CertError::helper)?;
+            let output = self.helper.run(&run).await;
+            mask_secrets(&self.membership, output).await.map_err(CertError::helper)?;
         }
+
         let Some(port) = check else { return Ok(()) };
-        let at: Address =
+        self.wait_until_served(&port, &leaf).await
+    }
+
+    /// Polls `port`, given as `HOST:PORT`, until it serves the certificate `leaf`.
+    async fn wait_until_served(&self, port: &str, leaf: &Leaf) -> Result<(), CertError> {
+        let address: Address =
             port.parse().map_err(|error| CertError::Deploy(format!("{port}: {error}")))?;
-        let is_domain = |name: &&String| name.parse::<std::net::IpAddr>().is_err();
-        let name = leaf.names.iter().filter(is_domain).min_by_key(|name| name.starts_with('*'));
-        let name = name.map_or_else(|| at.host(), |name| name.replace('*', "www"));
+        // For SNI, prefer a name without a wildcard.
+        let domains = leaf.names.iter().filter(|name| name.parse::<IpAddr>().is_err());
+        let server_name = match domains.min_by_key(|name| name.starts_with('*')) {
+            Some(domain) => domain.replace('*', "www"),
+            None => address.host(),
+        };
+
         let mut why = "it does not answer".to_owned();
-        let asking = async {
+        let polling = async {
             loop {
-                let served = self.outside.fetch_certificate(&at.host(), at.port(), &name).await;
+                let served = self
+                    .outside
+                    .fetch_certificate(&address.host(), address.port(), &server_name)
+                    .await;
                 match served.map(|der| x509::leaf(&der)) {
                     Ok(Ok(served)) if served.serial == leaf.serial => return,
                     Ok(Ok(served)) => {
@@ -133,7 +148,7 @@ impl CertContext {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let verified = timeout(SERVE_TIMEOUT, asking).await;
+        let verified = timeout(SERVE_TIMEOUT, polling).await;
         verified.map_err(|_| {
             CertError::Deploy(format!(
                 "{port} does not serve the certificate with the serial {}: {why}",

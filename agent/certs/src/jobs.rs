@@ -58,7 +58,8 @@ struct CertJobState {
     cooldown_until: Option<Instant>,
     failures: u32,
     last_error: Option<String>,
-    is_offered: bool,
+    /// Whether the current scheduling pass has asked for the job.
+    is_requested: bool,
 }
 
 impl CertJobPool {
@@ -72,42 +73,43 @@ impl CertJobPool {
         W: Future<Output = CertJobResult> + Send + 'static,
     {
         let mut failures = 0;
-        let mut fault = None;
+        let mut last_error = None;
         if let Some(state) = self.states.get_mut(&job) {
-            state.is_offered = true;
-            let is_same = state.input_hash == input_hash;
-            if state.cooldown_until.is_none_or(|until| is_same && until > Instant::now()) {
+            state.is_requested = true;
+            let has_same_input = state.input_hash == input_hash;
+            let Some(cooldown_until) = state.cooldown_until else { return };
+            if has_same_input && cooldown_until > Instant::now() {
                 return;
             }
-            (failures, fault) =
-                (if is_same { state.failures } else { 0 }, state.last_error.clone());
+            failures = if has_same_input { state.failures } else { 0 };
+            last_error = state.last_error.clone();
         }
-        let alike =
-            self.running.values().filter(|other| discriminant(*other) == discriminant(&job));
-        if alike.count() < job.concurrency_limit() {
-            self.running.insert(self.tasks.spawn(work()).id(), job.clone());
-            let state = CertJobState {
-                input_hash,
-                cooldown_until: None,
-                failures,
-                last_error: fault,
-                is_offered: true,
-            };
-            self.states.insert(job, state);
+        let same_kind =
+            self.running.values().filter(|running| discriminant(*running) == discriminant(&job));
+        if same_kind.count() >= job.concurrency_limit() {
+            return;
         }
+
+        let task = self.tasks.spawn(work());
+        self.running.insert(task.id(), job.clone());
+        let state = CertJobState {
+            input_hash,
+            cooldown_until: None,
+            failures,
+            last_error,
+            is_requested: true,
+        };
+        self.states.insert(job, state);
     }
 
     /// Ends the scheduling pass that started at `pass_start`. Forgets the finished jobs that the
     /// pass did not request, and returns when the first cooldown ends.
     pub(super) fn end_scheduling_pass(&mut self, pass_start: Instant) -> Option<Instant> {
         self.states.retain(|_, state| {
-            std::mem::take(&mut state.is_offered) || state.cooldown_until.is_none()
+            std::mem::take(&mut state.is_requested) || state.cooldown_until.is_none()
         });
-        self.states
-            .values()
-            .filter_map(|state| state.cooldown_until)
-            .filter(|until| *until > pass_start)
-            .min()
+        let cooldowns = self.states.values().filter_map(|state| state.cooldown_until);
+        cooldowns.filter(|until| *until > pass_start).min()
     }
 
     /// Waits until at least one job has finished.
@@ -117,16 +119,17 @@ impl CertJobPool {
             return std::future::pending().await;
         }
         while let Some(ended) = next {
-            let (id, done) = match ended {
-                Ok((id, done)) => (id, done.map_err(|error| error.to_string())),
+            let (id, result) = match ended {
+                Ok((id, result)) => (id, result.map_err(|error| error.to_string())),
                 Err(error) => (error.id(), Err(error.to_string())),
             };
             if let Some(state) = self.running.remove(&id).and_then(|job| self.states.get_mut(&job))
             {
-                let cooldown = done.clone().unwrap_or_else(|_| RETRY_BACKOFF.wait(state.failures));
+                let cooldown =
+                    result.clone().unwrap_or_else(|_| RETRY_BACKOFF.wait(state.failures));
                 state.cooldown_until = Some(Instant::now() + cooldown);
-                state.failures = if done.is_ok() { 0 } else { state.failures.saturating_add(1) };
-                state.last_error = done.err();
+                state.failures = if result.is_ok() { 0 } else { state.failures.saturating_add(1) };
+                state.last_error = result.err();
             }
             next = self.tasks.try_join_next_with_id();
         }

@@ -66,12 +66,9 @@ impl Certs {
             let mut memberships = node.watch_membership();
             loop {
                 let context = memberships.borrow_and_update().clone().map(|membership| {
-                    Arc::new(CertContext::new(
-                        node.clone(),
-                        membership,
-                        helper.clone(),
-                        vault.clone(),
-                    ))
+                    let context =
+                        CertContext::new(node.clone(), membership, helper.clone(), vault.clone());
+                    Arc::new(context)
                 });
                 context_tx.send_replace(context.clone());
                 let working = async {

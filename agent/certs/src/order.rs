@@ -1,11 +1,15 @@
 //! One attempt at an ACME order. It starts from the CA's view of the recorded order, so it resumes
 //! wherever an earlier attempt stopped, on any node.
+//!
+//! The attempt commits the [`Step`]s `Ordered`, `Challenged`, `Checked` and `Validated`, and then
+//! the certificate or the failure. Challenges are committed before they are published, so that
+//! another node can withdraw them after a crash.
 
 use std::time::Duration;
 
 use peerage_certs_proto::{
-    Bucket, CertCase, Challenge, Entry, Fleet, Issuer, Limit, NextAction, Order, Plugin, SelfCheck,
-    Step,
+    Bucket, CertCase, Challenge, Entry, Finding, Fleet, Issuer, Limit, NextAction, Order, Plugin,
+    SelfCheck, Step,
 };
 use peerage_host::clock::rfc3339;
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
@@ -48,12 +52,12 @@ impl CertContext {
             return Ok(());
         };
         let Some(pair) = self.vault.load_key_and_chain(&case.slot, next).await? else {
-            return self
-                .write_record(&case.slot, vec![Entry::Next(None, Default::default())])
-                .await;
+            // The key is lost. Without its entry, a new one is generated.
+            let no_key = Entry::Next(None, Default::default());
+            return self.write_record(&case.slot, vec![no_key]).await;
         };
         let account = case.fleet.catalog.account(name)?;
-        let number = order.attempt;
+        let attempt_id = order.attempt;
         let mut attempt = OrderAttempt {
             context: self,
             case,
@@ -63,16 +67,22 @@ impl CertContext {
             proof: None,
             limits_consumed: Vec::new(),
         };
+
         let time_limit = Duration::from_millis(case.attempt_timeout_ms() / 10 * 9);
+        let certificate = &case.slot.name;
         let task = self.node.tasks().begin(TaskRecord::new(
             "cert.order",
-            &case.slot.name,
-            format!("certs/{}", case.slot.name),
+            certificate,
+            format!("certs/{}", certificate),
         ));
+        let obtaining = attempt.obtain_certificate(name, plugin, profile.as_deref(), &pair.key);
         let outcome = tokio::select! {
-            outcome = attempt.obtain_certificate(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
-            () = sleep(time_limit) => Some(Err(CertError::Order(format!("it took longer than {}", HumanDuration(time_limit))))),
-            () = self.wait_for_state(|fleet| is_attempt_over(fleet, case, number)) => None,
+            outcome = obtaining => Some(outcome),
+            () = sleep(time_limit) => {
+                let why = format!("it took longer than {}", HumanDuration(time_limit));
+                Some(Err(CertError::Order(why)))
+            }
+            () = self.wait_for_state(|fleet| is_attempt_over(fleet, case, attempt_id)) => None,
         };
         match &outcome {
             Some(result) => task.end_with(result),
@@ -81,6 +91,7 @@ impl CertContext {
                 "the certificate order is no longer assigned to this node",
             ),
         }
+
         attempt.clean_up_challenges().await;
         match outcome {
             Some(Ok(chain)) => self.commit_issued_certificate(case, chain, pair.key).await,
@@ -113,13 +124,13 @@ impl OrderAttempt<'_> {
             caa_identities: client.directory.meta.caa_identities.clone(),
         };
         self.proof = Some(self.context.prover.open(claim).await?);
+
         let mut order = match self.resume_recorded_order(&mut client).await? {
             Some(order) => order,
             None => {
-                self.record_new_order(
-                    client.new_order(&names, profile, self.case.replaced_renewal_id()).await?,
-                )
-                .await?
+                let replaces = self.case.replaced_renewal_id();
+                let order = client.new_order(&names, profile, replaces).await?;
+                self.record_new_order(order).await?
             }
         };
         if order.status == Status::Pending {
@@ -133,9 +144,18 @@ impl OrderAttempt<'_> {
         if order.status != Status::Valid {
             return Err(CertError::Order(self.failure_reason(&mut client, &order).await?));
         }
-        let chain = Chain::checked(&client.chain(&order).await?, key);
-        (self.order.url, self.limits_consumed) = (None, self.case.buckets_of_issuance());
-        let chain = chain?;
+
+        let pem = client.chain(&order).await?;
+        self.accept_chain(&pem, key, &names)
+    }
+
+    /// Checks the chain that the CA has issued.
+    fn accept_chain(&mut self, pem: &str, key: &str, names: &[String]) -> Result<Chain, CertError> {
+        // The order is finished and has been charged, even if its certificate is unusable.
+        self.order.url = None;
+        self.limits_consumed = self.case.buckets_of_issuance();
+
+        let chain = Chain::checked(pem, key)?;
         if let Some(name) = names.iter().find(|name| !chain.leaf.names.contains(name)) {
             return Err(CertError::InvalidCertificate(format!(
                 "the CA left {name} out of the certificate"
@@ -166,12 +186,9 @@ impl OrderAttempt<'_> {
     /// Commits the URL of a new order.
     async fn record_new_order(&mut self, order: acme::Order) -> Result<acme::Order, CertError> {
         self.order.url = Some(order.url.clone());
-        let taken = self.case.buckets().into_iter().filter(|(limit, _)| *limit == Limit::Orders);
-        self.commit_step(
-            Step::Ordered,
-            Some(Entry::Spent(self.case.usage_after(self.directory, taken))),
-        )
-        .await?;
+        let charged = self.case.buckets().into_iter().filter(|(limit, _)| *limit == Limit::Orders);
+        let usage = Entry::Spent(self.case.usage_after(self.directory, charged));
+        self.commit_step(Step::Ordered, Some(usage)).await?;
         Ok(order)
     }
 
@@ -183,9 +200,9 @@ impl OrderAttempt<'_> {
         mut order: acme::Order,
         names: &[String],
     ) -> Result<acme::Order, CertError> {
-        let mut left = self.pending_challenges(client, &order, names).await?;
+        let mut remaining = self.pending_challenges(client, &order, names).await?;
         loop {
-            let round = left.drain(..left.len().min(self.plugin.challenges_at_once()));
+            let round = remaining.drain(..remaining.len().min(self.plugin.challenges_at_once()));
             let (challenges, offers): (Vec<_>, Vec<_>) = round.unzip();
             self.record_challenges(challenges).await?;
             self.publish_and_check_challenges().await?;
@@ -193,11 +210,12 @@ impl OrderAttempt<'_> {
                 client.accept(offer).await?;
             }
             let failed;
-            (order, failed) = client.wait_for_validation(order, &offers, left.is_empty()).await?;
+            (order, failed) =
+                client.wait_for_validation(order, &offers, remaining.is_empty()).await?;
             if let Some(why) = failed.and_then(|authorization| authorization.failure()) {
                 return Err(CertError::Order(why));
             }
-            if left.is_empty() || order.status != Status::Pending {
+            if remaining.is_empty() || order.status != Status::Pending {
                 return Ok(order);
             }
         }
@@ -211,10 +229,10 @@ impl OrderAttempt<'_> {
         names: &[String],
     ) -> Result<Vec<(Challenge, OfferedChallenge)>, CertError> {
         let kind = self.plugin.challenge_type();
-        let mut open = Vec::new();
-        let all = client.authorizations(order).await?;
+        let mut pending = Vec::new();
+        let authorizations = client.authorizations(order).await?;
         for authorization in
-            all.iter().filter(|authorization| authorization.status == Status::Pending)
+            authorizations.iter().filter(|authorization| authorization.status == Status::Pending)
         {
             let name = authorization.name();
             if !names.iter().any(|name| name.trim_start_matches("*.") == authorization.host()) {
@@ -225,39 +243,33 @@ impl OrderAttempt<'_> {
             let offer = authorization.challenges.iter().find(|offer| offer.kind == kind);
             let offer = offer
                 .ok_or_else(|| CertError::Order(format!("the CA offers no {kind} for {name}")))?;
-            open.push((Challenge { name, token: offer.token.clone() }, offer.clone()));
+            pending.push((Challenge { name, token: offer.token.clone() }, offer.clone()));
         }
-        Ok(open)
+        Ok(pending)
     }
 
     /// Commits the challenges to publish, and withdraws those of an earlier round or attempt.
-    async fn record_challenges(&mut self, open: Vec<Challenge>) -> Result<(), CertError> {
-        self.order.challenges.retain(|earlier| !open.contains(earlier));
+    async fn record_challenges(&mut self, challenges: Vec<Challenge>) -> Result<(), CertError> {
+        self.order.challenges.retain(|earlier| !challenges.contains(earlier));
         self.withdraw_challenges().await;
-        self.order.challenges = open;
+        self.order.challenges = challenges;
         self.commit_step(Step::Challenged, None).await
     }
 
     /// Publishes the challenges, checks that they are visible (the pre-flight check), and commits
     /// the findings.
     async fn publish_and_check_challenges(&mut self) -> Result<(), CertError> {
-        let (Some(proof), challenges) = (&self.proof, &self.order.challenges) else {
-            return Ok(());
-        };
+        let Some(proof) = &self.proof else { return Ok(()) };
+        let challenges = &self.order.challenges;
         proof.publish(challenges).await?;
         sleep(Duration::from_secs(self.plugin.validation_delay)).await;
         let findings = match self.plugin.self_check {
             SelfCheck::Off => Vec::new(),
             _ => proof.check(challenges, Duration::from_secs(self.plugin.self_check_timeout)).await,
         };
-        let fault = findings.iter().find_map(|finding| {
-            Some(format!(
-                "{} checked {} at {}: {}",
-                finding.from,
-                finding.name,
-                finding.target,
-                finding.fault.as_ref()?
-            ))
+
+        let fault = findings.iter().find_map(|Finding { from, name, target, fault }| {
+            Some(format!("{} checked {} at {}: {}", from, name, target, fault.as_ref()?))
         });
         let findings = Some(Entry::Findings(findings));
         if let Some(fault) = fault {
@@ -267,10 +279,8 @@ impl OrderAttempt<'_> {
                     "the pre-flight check failed, so the CA was not contacted: {fault}"
                 )));
             }
-            self.context.emit_event(
-                &self.case.slot.name,
-                &format!("may fail, according to the pre-flight check: {fault}"),
-            );
+            let warning = format!("may fail, according to the pre-flight check: {fault}");
+            self.context.emit_event(&self.case.slot.name, &warning);
         }
         self.commit_step(Step::Checked, findings).await
     }
@@ -302,12 +312,13 @@ impl OrderAttempt<'_> {
         step: Step,
         extra_entry: Option<Entry>,
     ) -> Result<(), CertError> {
-        (self.order.step, self.order.at_ms) = (step, self.context.now_ms());
-        let number = self.order.attempt;
+        self.order.step = step;
+        self.order.at_ms = self.context.now_ms();
+        let attempt_id = self.order.attempt;
         let entries =
             [Entry::Order(Some(self.order.clone()))].into_iter().chain(extra_entry).collect();
-        let written = self.context.update_record(&self.case.slot, move |now| {
-            is_current_attempt(now, number).then_some(entries)
+        let written = self.context.update_record(&self.case.slot, move |latest| {
+            is_current_attempt(latest, attempt_id).then_some(entries)
         });
         if !written.await? {
             let why = "another node has taken over the certificate order";
@@ -317,7 +328,9 @@ impl OrderAttempt<'_> {
     }
 
     async fn withdraw_challenges(&self) {
-        if let Some(proof) = self.proof.as_ref().filter(|_| !self.order.challenges.is_empty()) {
+        if let Some(proof) = &self.proof
+            && !self.order.challenges.is_empty()
+        {
             proof.withdraw(&self.order.challenges).await;
         }
     }
@@ -338,16 +351,16 @@ impl OrderAttempt<'_> {
 
     /// Ends the attempt, and commits its error and the time of the next attempt.
     async fn record_failure(self, failure: &CertError) -> Result<(), CertError> {
-        let Self { context, case, mut order, limits_consumed: wasted, directory, .. } = self;
+        let Self { context, case, mut order, limits_consumed, directory, .. } = self;
         let now_ms = context.now_ms();
-        let number = order.attempt.take();
+        let attempt_id = order.attempt.take();
         let directory = directory.to_owned();
         let pause_ms = match failure {
             CertError::Ca(error)
                 if error.is_transient() || error.is_problem("accountDoesNotExist") =>
             {
-                let usual = Duration::from_secs(case.spec.retry.min(PAUSE_SECONDS));
-                now_ms + error.retry_after().unwrap_or(usual).as_millis() as u64
+                let default_pause = Duration::from_secs(case.spec.retry.min(PAUSE_SECONDS));
+                now_ms + error.retry_after().unwrap_or(default_pause).as_millis() as u64
             }
             _ => 0,
         };
@@ -355,17 +368,18 @@ impl OrderAttempt<'_> {
         if failed_attempt.count.is_multiple_of(ATTEMPTS_PER_ORDER_MAX) {
             order.url = None;
         }
+
         let again = rfc3339(failed_attempt.retry_ms.max(pause_ms));
         let what =
             format!("was not issued, and will be retried at {again}: {}", failed_attempt.words);
-        let written = context.update_record(&case.slot, move |now| {
-            let spent = now.usage_after(&directory, wasted);
+        let written = context.update_record(&case.slot, move |latest| {
+            let spent = latest.usage_after(&directory, limits_consumed);
             let entries = [
                 Entry::Order(Some(order)),
                 Entry::Trouble(Some(failed_attempt)),
                 Entry::Spent(spent),
             ];
-            is_current_attempt(now, number).then(|| entries.into())
+            is_current_attempt(latest, attempt_id).then(|| entries.into())
         });
         if written.await? {
             context.emit_event(&case.slot.name, &what);
@@ -381,6 +395,6 @@ fn is_current_attempt(case: &CertCase, attempt: Option<u64>) -> bool {
 
 /// Returns whether an attempt has ended, or is no longer assigned to this node.
 fn is_attempt_over(fleet: &Fleet, case: &CertCase, attempt: Option<u64>) -> bool {
-    let Some(now) = fleet.case(&case.slot) else { return true };
-    !is_current_attempt(&now, attempt) || now.next_action() != NextAction::Order
+    let Some(latest) = fleet.case(&case.slot) else { return true };
+    !is_current_attempt(&latest, attempt) || latest.next_action() != NextAction::Order
 }

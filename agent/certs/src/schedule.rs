@@ -25,6 +25,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// the wall clock, which can jump.
 const RECONCILE_INTERVAL_MS: u64 = 60_000;
 
+/// What has a problem, such as "the account main", and its state.
+type ProblemKey = (String, CertState);
+
 /// The state of the reconcile loop, which owns the jobs.
 pub(super) struct CertScheduler {
     context: Arc<CertContext>,
@@ -34,7 +37,7 @@ pub(super) struct CertScheduler {
     /// when, in Unix milliseconds.
     awaiting_permit: BTreeMap<u64, u64>,
     /// The problems that the notice currently reports.
-    reported: BTreeSet<(String, CertState)>,
+    reported: BTreeSet<ProblemKey>,
     /// The earliest deadline found in the current pass, in Unix milliseconds.
     wake_ms: u64,
     /// Number of members that were offline in the last pass.
@@ -45,13 +48,12 @@ pub(super) struct CertScheduler {
 
 impl CertScheduler {
     pub(super) fn new(context: Arc<CertContext>, web: WebCertificate) -> Self {
-        let (jobs, unpermitted, troubled) = Default::default();
         Self {
             context,
             web,
-            jobs,
-            awaiting_permit: unpermitted,
-            reported: troubled,
+            jobs: CertJobPool::default(),
+            awaiting_permit: BTreeMap::new(),
+            reported: BTreeSet::new(),
             wake_ms: 0,
             offline_count: 0,
             returned_ms: 0,
@@ -71,9 +73,10 @@ impl CertScheduler {
             if pass_start.elapsed() > Duration::from_millis(1) {
                 sleep((4 * pass_start.elapsed()).min(SECOND)).await;
             }
+
             let context = &self.context;
-            let is_used = *fleet.catalog != Default::default();
-            let others_are_away = async {
+            let has_settings = *fleet.catalog != Default::default();
+            let away_set_changed = async {
                 while statuses.changed().await.is_ok() {
                     if !context.fleet().away.keys().eq(fleet.away.keys()) {
                         return Some(());
@@ -85,8 +88,8 @@ impl CertScheduler {
                 biased;
                 () = self.jobs.wait_for_completion() => {}
                 changed = views.changed() => if changed.is_err() { return },
-                Some(()) = others_are_away, if is_used => {}
-                () = sleep_until(wake), if is_used => {}
+                Some(()) = away_set_changed, if has_settings => {}
+                () = sleep_until(wake), if has_settings => {}
             }
         }
     }
@@ -94,13 +97,15 @@ impl CertScheduler {
     /// Starts the jobs that are due, and returns the time of the next pass.
     fn start_due_jobs(&mut self, fleet: &Arc<Fleet>, pass_start: Instant) -> Instant {
         self.wake_ms = fleet.now_ms + RECONCILE_INTERVAL_MS;
-        if std::mem::replace(&mut self.offline_count, fleet.away.len()) > fleet.away.len() {
+        if fleet.away.len() < self.offline_count {
             self.returned_ms = fleet.now_ms;
         }
+        self.offline_count = fleet.away.len();
         // The clock may have been set back since the last pass.
         for time_ms in self.awaiting_permit.values_mut().chain([&mut self.returned_ms]) {
             *time_ms = fleet.now_ms.min(*time_ms);
         }
+
         let blockers = self.reconcile_accounts(fleet);
         let slots = fleet.catalog.slots_of(fleet.me, &fleet.roster);
         let cases: Vec<_> = slots.filter_map(|slot| fleet.case(&slot)).collect();
@@ -115,11 +120,14 @@ impl CertScheduler {
                 remove_unused_keys_and_records(self.context.clone())
             });
         }
+
         let wake =
             pass_start + Duration::from_millis(self.wake_ms.saturating_sub(fleet.now_ms) + 1);
-        let wake =
-            self.jobs.end_scheduling_pass(pass_start).map_or(wake, |rested| rested.min(wake));
-        self.update_notice(fleet, &cases, &blockers);
+        let wake = self
+            .jobs
+            .end_scheduling_pass(pass_start)
+            .map_or(wake, |cooldown_end| cooldown_end.min(wake));
+        self.update_notice(self.problems(fleet, &cases, &blockers));
         wake
     }
 
@@ -133,39 +141,39 @@ impl CertScheduler {
 
     fn reconcile_accounts(&mut self, fleet: &Fleet) -> OrderBlockers {
         let mut blockers = OrderBlockers::new();
-        let before = std::mem::take(&mut self.awaiting_permit);
+        let previously_awaiting = std::mem::take(&mut self.awaiting_permit);
         for (name, setting) in &fleet.catalog.accounts {
             if fleet.account_setup_due_ms(name).is_some_and(|at_ms| self.is_due(fleet, at_ms)) {
                 let context = self.context.clone();
                 let name = name.to_string();
-                self.jobs.start_if_due(
-                    CertJob::Account(name.clone()),
-                    setting.changed_ms,
-                    || async move {
-                        context.reconcile_account(&name).await?;
-                        Ok(SECOND)
-                    },
-                );
+                let job = CertJob::Account(name.clone());
+                self.jobs.start_if_due(job, setting.changed_ms, || async move {
+                    context.reconcile_account(&name).await.map(|()| SECOND)
+                });
             }
+
+            // Permit the unblocked orders for which it is this node's turn.
             let rank = fleet.rank(name);
             let mut due = BTreeSet::new();
-            for turn in fleet.queue(name) {
-                if let Some(hold) = turn.hold {
+            for queued in fleet.queue(name) {
+                if let Some(hold) = queued.hold {
+                    // This only schedules a pass for the end of the block.
                     self.is_due(fleet, hold.until_ms().unwrap_or(u64::MAX));
-                    blockers.insert(turn.slot, hold);
+                    blockers.insert(queued.slot, hold);
                     continue;
                 }
-                let since_ms = before.get(&turn.attempt).copied().unwrap_or(fleet.now_ms);
-                self.awaiting_permit.insert(turn.attempt, since_ms);
-                let turn_ms = fleet.permit_due_ms(rank, &turn.slot, since_ms);
-                if turn_ms.is_some_and(|at_ms| self.is_due(fleet, at_ms)) {
-                    due.insert(turn.attempt);
+                let since_ms =
+                    previously_awaiting.get(&queued.attempt).copied().unwrap_or(fleet.now_ms);
+                self.awaiting_permit.insert(queued.attempt, since_ms);
+                let due_ms = fleet.permit_due_ms(rank, &queued.slot, since_ms);
+                if due_ms.is_some_and(|at_ms| self.is_due(fleet, at_ms)) {
+                    due.insert(queued.attempt);
                 }
             }
             if !due.is_empty() {
                 let job = CertJob::Permits(name.to_string());
-                let subject = digest(&due);
-                self.jobs.start_if_due(job, subject, || {
+                let input_hash = digest(&due);
+                self.jobs.start_if_due(job, input_hash, || {
                     grant_permits(self.context.clone(), name.clone(), due)
                 });
             }
@@ -176,31 +184,31 @@ impl CertScheduler {
     fn reconcile_certificate(&mut self, fleet: &Arc<Fleet>, case: &CertCase) {
         let slot = &case.slot;
         let action = case.next_action();
-        let subject =
-            || digest(&(format!("{action:?}"), case.record.changed_ms, case.retry_trigger_hash()));
         match action {
             NextAction::Rest(until_ms) => drop(self.is_due(fleet, until_ms)),
             NextAction::Enqueue | NextAction::Sign
                 if !self.is_due(fleet, case.caught_up_ms(self.returned_ms)) => {}
-            NextAction::Order => {
-                self.start_job_if_due(fleet, slot, CertJob::Order(slot.clone()), subject())
+            _ => {
+                let job = match action {
+                    NextAction::Order => CertJob::Order(slot.clone()),
+                    _ => CertJob::Action(slot.clone()),
+                };
+                let input =
+                    (format!("{action:?}"), case.record.changed_ms, case.retry_trigger_hash());
+                self.start_job_if_due(fleet, slot, job, digest(&input));
             }
-            _ => self.start_job_if_due(fleet, slot, CertJob::Action(slot.clone()), subject()),
         }
+
         let Some(issued) = case.record.issued.as_ref().filter(|_| is_usable_on_this_node(case))
         else {
             return;
         };
-        let subject = digest(&(case.deployment_hash(), case.retry_trigger_hash()));
-        self.start_job_if_due(fleet, slot, CertJob::Deploy(slot.clone()), subject);
-        let has_ended = self.is_due(fleet, issued.leaf.until_ms);
-        if !has_ended && issuing_account(case).is_some() && case.is_maintainer() {
-            self.start_job_if_due(
-                fleet,
-                slot,
-                CertJob::Window(slot.clone()),
-                digest(&issued.leaf.serial),
-            );
+        let input_hash = digest(&(case.deployment_hash(), case.retry_trigger_hash()));
+        self.start_job_if_due(fleet, slot, CertJob::Deploy(slot.clone()), input_hash);
+        let has_expired = self.is_due(fleet, issued.leaf.until_ms);
+        if !has_expired && issuing_account(case).is_some() && case.is_maintainer() {
+            let job = CertJob::Window(slot.clone());
+            self.start_job_if_due(fleet, slot, job, digest(&issued.leaf.serial));
         }
     }
 
@@ -229,8 +237,13 @@ impl CertScheduler {
         });
     }
 
-    /// Updates the notice about certificate problems on this node.
-    fn update_notice(&mut self, fleet: &Fleet, cases: &[CertCase], blockers: &OrderBlockers) {
+    /// Returns the reason for each problem of an order, a job or a spec on this node.
+    fn problems(
+        &self,
+        fleet: &Fleet,
+        cases: &[CertCase],
+        blockers: &OrderBlockers,
+    ) -> BTreeMap<ProblemKey, String> {
         let of_orders = cases.iter().filter_map(|case| {
             let (state, why) = CertState::of_order(case, blockers.get(&case.slot))?;
             let subject = format!("the certificate {}", case.slot.name);
@@ -250,24 +263,31 @@ impl CertScheduler {
             };
             Some(((subject, CertState::Failing), why.clone()))
         });
-        let unfit = fleet.catalog.specs.iter().filter_map(|(name, setting)| {
+        let of_specs = fleet.catalog.specs.iter().filter_map(|(name, setting)| {
             let why = setting.value.as_ref().err()?.to_string();
             Some(((format!("the certificate {name}"), CertState::Failing), why))
         });
-        let all: BTreeMap<_, _> = of_orders.chain(of_jobs).chain(unfit).collect();
+        of_orders.chain(of_jobs).chain(of_specs).collect()
+    }
+
+    /// Shows the most severe problem in the notice, and reports one that has joined earlier ones.
+    fn update_notice(&mut self, problems: BTreeMap<ProblemKey, String>) {
         let notices = self.context.node.notices();
-        let mut new = all.iter().filter(|(one, _)| !self.reported.contains(one));
-        if let Some(((subject, _), why)) = new.next().filter(|_| !self.reported.is_empty()) {
+        let unreported = problems.iter().find(|(key, _)| !self.reported.contains(key));
+        if !self.reported.is_empty()
+            && let Some(((subject, _), why)) = unreported
+        {
             notices.report_newly_affected(NoticeTopic::Certificates, format!("{subject}: {why}"));
         }
-        let state = all.iter().min_by_key(|((_, state), _)| *state).map(|((subject, _), why)| {
-            let more = (all.len() > 1).then(|| format!(" (and {} more)", all.len() - 1));
+        let worst = problems.iter().min_by_key(|((_, state), _)| *state);
+        let text = worst.map(|((subject, _), why)| {
+            let more = (problems.len() > 1).then(|| format!(" (and {} more)", problems.len() - 1));
             let hint =
                 "`peerage cert list` shows more, and `peerage cert order NAME` tries again now";
             NoticeText::new(format!("{subject}: {why}{}", more.unwrap_or_default()), hint)
         });
-        notices.set(NoticeTopic::Certificates, state);
-        self.reported = all.into_keys().collect();
+        notices.set(NoticeTopic::Certificates, text);
+        self.reported = problems.into_keys().collect();
     }
 }
 
@@ -300,18 +320,18 @@ async fn install_in_web_ui(
     slots: Vec<Slot>,
 ) -> CertJobResult {
     let mut pairs = Vec::new();
-    let mut done = Ok(DAY);
+    let mut result = Ok(DAY);
     for slot in slots {
         let Some(case) = fleet.case(&slot) else { continue };
         match context.current_certificate(&case).await {
             Ok((_, pair)) => pairs.push(pair),
-            Err(why) => done = Err(why),
+            Err(why) => result = Err(why),
         }
     }
     if !pairs.is_empty() {
         web.use_certificates(&pairs)?;
     }
-    done
+    result
 }
 
 /// Allows these order attempts to start, if the account's queue still permits it.
@@ -321,10 +341,13 @@ async fn grant_permits(
     attempts: BTreeSet<u64>,
 ) -> CertJobResult {
     let permitted = context.commit_edits(move |_, fleet| {
-        let turns = fleet.queue(&account).into_iter();
-        let free = turns.filter(|turn| turn.hold.is_none() && attempts.contains(&turn.attempt));
-        let edits = free.map(|turn| {
-            turn.slot.edit([Entry::Permit(Permit { attempt: turn.attempt, at_ms: fleet.now_ms })])
+        let queue = fleet.queue(&account).into_iter();
+        let unblocked =
+            queue.filter(|queued| queued.hold.is_none() && attempts.contains(&queued.attempt));
+        let edits = unblocked.map(|queued| {
+            queued
+                .slot
+                .edit([Entry::Permit(Permit { attempt: queued.attempt, at_ms: fleet.now_ms })])
         });
         Some(edits.collect())
     });
@@ -334,8 +357,8 @@ async fn grant_permits(
 /// Removes unused keys and orphaned records.
 async fn remove_unused_keys_and_records(context: Arc<CertContext>) -> CertJobResult {
     let fleet = context.fleet();
-    let own = fleet.catalog.records.iter().filter(|(slot, _)| slot.node == Some(fleet.me));
-    let keys = own
+    let own_records = fleet.catalog.records.iter().filter(|(slot, _)| slot.node == Some(fleet.me));
+    let keys = own_records
         .flat_map(|(_, record)| record.issued.iter().map(|issued| &issued.key).chain(&record.next));
     let ids = keys.map(|key| key.id.clone()).collect();
     context.vault.remove_keys_except(ids, fleet.now_ms).await?;

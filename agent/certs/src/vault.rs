@@ -49,7 +49,7 @@ impl Vault {
     }
 
     pub(super) async fn generate_key(&self, kind: KeyType) -> Result<String, CertError> {
-        let _turn = self.keygen_lock.lock().await;
+        let _guard = self.keygen_lock.lock().await;
         spawn_blocking(move || x509::generate(kind)).await.map_err(x509::generation_error)?
     }
 
@@ -67,25 +67,24 @@ impl Vault {
             self.run_blocking(move |folder| write_key_file(folder, &id, &pair)).await?;
             return Ok((key, Material::default()));
         }
-        let own = self
-            .replica
-            .read(|replica| (replica.datacenter(), replica.keyring().own().public()))
-            .await;
-        let (datacenter, own) = own?;
-        let nodes = key.nodes.iter().filter_map(|node| match *node == case.fleet.me {
-            true => Some((*node, own)),
-            false => Some((*node, case.fleet.roster.member(node)?.sealing?)),
-        });
-        let nodes = Vec::from_iter(nodes);
+
+        // A shared key is sealed for each recipient, and stored in the record.
+        let reading =
+            self.replica.read(|replica| (replica.datacenter(), replica.keyring().own().public()));
+        let (datacenter, own_public_key) = reading.await?;
+        let mut recipients = Vec::new();
+        for &node in &key.nodes {
+            if node == case.fleet.me {
+                recipients.push((node, own_public_key));
+            } else if let Some(member) = case.fleet.roster.member(&node) {
+                recipients.extend(member.sealing.map(|public_key| (node, public_key)));
+            }
+        }
         let path = case.slot.path();
         let KeyAndChain { key: text, chain } = pair;
         let sealed = spawn_blocking(move || {
-            Envelope::seal(
-                Material::key_location(datacenter, &path),
-                &text,
-                nodes,
-                &mut rand::rng(),
-            )
+            let location = Material::key_location(datacenter, &path);
+            Envelope::seal(location, &text, recipients, &mut rand::rng())
         });
         let sealed = sealed.await.map_err(x509::generation_error)?;
         Ok((key, Material { key: Some(sealed), chain: Some(chain) }))
@@ -120,8 +119,9 @@ impl Vault {
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, CertError> {
         let folder = self.folder.clone();
-        let done = spawn_blocking(move || work(&folder)).await.map_err(io::Error::from).flatten();
-        done.map_err(|error| CertError::Unavailable(format!("{}: {error}", self.folder.display())))
+        let result = spawn_blocking(move || work(&folder)).await.map_err(io::Error::from).flatten();
+        result
+            .map_err(|error| CertError::Unavailable(format!("{}: {error}", self.folder.display())))
     }
 }
 
@@ -166,7 +166,7 @@ fn remove_key_files_except(folder: &Path, ids: &BTreeSet<String>, now_ms: u64) -
 /// Decrypts the key `id` in the record of a shared certificate.
 fn open_shared_key(replica: &Replica, path: &peerage_crdt::Path, id: &str) -> Option<KeyAndChain> {
     let Material { key, chain } = Material::of(replica.document(path)?, id)?;
-    let place = Material::key_location(replica.datacenter(), path);
-    let key = key?.open(place, &replica.node_id(), replica.keyring().own())?;
+    let location = Material::key_location(replica.datacenter(), path);
+    let key = key?.open(location, &replica.node_id(), replica.keyring().own())?;
     Some(KeyAndChain { key, chain: chain.unwrap_or_default() })
 }

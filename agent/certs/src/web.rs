@@ -144,25 +144,20 @@ impl WebCertificate {
     pub fn new(source: Source, stored: Option<&Vec<u8>>, store: Store, clock: Clock) -> Self {
         let stored = stored.and_then(|stored| codec::decode(stored, STORED_BYTES_MAX).ok());
         let state = Mutex::new(WebCertificateState { stored, ..WebCertificateState::default() });
-        Self(Arc::new(WebCertificateInner {
-            source,
-            store,
-            clock,
-            state,
-            assigned: watch::Sender::default(),
-        }))
+        let assigned = watch::Sender::default();
+        Self(Arc::new(WebCertificateInner { source, store, clock, state, assigned }))
     }
 
     /// Uses these certificates instead of the self-signed one for new connections. Open connections
     /// are not affected.
     pub(super) fn use_certificates(&self, pairs: &[vault::KeyAndChain]) -> Result<(), CertError> {
-        let mut all = Vec::new();
+        let mut parsed = Vec::new();
         for pair in pairs {
             let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes())
                 .map_err(x509::generation_error)?;
-            all.push((x509::certificates(&pair.chain)?, key));
+            parsed.push((x509::certificates(&pair.chain)?, key));
         }
-        let assigned = build_tls_config(all)
+        let assigned = build_tls_config(parsed)
             .map_err(|error| CertError::InvalidCertificate(error.to_string()))?;
         self.0.assigned.send_replace(Some(assigned.into()));
         Ok(())
@@ -182,8 +177,9 @@ impl WebCertificate {
             return Ok(assigned.clone());
         }
         let mut state = self.0.state.lock().await;
-        let is_new = state.last_check.is_some_and(|looked| looked.elapsed() < CHECK_INTERVAL);
-        if let Some(current) = state.current.clone().filter(|_| is_new) {
+        let is_recently_checked =
+            state.last_check.is_some_and(|time| time.elapsed() < CHECK_INTERVAL);
+        if is_recently_checked && let Some(current) = state.current.clone() {
             return Ok(current);
         }
         state.last_check = Some(Instant::now());
@@ -214,22 +210,27 @@ impl WebCertificate {
         if let Some(current) = state.current.clone()
             && self.is_up_to_date(&current, &state.inputs, &inputs, now_ms)
         {
-            if let Some((_, own)) =
+            if let Some((_, self_signed)) =
                 state.provisional.take_if(|(since, _)| since.elapsed() >= CLOCK_GRACE_PERIOD)
             {
-                self.store_self_signed(state, own).await?;
+                self.store_self_signed(state, self_signed).await?;
             }
             return Ok(current);
         }
+
         let (inputs, chain, key) = match &self.0.source {
-            Source::Files { certificate, key: of_key } => {
-                let (chain, key) = access_files(certificate, of_key, read_pem_files).await?;
+            Source::Files { certificate, key: key_file } => {
+                let (chain, key) = access_files(certificate, key_file, read_pem_files).await?;
                 (inputs, chain, key)
             }
             Source::Own(_) => {
-                let own = self.load_or_generate_self_signed(state, &inputs, now_ms).await?;
-                let key = PrivatePkcs8KeyDer::from(own.key.into_vec());
-                (own.names, vec![CertificateDer::from(own.certificate.into_vec())], key.into())
+                let self_signed = self.load_or_generate_self_signed(state, &inputs, now_ms).await?;
+                let key = PrivatePkcs8KeyDer::from(self_signed.key.into_vec());
+                (
+                    self_signed.names,
+                    vec![CertificateDer::from(self_signed.certificate.into_vec())],
+                    key.into(),
+                )
             }
         };
         let current = Arc::new(build_tls_config(vec![(chain, key)])?);
@@ -274,23 +275,23 @@ impl WebCertificate {
             is_clock_suspect = is_from_the_future(ends_ms, now_ms);
         }
 
-        let own = generate_self_signed(names, now_ms)?;
+        let certificate = generate_self_signed(names, now_ms)?;
         if is_clock_suspect {
-            state.provisional = Some((Instant::now(), own.clone()));
+            state.provisional = Some((Instant::now(), certificate.clone()));
         } else {
-            self.store_self_signed(state, own.clone()).await?;
+            self.store_self_signed(state, certificate.clone()).await?;
         }
-        Ok(own)
+        Ok(certificate)
     }
 
     async fn store_self_signed(
         &self,
         state: &mut WebCertificateState,
-        own: SelfSignedCertificate,
+        certificate: SelfSignedCertificate,
     ) -> Result<(), StoreError> {
-        let value = codec::encode(&own);
+        let value = codec::encode(&certificate);
         self.0.store.commit(vec![Write::Meta { name: META_WEB, value }]).await?;
-        state.stored = Some(own);
+        state.stored = Some(certificate);
         Ok(())
     }
 }
@@ -368,8 +369,14 @@ async fn access_files<T: Send + 'static>(
 
 /// Returns a string that changes whenever the file's content does.
 fn file_version(file: &Path) -> Result<String, CertificateError> {
-    let found = fs::metadata(file).map_err(|error| file_error(file, &error))?;
-    Ok(format!("{}-{}-{}.{}", found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
+    let metadata = fs::metadata(file).map_err(|error| file_error(file, &error))?;
+    Ok(format!(
+        "{}-{}-{}.{}",
+        metadata.ino(),
+        metadata.len(),
+        metadata.mtime(),
+        metadata.mtime_nsec()
+    ))
 }
 
 fn file_error(file: &Path, error: &io::Error) -> CertificateError {
@@ -401,17 +408,17 @@ fn missing_pem_error(file: &Path, what: &str) -> CertificateError {
 fn build_tls_config(pairs: Vec<DerChainAndKey>) -> Result<ActiveCertificate, CertificateError> {
     let first = pairs.first().and_then(|(chain, _)| chain.first()).map(|leaf| leaf.to_vec());
     let first = first.unwrap_or_default();
-    let mut all = Vec::new();
+    let mut certificates = Vec::new();
     let provider = Arc::new(crypto_provider());
     for (chain, key) in pairs {
         let leaf = chain.first().and_then(|leaf| x509::leaf(leaf).ok()).unwrap_or_default();
-        all.push((leaf.names, Arc::new(CertifiedKey::from_der(chain, key, &provider)?)));
+        certificates.push((leaf.names, Arc::new(CertifiedKey::from_der(chain, key, &provider)?)));
     }
     let mut config = ServerConfig::builder_with_provider(provider)
         // TLS 1.2 is for reverse proxies: nginx before 1.23.4 offers nothing newer to its upstreams.
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(SniResolver(all)));
+        .with_cert_resolver(Arc::new(SniResolver(certificates)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
     Ok(ActiveCertificate {
         config: Arc::new(config),

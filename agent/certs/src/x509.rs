@@ -79,9 +79,9 @@ pub struct Chain {
 impl Chain {
     /// Parses a chain, and verifies its signatures and that the leaf matches `key`.
     pub fn checked(chain: &str, key: &str) -> Result<Self, CertError> {
-        let all = certificates(chain)?;
+        let ders = certificates(chain)?;
         let parsed =
-            all.iter().map(|der| parse_der_certificate(der)).collect::<Result<Vec<_>, _>>()?;
+            ders.iter().map(|der| parse_der_certificate(der)).collect::<Result<Vec<_>, _>>()?;
         if public_key_id(parsed[0].public_key().raw) != key_id(key)? {
             return Err(CertError::InvalidCertificate(
                 "the first certificate does not match the private key".to_owned(),
@@ -102,15 +102,15 @@ impl Chain {
             Ok(PublicKey::EC(key)) if key.key_size() > 256 => KeyType::P384,
             _ => KeyType::P256,
         };
-        let pem = all.iter().map(|der| encode_pem("CERTIFICATE", der)).collect();
-        Ok(Self { leaf: leaf(&all[0])?, key_type, pem })
+        let pem = ders.iter().map(|der| encode_pem("CERTIFICATE", der)).collect();
+        Ok(Self { leaf: leaf(&ders[0])?, key_type, pem })
     }
 }
 
 /// Parses the certificates in a PEM string. There must be at least one.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
-    let all = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
-    all.filter(|all| (1..=CHAIN_MAX).contains(&all.len())).ok_or_else(|| {
+    let ders = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
+    ders.filter(|ders| (1..=CHAIN_MAX).contains(&ders.len())).ok_or_else(|| {
         CertError::InvalidCertificate(format!(
             "expected 1 to {CHAIN_MAX} certificates in PEM format"
         ))
@@ -124,8 +124,8 @@ pub fn leaf(der: &[u8]) -> Result<Leaf, CertError> {
     let mut renewal_id = None;
     for extension in certificate.extensions() {
         match extension.parsed_extension() {
-            ParsedExtension::SubjectAlternativeName(all) => {
-                names.extend(all.general_names.iter().filter_map(subject_alt_name));
+            ParsedExtension::SubjectAlternativeName(alt_names) => {
+                names.extend(alt_names.general_names.iter().filter_map(subject_alt_name));
             }
             ParsedExtension::AuthorityKeyIdentifier(authority) => {
                 renewal_id = authority.key_identifier.as_ref().map(|id| {

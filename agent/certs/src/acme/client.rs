@@ -103,6 +103,7 @@ impl Client {
             self.send_request("HEAD", &self.directory.new_nonce.clone(), None).await?;
         }
         let header = json!({"url": url, "nonce": self.nonce.take()});
+        // A request to `newAccount` is identified by the key, and all others by the account URL.
         let account = self.account.as_deref().filter(|_| url != self.directory.new_account);
         self.send_request("POST", url, Some(self.key.sign_jws(header, account, payload))).await
     }
@@ -150,15 +151,15 @@ impl Client {
     ) -> Result<AcmeResponse, AcmeError> {
         let reply =
             AcmeResponse(response.map_err(|error| AcmeError::Unanswered(error.to_string()))?);
-        self.nonce = reply.header("replay-nonce").map(str::to_owned).or(self.nonce.take());
-        let status = reply.0.status();
-        let retry_after = reply.retry_after();
-        match status.is_success() {
-            true => Ok(reply),
-            false => {
-                Err(AcmeError::Refused { status, problem: reply.parse_json().ok(), retry_after })
-            }
+        if let Some(nonce) = reply.header("replay-nonce") {
+            self.nonce = Some(nonce.to_owned());
         }
+        let status = reply.0.status();
+        if status.is_success() {
+            return Ok(reply);
+        }
+        let retry_after = reply.retry_after();
+        Err(AcmeError::Refused { status, problem: reply.parse_json().ok(), retry_after })
     }
 }
 

@@ -119,19 +119,19 @@ impl Client {
         profile: Option<&str>,
         replaces: Option<&str>,
     ) -> Result<Order, AcmeError> {
-        let mut plain =
+        let mut without_replaces =
             json!({"identifiers": Vec::from_iter(names.iter().map(|name| identifier(name)))});
         if let Some(profile) = profile {
-            plain["profile"] = profile.into();
+            without_replaces["profile"] = profile.into();
         }
         let url = self.directory.new_order.clone();
-        let mut payload = plain.clone();
+        let mut payload = without_replaces.clone();
         if let Some(replaces) = replaces.filter(|_| self.directory.renewal_info.is_some()) {
             payload["replaces"] = replaces.into();
         }
         let reply = match self.post_signed(&url, &payload).await {
-            Err(error) if payload != plain && !error.is_transient() => {
-                self.post_signed(&url, &plain).await?
+            Err(error) if payload != without_replaces && !error.is_transient() => {
+                self.post_signed(&url, &without_replaces).await?
             }
             reply => reply?,
         };
@@ -150,10 +150,11 @@ impl Client {
         mut order: Order,
         status: Status,
     ) -> Result<Order, AcmeError> {
-        let begun = Instant::now();
+        let start = Instant::now();
         let mut polls = 0;
         while order.status == status {
-            (order, polls) = (self.poll_order(&order, begun, polls).await?, polls + 1);
+            order = self.poll_order(&order, start, polls).await?;
+            polls += 1;
         }
         Ok(order)
     }
@@ -163,34 +164,32 @@ impl Client {
     /// A CA may keep a challenge open after a failed validation, and only note the error in it (RFC
     /// 8555, section 8.2). step-ca does so, and validates again only on request. If such an error
     /// persists, the authorization is returned as the second value.
+    ///
+    /// Before the last round of challenges the order stays pending, so the authorizations are polled.
     pub async fn wait_for_validation(
         &mut self,
         mut order: Order,
         offers: &[OfferedChallenge],
-        are_last: bool,
+        is_last_round: bool,
     ) -> Result<(Order, Option<Authorization>), AcmeError> {
-        let begun = Instant::now();
+        let start = Instant::now();
         let mut polls = 0;
         let mut first_error = None;
         while order.status == Status::Pending {
-            order = self.poll_order(&order, begun, polls).await?;
+            order = self.poll_order(&order, start, polls).await?;
             polls += 1;
-            if order.status != Status::Pending || (are_last && begun.elapsed() < ERROR_CHECK_DELAY)
+            if order.status != Status::Pending
+                || (is_last_round && start.elapsed() < ERROR_CHECK_DELAY)
             {
                 continue;
             }
-            let mut open = self.authorizations(&order).await?;
-            for authorization in &mut open {
-                authorization
-                    .challenges
-                    .retain(|challenge| offers.iter().any(|offer| offer.url == challenge.url));
-            }
-            open.retain(|authorization| {
-                authorization.status == Status::Pending && !authorization.challenges.is_empty()
-            });
-            if open.is_empty() && !are_last {
+
+            let mut open = self.pending_authorizations(&order, offers).await?;
+            if open.is_empty() && !is_last_round {
                 break;
             }
+
+            // Ask again for the validations that have failed, for a limited time.
             open.retain(|authorization| authorization.challenges[0].error.is_some());
             if !open.is_empty()
                 && first_error.get_or_insert_with(Instant::now).elapsed() >= CHALLENGE_RETRY_TIME
@@ -204,16 +203,30 @@ impl Client {
         Ok((order, None))
     }
 
+    /// Fetches the pending authorizations that have one of `offers`, without their other challenges.
+    async fn pending_authorizations(
+        &mut self,
+        order: &Order,
+        offers: &[OfferedChallenge],
+    ) -> Result<Vec<Authorization>, AcmeError> {
+        let mut authorizations = self.authorizations(order).await?;
+        authorizations.retain_mut(|Authorization { status, challenges, .. }| {
+            challenges.retain(|challenge| offers.iter().any(|offer| offer.url == challenge.url));
+            *status == Status::Pending && !challenges.is_empty()
+        });
+        Ok(authorizations)
+    }
+
     /// Waits for the next poll and fetches the order. `polls` is the number of polls since `begun`.
     async fn poll_order(
         &mut self,
         order: &Order,
-        begun: Instant,
+        start: Instant,
         polls: u32,
     ) -> Result<Order, AcmeError> {
         let wait =
             POLL.wait(polls).max(order.retry_after.unwrap_or_default()).min(PROCESSING_TIMEOUT / 3);
-        if begun.elapsed() + wait > PROCESSING_TIMEOUT {
+        if start.elapsed() + wait > PROCESSING_TIMEOUT {
             return Err(AcmeError::Unanswered("the CA is still processing the order".to_owned()));
         }
         sleep(wait).await;
@@ -222,11 +235,11 @@ impl Client {
 
     /// Fetches the authorizations of an order.
     pub async fn authorizations(&mut self, order: &Order) -> Result<Vec<Authorization>, AcmeError> {
-        let mut all = Vec::new();
+        let mut authorizations = Vec::new();
         for url in order.authorizations.iter().take(AUTHORIZATIONS_MAX) {
-            all.push(self.post_signed(url, &Value::Null).await?.parse_json()?);
+            authorizations.push(self.post_signed(url, &Value::Null).await?.parse_json()?);
         }
-        Ok(all)
+        Ok(authorizations)
     }
 
     /// Asks the CA to validate a challenge, unless that was already requested.
@@ -259,9 +272,8 @@ impl Client {
 
     /// Downloads the PEM certificate chain of a valid order.
     pub async fn chain(&mut self, order: &Order) -> Result<String, AcmeError> {
-        let reply = self
-            .post_signed(order.certificate.as_ref().ok_or_else(not_acme_error)?, &Value::Null)
-            .await?;
+        let url = order.certificate.as_ref().ok_or_else(not_acme_error)?;
+        let reply = self.post_signed(url, &Value::Null).await?;
         Ok(String::from_utf8_lossy(reply.0.body()).into_owned())
     }
 

@@ -115,8 +115,8 @@ impl ChallengeResolver {
             self.resolve_records(&name, RecordType::AAAA),
             self.resolve_records(&name, RecordType::A)
         );
-        let ((_, six), (_, four)) = both?;
-        let addresses: Vec<_> = six.iter().chain(&four).filter_map(RData::ip_addr).collect();
+        let ((_, ipv6), (_, ipv4)) = both?;
+        let addresses: Vec<_> = ipv6.iter().chain(&ipv4).filter_map(RData::ip_addr).collect();
         if addresses.is_empty() {
             return Err(DnsError::NoAddress { host: host.to_owned() });
         }
@@ -129,8 +129,8 @@ impl ChallengeResolver {
             return self.nameservers.clone();
         }
         for zone in name_and_ancestors(name) {
-            let known = self.zones.lock().await.get(&zone).cloned();
-            let servers = match known {
+            let cached = self.zones.lock().await.get(&zone).cloned();
+            let servers = match cached {
                 Some(servers) => servers,
                 None => self.zone_servers(&zone).await,
             };
@@ -179,16 +179,8 @@ pub(super) async fn query_server(
     let mut message = Message::query();
     message.metadata.recursion_desired = true;
     message.add_query(Query::query(name.clone(), kind));
-    let asking = async {
-        let reply = exchange_dns_message(
-            server,
-            &message.to_vec().map_err(io::Error::other)?,
-            QUERY_TIMEOUT,
-        )
-        .await?;
-        Message::from_vec(&reply).map_err(io::Error::other)
-    };
-    let reply = asking.await.map_err(|error| DnsError::NoResponse(server, error))?;
+    let reply =
+        send_query(server, &message).await.map_err(|error| DnsError::NoResponse(server, error))?;
     let authority_types: Vec<_> =
         reply.authorities.iter().map(|record| record.record_type()).collect();
     let is_referral = reply.answers.is_empty()
@@ -203,7 +195,14 @@ pub(super) async fn query_server(
     }
 }
 
-/// Returns the first successful reply from `servers`, which must not be empty.
+async fn send_query(server: SocketAddr, query: &Message) -> io::Result<Message> {
+    let query = query.to_vec().map_err(io::Error::other)?;
+    let reply = exchange_dns_message(server, &query, QUERY_TIMEOUT).await?;
+    Message::from_vec(&reply).map_err(io::Error::other)
+}
+
+/// Returns the first successful reply from `servers`, which must not be empty. The queries start
+/// [`NEXT_SERVER_AFTER`] apart, or sooner after a failure.
 async fn query_any_server(
     servers: &[SocketAddr],
     name: &Name,
@@ -224,7 +223,7 @@ async fn query_any_server(
 /// Returns the answer records that have this name and type.
 pub(super) fn matching_records(reply: &Message, name: &Name, kind: RecordType) -> Vec<RData> {
     let matching =
-        reply.answers.iter().filter(|one| one.name == *name && one.record_type() == kind);
+        reply.answers.iter().filter(|record| record.name == *name && record.record_type() == kind);
     matching.map(|record| record.data.clone()).collect()
 }
 

@@ -49,7 +49,7 @@ impl From<DnsError> for PreflightError {
     }
 }
 
-enum ChallengeHttpResponse {
+enum FetchResponse {
     /// The response body. Empty if it is too long or truncated.
     Body(Bytes),
     Redirect(String),
@@ -73,9 +73,10 @@ pub(super) async fn verify_http_challenge(
             format!("no connection: {error}; check the DNS record and the firewall")
         })?,
     };
-    let mut served = http_get(stream, &url).await?;
+
+    let mut response = http_get(stream, &url).await?;
     for _ in 0..REDIRECTS_MAX {
-        let ChallengeHttpResponse::Redirect(location) = &served else { break };
+        let FetchResponse::Redirect(location) = &response else { break };
         url = resolve_redirect(&url, location)
             .ok_or("it redirects to a URL that is not HTTP or HTTPS")?;
         let (host, port) = host_and_port(&url);
@@ -88,21 +89,22 @@ pub(super) async fn verify_http_challenge(
         }
         let same_server = host.eq_ignore_ascii_case(name).then_some(address.ip());
         let followed = follow_redirect(dns, &url, same_server).await;
-        served =
+        response =
             followed.map_err(|why| format!("after a redirect to {host}, port {port}: {why}"))?;
     }
-    match served {
-        ChallengeHttpResponse::Body(body)
+
+    match response {
+        FetchResponse::Body(body)
             if body.trim_ascii_end() == key_authorization(token, thumbprint).as_bytes() =>
         {
             Ok(())
         }
-        ChallengeHttpResponse::Body(_) => {
+        FetchResponse::Body(_) => {
             Err("the response is not the expected key authorization: another server handles that \
                  address"
                 .into())
         }
-        ChallengeHttpResponse::Redirect(_) => {
+        FetchResponse::Redirect(_) => {
             Err(format!("it redirects more than {REDIRECTS_MAX} times").into())
         }
     }
@@ -112,7 +114,7 @@ async fn follow_redirect(
     dns: &ChallengeResolver,
     url: &Uri,
     same_server: Option<IpAddr>,
-) -> Result<ChallengeHttpResponse, PreflightError> {
+) -> Result<FetchResponse, PreflightError> {
     let (host, port) = host_and_port(url);
     let addresses = match same_server {
         Some(ip) => vec![ip],
@@ -132,7 +134,7 @@ async fn follow_redirect(
 async fn http_get(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     url: &Uri,
-) -> Result<ChallengeHttpResponse, PreflightError> {
+) -> Result<FetchResponse, PreflightError> {
     let request = Request::get(url.path_and_query().map_or("/", |path| path.as_str()))
         .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
         .header(USER_AGENT, concat!("peerage/", env!("CARGO_PKG_VERSION")))
@@ -144,10 +146,10 @@ async fn http_get(
     match (head.status, head.headers.get(LOCATION).and_then(|value| value.to_str().ok())) {
         (StatusCode::OK, _) => {
             let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
-            Ok(ChallengeHttpResponse::Body(body.map(|body| body.to_bytes()).unwrap_or_default()))
+            Ok(FetchResponse::Body(body.map(|body| body.to_bytes()).unwrap_or_default()))
         }
         (status, Some(location)) if status.is_redirection() => {
-            Ok(ChallengeHttpResponse::Redirect(location.into()))
+            Ok(FetchResponse::Redirect(location.into()))
         }
         (status, _) => {
             Err(format!("the server answered {status}: check how it serves {WELL_KNOWN}").into())
@@ -160,8 +162,11 @@ fn no_response_error(error: hyper::Error) -> PreflightError {
 }
 
 fn host_and_port(url: &Uri) -> (&str, u16) {
-    let usual = if url.scheme_str() == Some("https") { HTTPS_PORT } else { HTTP_PORT };
-    (url.host().unwrap_or_default().trim_matches(['[', ']']), url.port_u16().unwrap_or(usual))
+    let default_port = if url.scheme_str() == Some("https") { HTTPS_PORT } else { HTTP_PORT };
+    (
+        url.host().unwrap_or_default().trim_matches(['[', ']']),
+        url.port_u16().unwrap_or(default_port),
+    )
 }
 
 /// Resolves a `Location` header against a URL. Returns `None` unless the result is http or https.

@@ -99,32 +99,20 @@ impl Leases {
             }
         };
         let mut table = self.table.lock().await;
-        let until =
+        let expires_at =
             Instant::now() + Duration::from_secs(plugin.self_check_timeout) + VALIDATION_MAX;
-        let known =
+        let existing =
             table.leases.iter().position(|lease| lease.id == id && lease.endpoint == endpoint);
-        let index = known.unwrap_or(table.leases.len());
-        if known.is_none() {
-            table.check_can_add_lease(id)?;
-            if !table.listeners.contains_key(&endpoint)
-                && let Some(listener) = self.start_listener(&endpoint).await?
-            {
-                table.listeners.insert(endpoint.clone(), listener);
-            }
-            let leased_hosts = Arc::new(leased_hosts);
-            let files = BTreeSet::new();
-            table.leases.push(Lease {
-                id,
-                endpoint,
-                hosts: leased_hosts,
-                files,
-                expires_at: until,
-            });
-            table.update_listeners();
+        let index = existing.unwrap_or(table.leases.len());
+        if existing.is_none() {
+            let hosts = Arc::new(leased_hosts);
+            let lease = Lease { id, endpoint, hosts, files: BTreeSet::new(), expires_at };
+            self.add_lease(&mut table, lease).await?;
         }
         let lease = &mut table.leases[index];
-        lease.expires_at = until;
+        lease.expires_at = expires_at;
         self.changed.notify_one();
+
         let ChallengeEndpoint::Webroot(root) = &lease.endpoint else { return Ok(()) };
         for token in tokens {
             if lease.files.len() >= FILES_MAX {
@@ -133,9 +121,23 @@ impl Leases {
                 )));
             }
             let text = key_authorization(&token, &lease.hosts.thumbprint);
+            // Track the file first: the helper may write it even if the request times out.
             lease.files.insert(token.clone());
             self.write_or_remove_token_file(root, token, Some(text)).await?;
         }
+        Ok(())
+    }
+
+    /// Appends a lease to the table, and starts its listener unless that is running.
+    async fn add_lease(&self, table: &mut LeaseTable, lease: Lease) -> Result<(), CertError> {
+        table.check_can_add_lease(lease.id)?;
+        if !table.listeners.contains_key(&lease.endpoint)
+            && let Some(listener) = self.start_listener(&lease.endpoint).await?
+        {
+            table.listeners.insert(lease.endpoint.clone(), listener);
+        }
+        table.leases.push(lease);
+        table.update_listeners();
         Ok(())
     }
 
@@ -198,14 +200,14 @@ impl Leases {
     ) -> Result<Option<Http01Listener>, CertError> {
         let socket = match endpoint {
             ChallengeEndpoint::Webroot(_) => return Ok(None),
-            ChallengeEndpoint::Standalone => TcpListener::from_std(
-                with_helper_timeout(self.helper.listen()).await?,
-            )
-            .map_err(|error| {
-                CertError::Challenge(format!(
-                    "the socket that the helper passed cannot be used: {error}"
-                ))
-            })?,
+            ChallengeEndpoint::Standalone => {
+                let socket = with_helper_timeout(self.helper.listen()).await?;
+                TcpListener::from_std(socket).map_err(|error| {
+                    CertError::Challenge(format!(
+                        "the socket that the helper passed cannot be used: {error}"
+                    ))
+                })?
+            }
             ChallengeEndpoint::Proxy(address) => {
                 TcpListener::bind(address).await.map_err(|error| {
                     CertError::Challenge(format!(
@@ -214,10 +216,8 @@ impl Leases {
                 })?
             }
         };
-        Ok(Some(Http01Listener::spawn_on_socket(
-            socket,
-            matches!(endpoint, ChallengeEndpoint::Proxy(_)),
-        )))
+        let is_proxied = matches!(endpoint, ChallengeEndpoint::Proxy(_));
+        Ok(Some(Http01Listener::spawn_on_socket(socket, is_proxied)))
     }
 
     /// Removes the files of these tokens. Returns whether all were removed.
@@ -239,21 +239,17 @@ impl Leases {
         token: String,
         text: Option<String>,
     ) -> Result<bool, CertError> {
-        with_helper_timeout(self.helper.request(&Request::Webroot {
-            root: root.to_owned(),
-            token,
-            text,
-        }))
-        .await
+        let request = Request::Webroot { root: root.to_owned(), token, text };
+        with_helper_timeout(self.helper.request(&request)).await
     }
 }
 
 impl LeaseTable {
     fn check_can_add_lease(&self, id: LeaseId) -> Result<(), CertError> {
-        let of_asker = self.leases.iter().filter(|lease| lease.id.0 == id.0).count();
+        let of_requester = self.leases.iter().filter(|lease| lease.id.0 == id.0).count();
         if self.closed.contains(&id) {
             Err(CertError::Challenge("the certificate order has ended".to_owned()))
-        } else if self.leases.len() >= LEASES_MAX || of_asker >= LEASES_EACH_MAX {
+        } else if self.leases.len() >= LEASES_MAX || of_requester >= LEASES_EACH_MAX {
             Err(CertError::Challenge(
                 "it is serving challenges for too many orders: try again later".to_owned(),
             ))

@@ -45,21 +45,19 @@ pub(super) struct LeasedHosts {
 type PortLeases = Vec<Arc<LeasedHosts>>;
 
 pub(super) struct Http01Listener {
-    leased: watch::Sender<PortLeases>,
+    leases: watch::Sender<PortLeases>,
     task: AbortOnDropHandle<()>,
 }
 
 impl Http01Listener {
     pub(super) fn spawn_on_socket(socket: TcpListener, is_proxied: bool) -> Self {
-        let (leases, seen) = watch::channel(Vec::new());
-        Self {
-            leased: leases,
-            task: AbortOnDropHandle::new(spawn(accept_connections(socket, seen, is_proxied))),
-        }
+        let (leases, receiver) = watch::channel(Vec::new());
+        let task = AbortOnDropHandle::new(spawn(accept_connections(socket, receiver, is_proxied)));
+        Self { leases, task }
     }
 
     pub(super) fn set_leases(&self, leases: PortLeases) {
-        self.leased.send_replace(leases);
+        self.leases.send_replace(leases);
     }
 
     /// Stops the listener and waits until the port is released.
@@ -119,14 +117,16 @@ fn challenge_response(
     }
     let authority = Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok()?;
     let host = authority.host().trim_matches(['[', ']', '.']);
-    let named =
+    let matching =
         leases.iter().rfind(|lease| lease.hosts.iter().any(|ours| is_same_host(ours, host)));
-    // If no lease matches, a reverse proxy could have rewritten `Host`. The response is still
-    // unambiguous if all leases belong to one account.
-    let is_sole =
-        |one: &&Arc<LeasedHosts>| leases.iter().all(|other| other.thumbprint == one.thumbprint);
-    let lease = named.or_else(|| leases.last().filter(|one| is_proxied && is_sole(one)))?;
-    Some(key_authorization(token, &lease.thumbprint))
+    if let Some(lease) = matching {
+        return Some(key_authorization(token, &lease.thumbprint));
+    }
+    // A reverse proxy could have rewritten `Host`. The response is still unambiguous if all leases
+    // belong to one account.
+    let thumbprint = &leases.last()?.thumbprint;
+    let is_one_account = leases.iter().all(|lease| lease.thumbprint == *thumbprint);
+    (is_proxied && is_one_account).then(|| key_authorization(token, thumbprint))
 }
 
 fn is_same_host(ours: &str, host: &str) -> bool {

@@ -130,9 +130,8 @@ impl Prover {
         match request {
             ChallengeRequest::Lease { id, plugin, hosts, thumbprint, tokens } => {
                 let plugin = self.wait_for_own_http_plugin(&plugin).await?;
-                self.leases
-                    .grant_lease((from, id), &plugin, LeasedHosts { hosts, thumbprint }, tokens)
-                    .await?;
+                let hosts = LeasedHosts { hosts, thumbprint };
+                self.leases.grant_lease((from, id), &plugin, hosts, tokens).await?;
             }
             ChallengeRequest::Withdraw { plugin, tokens } => {
                 let plugin = self.wait_for_own_http_plugin(&plugin).await?;
@@ -144,13 +143,12 @@ impl Prover {
                 if challenges.is_empty() {
                     return Ok(Reply::Seen(Vec::new()));
                 }
-                let turn = timeout(preflight::CHECK_TIMEOUT, self.checks.acquire()).await;
-                let _turn = turn.map_err(|_| {
+                let permit = timeout(preflight::CHECK_TIMEOUT, self.checks.acquire()).await;
+                let _permit = permit.map_err(|_| {
                     CertError::Challenge("it is running too many pre-flight checks".to_owned())
                 })?;
-                return Ok(Reply::Seen(
-                    preflight::check_all_challenges(&plugin, &claim, &challenges).await,
-                ));
+                let results = preflight::check_all_challenges(&plugin, &claim, &challenges).await;
+                return Ok(Reply::Seen(results));
             }
         }
         Ok(Reply::Done)
@@ -167,7 +165,7 @@ impl Prover {
             return self.handle_request(node, request.clone()).await;
         }
         let request = request.encode();
-        let asking = async {
+        let sending = async {
             loop {
                 match self.membership.mesh.dial_and_request(node, KIND, &request).await {
                     Err(RpcError::Declined(StreamCode::Busy)) => sleep(BUSY_PAUSE).await,
@@ -175,7 +173,7 @@ impl Prover {
                 }
             }
         };
-        let reply = match timeout(time_limit, asking).await {
+        let reply = match timeout(time_limit, sending).await {
             Ok(Ok(bytes)) => Reply::decode(&bytes).map_err(|_| "its reply cannot be read"),
             Ok(Err(_)) | Err(_) => Err("it did not reply in time"),
         };
@@ -198,8 +196,10 @@ impl Prover {
     ) -> Result<Plugin, CertError> {
         let mut views = self.membership.replica.views();
         let arrival = views.wait_for(|views| views.certs.plugin(name).is_ok_and(&is_suitable));
+        // After a timeout, the lookup below says what is wrong.
         drop(timeout(PLUGIN_TIMEOUT, arrival).await);
-        Some(self.find_plugin(name)?).filter(is_suitable).ok_or_else(|| wrong_node_error(name))
+        let plugin = self.find_plugin(name)?;
+        if is_suitable(&plugin) { Ok(plugin) } else { Err(wrong_node_error(name)) }
     }
 }
 

@@ -57,34 +57,34 @@ struct PreflightChecker<'a> {
 impl PreflightChecker<'_> {
     async fn check_with_timeout(&self, challenge: &Challenge) -> Vec<ChallengeObservation> {
         let checking = async {
-            let _turn = self.permits.acquire().await;
+            let _permit = self.permits.acquire().await;
             // Box the future because it is large. It is then only allocated once this check has a
             // permit.
             Box::pin(self.check_challenge(challenge)).await
         };
-        let checked = timeout(CHECK_TIMEOUT, checking).await.unwrap_or_else(|_| {
+        let results = timeout(CHECK_TIMEOUT, checking).await.unwrap_or_else(|_| {
             let why = format!("the servers did not answer within {} s", CHECK_TIMEOUT.as_secs());
             vec![(self.plugin.challenge_type().to_owned(), Err(why.into()))]
         });
-        let to_observation = |(target, outcome): TargetCheck| ChallengeObservation {
+        let observations = results.into_iter().map(|(target, outcome)| ChallengeObservation {
             name: challenge.name.clone(),
             target,
             is_blind: outcome == Err(PreflightError::NoRoute),
             fault: outcome.err().map(|fault| fault.to_string()),
-        };
-        checked.into_iter().map(to_observation).collect()
+        });
+        observations.collect()
     }
 
     async fn check_challenge(&self, challenge: &Challenge) -> Vec<TargetCheck> {
-        let (lookup, checked) = match self.plugin.is_dns() {
+        let (lookup, results) = match self.plugin.is_dns() {
             true => ("TXT", self.check_dns(challenge).await),
             false => ("A and AAAA", self.check_http(challenge).await),
         };
-        let mut checked = checked.unwrap_or_else(|error| vec![(lookup.to_owned(), Err(error))]);
+        let mut results = results.unwrap_or_else(|error| vec![(lookup.to_owned(), Err(error))]);
         if !self.claim.caa_identities.is_empty() && challenge.name.parse::<IpAddr>().is_err() {
-            checked.push(("CAA".to_owned(), self.check_caa(&challenge.name).await));
+            results.push(("CAA".to_owned(), self.check_caa(&challenge.name).await));
         }
-        checked
+        results
     }
 
     async fn check_http(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, PreflightError> {
@@ -105,8 +105,7 @@ impl PreflightChecker<'_> {
 
     async fn check_dns(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, PreflightError> {
         let name = challenge_name(strip_wildcard(&challenge.name))?;
-        let followed = self.dns.resolve_records(&name, RecordType::CNAME).await;
-        let (record_name, _) = followed?;
+        let (record_name, _) = self.dns.resolve_records(&name, RecordType::CNAME).await?;
         if let Some(alias) = &self.plugin.alias
             && challenge_name(alias)? != record_name
         {
@@ -117,21 +116,23 @@ impl PreflightChecker<'_> {
             )
             .into());
         }
+
         let value = txt_value(&challenge.token, &self.claim.thumbprint);
         let servers = self.dns.authoritative_servers(&record_name).await;
-        let mut checked =
+        let mut results =
             join_all(servers.into_iter().map(|server| check_txt(server, &record_name, &value)))
                 .await;
         // Ignore unroutable IPv6 addresses if another check passed. Most name servers also have an
         // IPv4 address, and checking one is enough.
-        if checked.iter().any(|(_, outcome)| outcome.is_ok()) {
-            for (target, outcome) in
-                checked.iter_mut().filter(|one| one.1 == Err(PreflightError::NoRoute))
-            {
-                (*target, *outcome) = (format!("{target} ({})", PreflightError::NoRoute), Ok(()));
+        if results.iter().any(|(_, outcome)| outcome.is_ok()) {
+            for (target, outcome) in &mut results {
+                if *outcome == Err(PreflightError::NoRoute) {
+                    *target = format!("{target} ({})", PreflightError::NoRoute);
+                    *outcome = Ok(());
+                }
             }
         }
-        Ok(checked)
+        Ok(results)
     }
 
     /// Evaluates the closest CAA records at or above a name (RFC 8659, section 3).

@@ -1,4 +1,7 @@
 //! The proof of control for one order, coordinated by the ordering node.
+//!
+//! An order opens a [`Proof`], then publishes, checks and withdraws each round of challenges, and
+//! finally closes it. dns-01 writes TXT records. http-01 asks the online members for leases.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -98,7 +101,9 @@ impl Proof {
     /// If no node can serve them, or the DNS update fails. Some may be published, so call
     /// [`withdraw`](Self::withdraw).
     pub async fn publish(&self, challenges: &[Challenge]) -> Result<(), CertError> {
-        if let Some(Challenge { name, .. }) = challenges.iter().find(|one| !is_token(&one.token)) {
+        if let Some(Challenge { name, .. }) =
+            challenges.iter().find(|challenge| !is_token(&challenge.token))
+        {
             return Err(CertError::Challenge(format!(
                 "the CA's token for {name} is not base64url"
             )));
@@ -106,8 +111,8 @@ impl Proof {
         if let Some(records) = &self.records {
             return records.add_records(challenges).await;
         }
-        let is_same_fleet = self.replies.lock().await.keys().eq(&self.responder_nodes());
-        if is_same_fleet
+        let has_same_responders = self.replies.lock().await.keys().eq(&self.responder_nodes());
+        if has_same_responders
             && self.webroot_tokens(challenges).is_empty()
             && self.opened.elapsed() < RENEW_AFTER
         {
@@ -125,7 +130,8 @@ impl Proof {
         let mut peers = self.select_check_peers().await;
         loop {
             let observations = self.run_check_round(&mut peers, challenges).await;
-            let is_final = observations.iter().all(|(_, one)| one.fault.is_none() || one.is_blind);
+            let is_final =
+                observations.iter().all(|(_, result)| result.fault.is_none() || result.is_blind);
             if is_final || Instant::now() >= deadline {
                 return self.annotate_with_refusals(findings(&observations)).await;
             }
@@ -152,8 +158,8 @@ impl Proof {
 
     /// Ends the leases. DNS records remain unless they were withdrawn.
     pub async fn close(self) {
-        let lessees: Vec<_> = self.replies.lock().await.keys().copied().collect();
-        self.send_to_nodes(&lessees, &ChallengeRequest::Close(self.id), SHORT_TIMEOUT).await;
+        let responders: Vec<_> = self.replies.lock().await.keys().copied().collect();
+        self.send_to_nodes(&responders, &ChallengeRequest::Close(self.id), SHORT_TIMEOUT).await;
     }
 
     async fn request_leases(&self, challenges: &[Challenge]) -> Result<(), CertError> {
@@ -185,8 +191,9 @@ impl Proof {
     /// computes the response from the token.
     fn webroot_tokens(&self, challenges: &[Challenge]) -> Vec<String> {
         let is_webroot = matches!(self.plugin.method, Method::Webroot { .. });
-        let filed = challenges.iter().filter(|one| is_webroot && is_token(&one.token));
-        filed.map(|one| one.token.clone()).collect()
+        let with_files =
+            challenges.iter().filter(|challenge| is_webroot && is_token(&challenge.token));
+        with_files.map(|challenge| challenge.token.clone()).collect()
     }
 
     /// Picks the peers that will run the pre-flight check: the first ones to reply to an empty
@@ -207,7 +214,9 @@ impl Proof {
         while peers.len() < VANTAGE_PEERS_MAX
             && let Some((node, reply)) = replies.next().await
         {
-            peers.extend(matches!(reply, Reply::Seen(_)).then_some(node));
+            if matches!(reply, Reply::Seen(_)) {
+                peers.push(node);
+            }
         }
         peers
     }
@@ -220,18 +229,18 @@ impl Proof {
     ) -> Vec<(String, ChallengeObservation)> {
         let membership = &self.prover.membership;
         let request = self.build_check_request(challenges);
-        let (own, replies) = tokio::join!(
+        let (local_results, peer_replies) = tokio::join!(
             check_all_challenges(&self.plugin, &self.claim, challenges),
             self.send_to_nodes(peers, &request, CHECK_TIMEOUT + SHORT_TIMEOUT),
         );
         let roster = membership.roster();
         let mut observations = Vec::new();
-        for (node, reply) in
-            [(membership.me, Reply::Seen(own).bounded())].into_iter().chain(replies)
-        {
+        let local_reply = (membership.me, Reply::Seen(local_results).bounded());
+        for (node, reply) in [local_reply].into_iter().chain(peer_replies) {
             match reply {
-                Reply::Seen(all) => {
-                    observations.extend(all.into_iter().map(|one| (roster.name_of(&node), one)))
+                Reply::Seen(results) => {
+                    let name = roster.name_of(&node);
+                    observations.extend(results.into_iter().map(|result| (name.clone(), result)));
                 }
                 Reply::Done | Reply::Refused(_) => peers.retain(|peer| *peer != node),
             }
@@ -249,8 +258,8 @@ impl Proof {
     /// are a likely cause.
     async fn annotate_with_refusals(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
         if let Some(refusals) = self.refusal_summary().await {
-            let of_http = findings.iter_mut().filter(|one| one.target.starts_with("http"));
-            for fault in of_http.filter_map(|one| one.fault.as_mut()) {
+            let of_http = findings.iter_mut().filter(|finding| finding.target.starts_with("http"));
+            for fault in of_http.filter_map(|finding| finding.fault.as_mut()) {
                 *fault = format!("{fault} (nodes that do not answer: {refusals})");
             }
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hickory_proto::rr::{Name, RecordType};
 use hyper::Response;
 use peerage_certs_proto::challenge::txt_value;
-use peerage_certs_proto::{Catalog, Challenge, DnsProvider, FollowCname, Method, PLUGINS, Plugin};
+use peerage_certs_proto::{Challenge, DnsProvider, FollowCname, Method, PLUGINS, Plugin};
 use peerage_crdt::{Field, Path};
 use peerage_egress::{ConnectionError, Egress, Session};
 use peerage_helper::HelperClient;
@@ -81,9 +81,10 @@ impl TxtRecords {
             let name = claim.plugin.clone();
             let method = plugin.method.clone();
             let path = format!("{PLUGINS}{name}");
-            let is_current =
-                move |now: &Catalog| now.plugin(&name).is_ok_and(|plugin| plugin.method == method);
-            approval::check_secret_destination(membership, path, Vec::new(), is_current).await?;
+            approval::check_secret_destination(membership, path, Vec::new(), move |catalog| {
+                catalog.plugin(&name).is_ok_and(|plugin| plugin.method == method)
+            })
+            .await?;
         }
         let (writer, dns) = match &plugin.method {
             Method::Rfc2136 { server, server_port, key_name, key_algorithm, key } => {
@@ -114,14 +115,12 @@ impl TxtRecords {
             }
             Method::Standalone | Method::Webroot { .. } | Method::Proxy { .. } => return Ok(None),
         };
-        let alias = plugin.alias.clone();
-        let thumbprint = claim.thumbprint.clone();
         Ok(Some(Self {
             writer,
             dns,
-            alias,
+            alias: plugin.alias.clone(),
             follow_cname: plugin.follow_cname(),
-            thumbprint,
+            thumbprint: claim.thumbprint.clone(),
             written: Mutex::default(),
         }))
     }
@@ -132,7 +131,7 @@ impl TxtRecords {
         for challenge in challenges {
             if let Entry::Vacant(entry) = written.entry(domain_and_token(challenge)) {
                 let fqdn_name = self.record_name(challenge).await?;
-                self.change_record(challenge, &fqdn_name, true).await?;
+                self.change_record(challenge, &fqdn_name, TxtChange::Add).await?;
                 entry.insert(fqdn_name);
             }
         }
@@ -146,9 +145,11 @@ impl TxtRecords {
                 Some(fqdn_name) => Ok(fqdn_name),
                 None => self.record_name(challenge).await,
             };
-            if let Err(why) =
-                async { self.change_record(challenge, &fqdn_name?, false).await }.await
-            {
+            let removed = match fqdn_name {
+                Ok(name) => self.change_record(challenge, &name, TxtChange::Remove).await,
+                Err(error) => Err(error),
+            };
+            if let Err(why) = removed {
                 tracing::warn!("a TXT record for {} may be left in DNS: {why}", challenge.name);
             }
         }
@@ -182,36 +183,31 @@ impl TxtRecords {
     /// Returns whether `_acme-challenge` leads to `target` only because a wildcard CNAME does. A name
     /// beside it that cannot exist then leads there too.
     async fn is_wildcard_target(&self, challenge: &Challenge, target: &Name) -> bool {
+        if self.follow_cname != FollowCname::Auto {
+            return false;
+        }
         let probe =
             format!("_{:012x}.{}", rand::random::<u64>() >> 16, strip_wildcard(&challenge.name));
-        let Some(probe) =
-            parse_name(&probe).ok().filter(|_| self.follow_cname == FollowCname::Auto)
-        else {
-            return false;
-        };
-        self.dns
-            .resolve_records(&probe, RecordType::CNAME)
-            .await
-            .is_ok_and(|(resolved, _)| resolved == *target)
+        let Ok(probe) = parse_name(&probe) else { return false };
+        let answer = self.dns.resolve_records(&probe, RecordType::CNAME).await;
+        answer.is_ok_and(|(resolved, _)| resolved == *target)
     }
 
     async fn change_record(
         &self,
         challenge: &Challenge,
         fqdn_name: &Name,
-        is_added: bool,
+        change: TxtChange,
     ) -> Result<(), CertError> {
         let value = txt_value(&challenge.token, &self.thumbprint);
         match &self.writer {
-            TxtWriter::Update(primary) => {
-                primary.update_txt_record(fqdn_name, value, is_added).await
-            }
+            TxtWriter::Update(primary) => primary.update_txt_record(fqdn_name, value, change).await,
             TxtWriter::Hook { helper, hook, environment, built_in } => {
                 let (domain, token) = domain_and_token(challenge);
                 let fqdn = display_name(fqdn_name);
                 let request = Request::Dns(DnsChange {
                     hook: hook.clone(),
-                    is_added,
+                    is_added: change == TxtChange::Add,
                     domain,
                     fqdn: fqdn.clone(),
                     token,
@@ -221,11 +217,12 @@ impl TxtRecords {
                 let Some((provider, egress)) = built_in else {
                     return helper.request(&request).await.map(drop).map_err(CertError::helper);
                 };
+                // A hook on the host takes precedence. `None` means that it has run.
                 let outcome = helper.request_if_enabled(&request, &format!("dns.{hook}")).await;
                 if outcome.map_err(CertError::helper)?.is_none() {
                     return Ok(());
                 }
-                let change = if is_added { TxtChange::Add } else { TxtChange::Remove };
+
                 let session = &mut egress.session(None).allowing_plain_http();
                 let now = SystemTime::now();
                 let changing =

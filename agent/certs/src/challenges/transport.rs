@@ -26,7 +26,7 @@ pub(super) async fn exchange_dns_message(
     message: &[u8],
     time_limit: Duration,
 ) -> io::Result<Vec<u8>> {
-    let late = async {
+    let tcp_fallback = async {
         sleep(TCP_FALLBACK_DELAY).await;
         exchange_tcp(server, message).await
     };
@@ -36,7 +36,7 @@ pub(super) async fn exchange_dns_message(
                 Ok(reply) if reply[2] & IS_TRUNCATED == 0 => Ok(reply),
                 _ => exchange_tcp(server, message).await,
             },
-            Ok(reply) = late => Ok(reply),
+            Ok(reply) = tcp_fallback => Ok(reply),
         }
     };
     timeout(time_limit, exchanging).await?

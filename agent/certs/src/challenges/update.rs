@@ -13,6 +13,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
 use super::dns::{DnsError, display_name, mnemonic, name_and_ancestors, parse_name, query_server};
 use super::transport::exchange_dns_message;
 use crate::CertError;
+use crate::dns_providers::TxtChange;
 
 const TTL_SECONDS: u32 = 60;
 
@@ -57,14 +58,14 @@ impl Primary {
         &self,
         name: &Name,
         value: String,
-        is_added: bool,
+        change: TxtChange,
     ) -> Result<(), CertError> {
         let (server, zone) = self.find_zone(name).await?;
         let value = TXT::try_from(value).map_err(CertError::challenge)?;
         let record = Record::from_rdata(name.clone(), TTL_SECONDS, RData::TXT(value));
-        let mut message = match is_added {
-            true => update_message::append(record.into(), zone, false, false),
-            false => update_message::delete_by_rdata(record.into(), zone, false),
+        let mut message = match change {
+            TxtChange::Add => update_message::append(record.into(), zone, false, false),
+            TxtChange::Remove => update_message::delete_by_rdata(record.into(), zone, false),
         };
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let verifier = message.finalize(&self.signer, now).map_err(CertError::challenge)?;
@@ -110,9 +111,9 @@ impl Primary {
 async fn find_zone_on_server(server: SocketAddr, name: &Name) -> Result<Option<Name>, DnsError> {
     for candidate in name_and_ancestors(name) {
         let reply = query_server(server, &candidate, RecordType::SOA).await?;
-        let is_ours =
-            |one: &&Record| one.record_type() == RecordType::SOA && one.name.zone_of(name);
-        if let Some(soa) = reply.all_sections().find(is_ours) {
+        let mut soas =
+            reply.all_sections().filter(|record| record.record_type() == RecordType::SOA);
+        if let Some(soa) = soas.find(|soa| soa.name.zone_of(name)) {
             return Ok(Some(soa.name.clone()));
         }
     }

@@ -57,7 +57,8 @@ pub(super) async fn apply(
             let mut body: Value = serde_json::from_str(&request.body).unwrap_or_default();
             body["apikey"] = update.required("PORKBUN_API_KEY").into();
             body["secretapikey"] = update.required("PORKBUN_SECRET_API_KEY").into();
-            (request.method, request.body) = ("POST".to_owned(), body.to_string());
+            request.method = "POST".to_owned();
+            request.body = body.to_string();
         });
     let (name, reply) = client.find_zone(records_path, None).await?;
     let mut records: Vec<Record> = client.parse(&reply, "/records")?;

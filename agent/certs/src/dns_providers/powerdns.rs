@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::client::{Client, Dialect, encode};
-use super::txt::{TTL, TxtUpdate, ZoneName};
+use super::txt::{TTL, TxtUpdate};
 use super::{ProviderError, Transport, TxtChange};
 
 /// How many results the search for disabled records returns.
@@ -111,9 +111,6 @@ async fn find_zone(
     client: &mut Client<'_, impl Transport>,
     server: &str,
 ) -> Result<Zone, ProviderError> {
-    let is_named = |zone: &Zone, name: ZoneName<'_>| {
-        zone.name.trim_end_matches('.').eq_ignore_ascii_case(name.zone)
-    };
     for name in update.zone_candidates() {
         // A missing zone is an empty list. HTTP 404 means a wrong URL or server ID.
         let reply = client.get_optional(&format!("{server}/zones?zone={}.", name.zone)).await?;
@@ -123,8 +120,10 @@ async fn find_zone(
         };
         // An API proxy may ignore the filter.
         let zones: Vec<Zone> = client.parse(&reply, "")?;
-        if let Some(zone) = zones.into_iter().find(|zone| is_named(zone, name)) {
-            return Ok(zone);
+        for zone in zones {
+            if zone.name.trim_end_matches('.').eq_ignore_ascii_case(name.zone) {
+                return Ok(zone);
+            }
         }
     }
     Err(update.no_zone())
