@@ -17,12 +17,14 @@ use super::account::{
 use super::caller::Rank;
 use super::grant::{GRANT, Grant, Grantee};
 use super::names::{
-    ID_PREFIX_MIN, Name, Named, find_by_name_or_id, resolve_name_conflicts, same_name,
+    ID_PREFIX_MIN, Name, Named, find_by_name_or_id, impl_named, resolve_name_conflicts, same_name,
 };
 use super::pool::Pools;
 use super::privilege_set::PrivilegeSet;
 use super::realm::Realms;
-use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, parse_field};
+use super::record::{
+    AuditStamp, COMMENT, MADE_ON, NAME, REMOVED, ROOT, Record, Subject, parse_field, set_field_edit,
+};
 use super::resource_path::{ResourcePath, ResourcePathError};
 use super::role::{BuiltInRole, RoleRef};
 use super::token::{Scope, Token};
@@ -31,10 +33,6 @@ use super::token::{Scope, Token};
 /// revoked instead.
 const REVOKED_SESSIONS_MAX: usize = 1024;
 
-/// Field names in a role's record.
-const NAME: &str = "name";
-const COMMENT: &str = "comment";
-const REMOVED: &str = "removed";
 /// Prefix of the fields that list a role's privileges, one field per privilege.
 const MAY: &str = "may:";
 
@@ -109,12 +107,13 @@ impl CustomRole {
             None | Some("") => {}
             Some(comment) => drop(edit.set.insert(parse_field(COMMENT), json!(comment))),
         }
-        let had = before.map(|role| role.maybe).unwrap_or_default();
+        let previous = before.map(|role| role.maybe).unwrap_or_default();
         if let Some(privileges) = privileges {
             for privilege in privileges.members() {
                 edit.set.insert(parse_field(&format!("{MAY}{privilege}")), json!(true));
             }
-            for privilege in had.members().filter(|privilege| !privileges.contains(*privilege)) {
+            for privilege in previous.members().filter(|privilege| !privileges.contains(*privilege))
+            {
                 edit.unset.insert(parse_field(&format!("{MAY}{privilege}")));
             }
         }
@@ -122,19 +121,7 @@ impl CustomRole {
     }
 }
 
-impl Named for CustomRole {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn name_mut(&mut self) -> &mut Name {
-        &mut self.name
-    }
-
-    fn exists(&self) -> bool {
-        !self.removed
-    }
-}
+impl_named!(CustomRole, removed);
 
 /// The cluster's users, groups, roles, grants and tokens. Removed entries are kept, because deny
 /// rules that name them still apply.
@@ -208,58 +195,32 @@ impl Access {
     }
 
     fn load_record(&mut self, subject: Subject, record: Option<&Record>) {
-        fn insert_or_remove<I: Ord, T>(all: &mut BTreeMap<I, Arc<T>>, id: I, one: Option<T>) {
-            match one {
-                Some(one) => all.insert(id, Arc::new(one)),
-                None => all.remove(&id),
-            };
-        }
         match subject {
             Subject::User(id) => {
                 self.realms.load_user(id, record);
-                insert_or_remove(
-                    &mut self.accounts,
-                    id,
-                    record.map(|record| Account::from_record(id, record)),
-                );
+                let account = record.map(|record| Account::from_record(id, record));
+                insert_or_remove(&mut self.accounts, id, account);
             }
             Subject::Group(id) => {
-                insert_or_remove(
-                    &mut self.groups,
-                    id,
-                    record.map(|record| Group::from_record(id, record)),
-                );
+                let group = record.map(|record| Group::from_record(id, record));
+                insert_or_remove(&mut self.groups, id, group);
             }
             // Earlier releases stored a record for a built-in role.
             Subject::Role(id) if matches!(RoleRef::with_id(id), RoleRef::BuiltIn(_)) => {}
             Subject::Role(id) => {
-                insert_or_remove(
-                    &mut self.roles,
-                    id,
-                    record.map(|record| CustomRole::from_record(id, record)),
-                );
+                let role = record.map(|record| CustomRole::from_record(id, record));
+                insert_or_remove(&mut self.roles, id, role);
             }
             Subject::Grant(id) => {
-                insert_or_remove(
-                    &mut self.grants,
-                    id,
-                    record.and_then(|record| Grant::from_record(id, record)),
-                );
+                let grant = record.and_then(|record| Grant::from_record(id, record));
+                insert_or_remove(&mut self.grants, id, grant);
             }
             Subject::Token(id) => {
-                insert_or_remove(
-                    &mut self.tokens,
-                    id,
-                    record.and_then(|record| Token::from_record(id, record)),
-                );
+                let token = record.and_then(|record| Token::from_record(id, record));
+                insert_or_remove(&mut self.tokens, id, token);
             }
             Subject::Ended => {
-                let all = record.into_iter().flat_map(|record| {
-                    let ids =
-                        record.list_elements("").filter_map(|(id, _)| Some((id, id.parse().ok()?)));
-                    ids.filter_map(|(field, id)| Some((id, record.latest_time(field)?)))
-                });
-                self.revoked_sessions = all.collect();
+                self.revoked_sessions = record.into_iter().flat_map(revoked_sessions).collect();
             }
         }
     }
@@ -325,11 +286,8 @@ impl Access {
     pub fn name_of_scope(&self, scope: &Scope, roster: &Roster) -> String {
         match scope {
             Scope::Role(role, resource_path) => {
-                format!(
-                    "{}@{}",
-                    self.name_of_role(role),
-                    self.format_resource_path(resource_path, roster)
-                )
+                let path = self.format_resource_path(resource_path, roster);
+                format!("{}@{}", self.name_of_role(role), path)
             }
             other => other.to_string(),
         }
@@ -352,9 +310,9 @@ impl Access {
 
     /// Returns the sorted names of these groups. A removed group is included if a deny rule still
     /// applies through it, with its short ID appended because the name may have been reused.
-    pub fn names_of_groups(&self, of: &Groups) -> Vec<String> {
+    pub fn names_of_groups(&self, groups: &Groups) -> Vec<String> {
         let mut names: Vec<_> =
-            of.maybe.iter().filter_map(|id| self.group_display_name(id)).collect();
+            groups.maybe.iter().filter_map(|id| self.group_display_name(id)).collect();
         names.sort();
         names
     }
@@ -459,8 +417,9 @@ impl Access {
     /// Returns a copy in which no grant is suspended.
     pub(super) fn without_suspensions(&self) -> Self {
         let mut access = self.clone();
-        let resting = access.grants.values_mut().filter(|grant| grant.rests_until_ms.is_some());
-        resting.for_each(|grant| Arc::make_mut(grant).rests_until_ms = None);
+        for grant in access.grants.values_mut().filter(|grant| grant.rests_until_ms.is_some()) {
+            Arc::make_mut(grant).rests_until_ms = None;
+        }
         access
     }
 
@@ -482,10 +441,11 @@ impl Access {
         if text.len() < ID_PREFIX_MIN {
             return None;
         }
-        let mut alike = self
+        let mut matches = self
             .grants()
             .filter(|grant| grant.id.is_some_and(|id| id.to_string().starts_with(text)));
-        alike.next().filter(|_| alike.next().is_none())
+        let first = matches.next()?;
+        matches.next().is_none().then_some(first)
     }
 
     /// Returns the default grants still in effect for a host's local users.
@@ -561,12 +521,13 @@ impl Access {
         ends_ms: u64,
         now_ms: u64,
     ) -> Option<Edit> {
-        let over = self.revoked_sessions.iter().filter(|(_, ends_ms)| **ends_ms <= now_ms);
-        let mut over = Vec::from_iter(over);
-        over.sort_by_key(|(_, ends_ms)| **ends_ms);
-        over.truncate((self.revoked_sessions.len() + 1).saturating_sub(REVOKED_SESSIONS_MAX));
+        let expired = self.revoked_sessions.iter().filter(|(_, ends_ms)| **ends_ms <= now_ms);
+        let mut expired = Vec::from_iter(expired);
+        expired.sort_by_key(|(_, ends_ms)| **ends_ms);
+        expired.truncate((self.revoked_sessions.len() + 1).saturating_sub(REVOKED_SESSIONS_MAX));
 
-        let unset: BTreeSet<_> = over.iter().map(|(id, _)| parse_field(&id.to_string())).collect();
+        let unset: BTreeSet<_> =
+            expired.iter().map(|(id, _)| parse_field(&id.to_string())).collect();
         if self.revoked_sessions.len() - unset.len() >= REVOKED_SESSIONS_MAX {
             return None;
         }
@@ -644,6 +605,19 @@ impl Access {
     }
 }
 
+pub(super) fn insert_or_remove<I: Ord, T>(map: &mut BTreeMap<I, Arc<T>>, id: I, entry: Option<T>) {
+    match entry {
+        Some(entry) => map.insert(id, Arc::new(entry)),
+        None => map.remove(&id),
+    };
+}
+
+/// Returns each session in the record of [`Subject::Ended`], with its expiry.
+fn revoked_sessions(record: &Record) -> impl Iterator<Item = (SessionId, u64)> {
+    let fields = record.list_elements("");
+    fields.filter_map(|(field, _)| Some((field.parse().ok()?, record.latest_time(field)?)))
+}
+
 /// Returns a name for a built-in role that no custom role can have.
 fn unique_name(role: BuiltInRole) -> String {
     role.name().to_owned() + "~built-in"
@@ -661,7 +635,7 @@ fn replace_node_edit(
     to: &str,
 ) -> Option<(Path, Edit)> {
     let name = match Subject::at(path)? {
-        Subject::Grant(_) => super::grant::GRANT,
+        Subject::Grant(_) => GRANT,
         Subject::Token(_) => super::token::TOKEN,
         _ => return None,
     };
@@ -674,7 +648,7 @@ fn replace_node_edit(
     let text = text.contains(from).then(|| text.replace(from, to))?;
     let mut value_json: serde_json::Value = serde_json::from_str(&text).ok()?;
     value_json.as_object_mut()?.extend(made_on.map(|node| (MADE_ON.to_owned(), node)));
-    Some((path.clone(), Edit { set: [(parse_field(name), value_json)].into(), ..Edit::default() }))
+    Some((path.clone(), set_field_edit(name, value_json)))
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use peerage_types::id::{GroupId, UserId};
 use peerage_types::time::Hlc;
 use serde_json::json;
 
-use super::names::{Name, Named};
+use super::names::{Name, Named, impl_named};
 use super::realm::{LINK_FIELDS, REALM_MARK, RealmLink, Realms};
-use super::record::{AuditStamp, REMOVED, Record, parse_field};
+use super::record::{AuditStamp, COMMENT, NAME, REMOVED, Record, parse_field};
 use crate::credentials::totp::TotpState;
 
 /// Maximum nesting depth of groups.
@@ -20,8 +20,6 @@ pub const NESTING_MAX: usize = 8;
 pub const COMMENT_CHARS_MAX: usize = 500;
 
 /// Field names in user and group records.
-const NAME: &str = "name";
-const COMMENT: &str = "comment";
 const MAIL: &str = "mail";
 const EXPIRES: &str = "expires_ms";
 const DISABLED: &str = "disabled";
@@ -82,17 +80,18 @@ fn reachable_groups(
     levels: usize,
     parents: impl Fn(&Group) -> BTreeSet<GroupId>,
 ) -> BTreeSet<GroupId> {
-    let mut all = start.clone();
-    let mut edge = start;
+    let mut reached = start.clone();
+    let mut frontier = start;
     for _ in 1..levels {
-        if edge.is_empty() {
+        if frontier.is_empty() {
             break;
         }
-        let found = edge.iter().filter_map(|id| groups.get(id)).flat_map(|group| parents(group));
-        edge = found.filter(|id| !all.contains(id)).collect();
-        all.extend(&edge);
+        let candidates =
+            frontier.iter().filter_map(|id| groups.get(id)).flat_map(|group| parents(group));
+        frontier = candidates.filter(|id| !reached.contains(id)).collect();
+        reached.extend(&frontier);
     }
-    all
+    reached
 }
 
 /// A cluster user.
@@ -187,33 +186,9 @@ impl Group {
     }
 }
 
-impl Named for Account {
-    fn name(&self) -> &Name {
-        &self.name
-    }
+impl_named!(Account, removed);
 
-    fn name_mut(&mut self) -> &mut Name {
-        &mut self.name
-    }
-
-    fn exists(&self) -> bool {
-        !self.removed
-    }
-}
-
-impl Named for Group {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn name_mut(&mut self) -> &mut Name {
-        &mut self.name
-    }
-
-    fn exists(&self) -> bool {
-        !self.removed
-    }
-}
+impl_named!(Group, removed);
 
 /// Recomputes each account's inherited groups, and those that its realm gives it.
 pub(super) fn update_inherited_groups(
@@ -223,11 +198,11 @@ pub(super) fn update_inherited_groups(
 ) {
     for account in accounts.values_mut() {
         let [sure, maybe] = realms.mapped_groups(&account.id);
-        let own = &account.groups;
-        let all =
-            Groups { sure: &sure | &own.sure, maybe: &maybe | &own.maybe }.with_ancestors(groups);
-        if all != account.all_groups {
-            Arc::make_mut(account).all_groups = all;
+        let direct = &account.groups;
+        let inherited = Groups { sure: &sure | &direct.sure, maybe: &maybe | &direct.maybe }
+            .with_ancestors(groups);
+        if inherited != account.all_groups {
+            Arc::make_mut(account).all_groups = inherited;
         }
     }
 }
@@ -328,10 +303,10 @@ impl AccountUpdate {
         let codes = TotpState::from_record(record)
             .map(|codes| codes.disable_edit().unset)
             .unwrap_or_default();
-        let known = record.existing_fields(&[COMMENT, MAIL, PASSWORD, GENERATION]);
+        let personal = record.existing_fields(&[COMMENT, MAIL, PASSWORD, GENERATION]);
         Edit {
             set: [(parse_field(REMOVED), stamp.to_json())].into(),
-            unset: known.chain(codes).chain(record.existing_fields(&LINK_FIELDS)).collect(),
+            unset: personal.chain(codes).chain(record.existing_fields(&LINK_FIELDS)).collect(),
             ..Edit::default()
         }
     }

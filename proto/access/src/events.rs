@@ -30,35 +30,26 @@ impl Access {
     /// Describes an RBAC change for the event feed, or returns `None` if it is not worth reporting.
     /// `self` must already include the change.
     pub fn describe_change(&self, change: &SignedChange, roster: &Roster) -> Option<String> {
-        let realm = change.path.as_str().strip_prefix(REALM_RECORDS);
-        let what = if change.set.get("removed").is_some_and(|value| value != REALM_MARK)
-            || realm.is_some() && change.set.is_empty()
-        {
-            "removed".to_owned()
-        } else if change.set.contains_key("revoked") {
-            "revoked".to_owned()
-        } else if change.set.contains_key("added")
-            || (change.set.contains_key("token") && change.set.contains_key("name"))
-        {
-            "added".to_owned()
-        } else {
-            let fields = change.set.keys().chain(&change.unset);
-            let labels: BTreeSet<&str> =
-                fields.filter_map(|field| field_label(field.as_str())).collect();
-            if labels.is_empty() {
-                return None;
-            }
-            format!("changed ({})", labels.into_iter().collect::<Vec<_>>().join(", "))
-        };
+        let what = describe_kind_of_change(change)?;
+        let about = self.describe_subject(change, &what, roster)?;
         let on = roster.name_of(&change.dot.writer.node);
-        if let Some(name) = realm {
-            let about = format!("the realm {name} was {what}");
-            return Some(format!("{about}, by {} on {on}", change.actor.who));
+        Some(format!("{about}, by {} on {on}", change.actor.who))
+    }
+
+    /// Says which record a change is about, and that it was `what`.
+    fn describe_subject(
+        &self,
+        change: &SignedChange,
+        what: &str,
+        roster: &Roster,
+    ) -> Option<String> {
+        if let Some(name) = change.path.as_str().strip_prefix(REALM_RECORDS) {
+            return Some(format!("the realm {name} was {what}"));
         }
-        if let Some(about) = self.pools().describe_change(change, &what) {
-            return Some(format!("{about}, by {} on {on}", change.actor.who));
+        if let Some(about) = self.pools().describe_change(change, what) {
+            return Some(about);
         }
-        let about = match Subject::at(&change.path)? {
+        Some(match Subject::at(&change.path)? {
             Subject::User(id) => format!("the user {} was {what}", self.name_of(&id)),
             Subject::Group(id) => format!("the group {} was {what}", self.name_of_group(&id)),
             Subject::Role(id) => {
@@ -67,18 +58,39 @@ impl Access {
             Subject::Token(id) => format!("the token {} was {what}", self.name_of_token(&id)),
             Subject::Grant(id) => {
                 let description = self.grant_including_revoked(&id)?.describe(self, roster);
-                match change.set.contains_key(SUSPENDED) {
-                    _ if change.set.contains_key("removed") => {
-                        format!("permission removed: {description}")
-                    }
-                    true => format!("permission suspended: {description}"),
-                    false => description,
+                if change.set.contains_key("removed") {
+                    format!("permission removed: {description}")
+                } else if change.set.contains_key(SUSPENDED) {
+                    format!("permission suspended: {description}")
+                } else {
+                    description
                 }
             }
             Subject::Ended => "a session was ended".to_owned(),
-        };
-        Some(format!("{about}, by {} on {on}", change.actor.who))
+        })
     }
+}
+
+/// Returns what a change does to its record, such as "added" or "changed (name)".
+fn describe_kind_of_change(change: &SignedChange) -> Option<String> {
+    let set = &change.set;
+    let removes_realm = change.path.as_str().starts_with(REALM_RECORDS) && set.is_empty();
+    if removes_realm || set.get("removed").is_some_and(|value| value != REALM_MARK) {
+        return Some("removed".to_owned());
+    }
+    if set.contains_key("revoked") {
+        return Some("revoked".to_owned());
+    }
+    if set.contains_key("added") || (set.contains_key("token") && set.contains_key("name")) {
+        return Some("added".to_owned());
+    }
+
+    let fields = set.keys().chain(&change.unset);
+    let labels: BTreeSet<&str> = fields.filter_map(|field| field_label(field.as_str())).collect();
+    if labels.is_empty() {
+        return None;
+    }
+    Some(format!("changed ({})", Vec::from_iter(labels).join(", ")))
 }
 
 /// Returns a field's label in events, or `None` if changes to it are not reported.

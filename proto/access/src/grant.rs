@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::caller::Rank;
-use super::record::{AuditStamp, Record, parse_field};
+use super::record::{AuditStamp, REMOVED, Record, set_field_edit};
 use super::resource_path::ResourcePath;
 use super::role::{BuiltInRole, RoleRef};
 
@@ -19,7 +19,6 @@ use super::role::{BuiltInRole, RoleRef};
 /// suspended and revoked.
 pub(super) const GRANT: &str = "grant";
 pub(super) const SUSPENDED: &str = "rests";
-const REMOVED: &str = "removed";
 
 /// Maximum length of a grant's comment, in characters.
 pub const REASON_CHARS_MAX: usize = 500;
@@ -181,6 +180,15 @@ impl Grant {
     pub(super) fn from_record(id: GrantId, record: &Record) -> Option<Self> {
         let stored = record.value(GRANT)?;
         let forbid = stored["forbid"] == true;
+        // Fail closed: if the end of a suspension cannot be parsed, a grant stays suspended, and a
+        // deny rule stays in effect.
+        let suspension_ends =
+            record.concurrent_values(SUSPENDED).map(|value| value["until_ms"].as_u64());
+        let rests_until_ms = if forbid {
+            suspension_ends.map(|until| until.unwrap_or(0)).min()
+        } else {
+            suspension_ends.map(|until| until.unwrap_or(u64::MAX)).max()
+        };
         Some(Self {
             id: Some(id),
             to: stored["to"].as_str()?.parse().ok()?,
@@ -193,15 +201,7 @@ impl Grant {
                 Some(until) => until.as_u64().or((!forbid).then_some(0)),
                 None => None,
             },
-            // Fail closed: if the end of a suspension cannot be parsed, a grant stays suspended,
-            // and a deny rule stays in effect.
-            rests_until_ms: {
-                let rests = record.concurrent_numbers(SUSPENDED, "until_ms");
-                match forbid {
-                    true => rests.map(|until| until.unwrap_or(0)).min(),
-                    false => rests.map(|until| until.unwrap_or(u64::MAX)).max(),
-                }
-            },
+            rests_until_ms,
             reason: stored["reason"].as_str().map(str::to_owned),
             who: stored["who"].as_str().map(str::to_owned),
             ended: record.is_set_by_any(REMOVED),
@@ -211,26 +211,29 @@ impl Grant {
     /// Returns the edit that creates the grant, for [`Subject::Grant`](super::Subject::Grant).
     pub fn create_edit(&self, stamp: &AuditStamp) -> Edit {
         let mut stored = stamp.to_json();
-        let more = json!({
+        let fields = json!({
             "to": self.to, "role": self.role, "path": self.place.as_str(),
             "propagate": self.propagate, "forbid": self.forbid,
             "until_ms": self.until_ms, "reason": self.reason,
         });
-        let more = more.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
-        more.for_each(|(name, value)| stored[name] = value.clone());
-        Edit { set: [(parse_field(GRANT), stored)].into(), ..Edit::default() }
+        for (name, value) in fields.as_object().into_iter().flatten() {
+            if !value.is_null() {
+                stored[name] = value.clone();
+            }
+        }
+        set_field_edit(GRANT, stored)
     }
 
     /// Returns the edit that suspends a grant until `until_ms` (milliseconds since the Unix epoch).
     pub fn suspend_edit(stamp: &AuditStamp, until_ms: u64) -> Edit {
         let mut stored = stamp.to_json();
         stored["until_ms"] = until_ms.into();
-        Edit { set: [(parse_field(SUSPENDED), stored)].into(), ..Edit::default() }
+        set_field_edit(SUSPENDED, stored)
     }
 
     /// Returns the edit that revokes a grant.
     pub fn revoke_edit(stamp: &AuditStamp) -> Edit {
-        Edit { set: [(parse_field(REMOVED), stamp.to_json())].into(), ..Edit::default() }
+        set_field_edit(REMOVED, stamp.to_json())
     }
 }
 

@@ -29,16 +29,13 @@ pub(super) const ID_PREFIX_MIN: usize = 8;
 pub struct BadName(pub String);
 
 /// Validates the name of a user, group, role or token, and normalizes it to NFC.
-///
-/// # Errors
-/// [`BadName`].
 pub fn access_name(text: &str) -> Result<String, BadName> {
     let name = to_nfc(text);
-    let fits = name.chars().count() <= ACCESS_NAME_CHARS_MAX
+    let is_valid = name.chars().count() <= ACCESS_NAME_CHARS_MAX
         && name.chars().next().is_some_and(char::is_alphanumeric)
         && name.chars().all(|c| c.is_alphanumeric() || "._-+@".contains(c))
         && !(name.len() == ID_DIGITS && name.bytes().all(|b| b.is_ascii_hexdigit()));
-    if fits { Ok(name.into_owned()) } else { Err(BadName(text.chars().take(80).collect())) }
+    if is_valid { Ok(name.into_owned()) } else { Err(BadName(text.chars().take(80).collect())) }
 }
 
 /// Compares two names, ignoring case and Unicode normalization.
@@ -81,55 +78,76 @@ pub(super) trait Named: Clone {
     fn exists(&self) -> bool;
 }
 
+/// Implements [`Named`] for a type with a field `name`, and a flag that is set once it is gone.
+macro_rules! impl_named {
+    ($type:ty, $is_gone:ident) => {
+        impl Named for $type {
+            fn name(&self) -> &Name {
+                &self.name
+            }
+
+            fn name_mut(&mut self) -> &mut Name {
+                &mut self.name
+            }
+
+            fn exists(&self) -> bool {
+                !self.$is_gone
+            }
+        }
+    };
+}
+pub(super) use impl_named;
+
 /// Gives each name to the entry that took it first, and a suffix to the others.
 pub(super) fn resolve_name_conflicts<I: Copy + Ord + Display, T: Named>(
-    all: &mut BTreeMap<I, Arc<T>>,
+    entries: &mut BTreeMap<I, Arc<T>>,
 ) {
     let mut holders: BTreeMap<String, (Hlc, I)> = BTreeMap::new();
-    for (id, one) in all.iter().filter(|(_, one)| one.exists()) {
-        let claim = (one.name().since, *id);
-        let holder = holders.entry(fold_name(&one.name().given)).or_insert(claim);
+    for (id, entry) in entries.iter().filter(|(_, entry)| entry.exists()) {
+        let claim = (entry.name().since, *id);
+        let holder = holders.entry(fold_name(&entry.name().given)).or_insert(claim);
         *holder = (*holder).min(claim);
     }
-    for (id, one) in all {
-        let given = &one.name().given;
-        let holder = holders.get(&fold_name(given)).filter(|_| one.exists());
+    for (id, entry) in entries {
+        let given = &entry.name().given;
+        let holder = holders.get(&fold_name(given)).filter(|_| entry.exists());
         let shown = match holder {
             // Valid names never contain '~', so this one cannot collide.
             Some((_, holder)) if holder != id => format!("{given}~{:.8}", id.to_string()),
             _ => given.clone(),
         };
-        if one.name().shown != shown {
-            Arc::make_mut(one).name_mut().shown = shown;
+        if entry.name().shown != shown {
+            Arc::make_mut(entry).name_mut().shown = shown;
         }
     }
 }
 
 /// Finds an entry by exact ID, then by display name, then by unique ID prefix.
 pub(super) fn find_by_name_or_id<'a, T: Named + 'a, I: Display>(
-    all: impl Iterator<Item = &'a T>,
+    entries: impl Iterator<Item = &'a T>,
     id: impl Fn(&T) -> I,
     text: &str,
 ) -> Option<&'a T> {
     let text = fold_name(text.trim());
     let mut by_name = None;
-    let mut by_digits = None;
-    let mut alike = 0;
-    for one in all {
-        if fold_name(&one.name().shown) == text {
-            by_name = Some(one);
+    let mut by_prefix = None;
+    let mut prefix_matches = 0;
+    for entry in entries {
+        if fold_name(&entry.name().shown) == text {
+            by_name = Some(entry);
         }
         if text.len() >= ID_PREFIX_MIN {
-            let id = id(one).to_string();
+            let id = id(entry).to_string();
             if id == text {
-                return Some(one);
+                return Some(entry);
             }
             if id.starts_with(&text) {
-                (by_digits, alike) = (Some(one), alike + 1);
+                by_prefix = Some(entry);
+                prefix_matches += 1;
             }
         }
     }
-    by_name.or(by_digits.filter(|_| alike == 1))
+    by_name.or(by_prefix.filter(|_| prefix_matches == 1))
 }
 
 #[cfg(test)]

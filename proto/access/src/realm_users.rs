@@ -130,10 +130,7 @@ impl Realm {
     /// Returns the part of a name before this realm's suffix, if it has that suffix.
     pub fn login_in<'n>(&self, name: &'n str) -> Option<&'n str> {
         let (login, suffix) = name.rsplit_once('@')?;
-        if !suffix.eq_ignore_ascii_case(&self.name) {
-            return None;
-        }
-        Some(login)
+        suffix.eq_ignore_ascii_case(&self.name).then_some(login)
     }
 
     /// Returns the users with this subject. There are two if an administrator linked one during a
@@ -158,9 +155,6 @@ impl Realm {
 
 impl RealmUsers<'_> {
     /// Finds or creates the user for someone whom the provider has just authenticated.
-    ///
-    /// # Errors
-    /// [`ProvisionError`].
     pub fn sign_in(&self, identity: &Identity) -> Result<(UserId, Edits), ProvisionError> {
         let users = self.realm.users_with(self.access, &identity.subject);
         if let Some(first) = users.first() {

@@ -20,6 +20,10 @@ const ENDED: &str = "@access/ended";
 /// The JSON key under which a stored [`AuditStamp`] names the node on which the request was made.
 pub(super) const MADE_ON: &str = "by";
 
+/// Fields that users, groups, roles, pools and tokens have in common.
+pub(super) const NAME: &str = "name";
+pub(super) const COMMENT: &str = "comment";
+
 /// The write-once field that marks a record as removed.
 pub(super) const REMOVED: &str = "removed";
 
@@ -119,7 +123,9 @@ impl Record {
             let entry = ConcurrentValues { values: vec![Some(value.clone())], at };
             self.fields.insert(field.to_string(), entry);
         }
-        edit.unset.iter().for_each(|field| drop(self.fields.remove(field.as_str())));
+        for field in &edit.unset {
+            self.fields.remove(field.as_str());
+        }
         self
     }
 
@@ -168,37 +174,25 @@ impl Record {
 
     /// Returns all concurrent strings, sorted and joined with `+`.
     pub(super) fn joined_text(&self, field: &str) -> String {
-        let values = self.fields.get(field).map_or(&[][..], |entry| &entry.values);
-        let mut texts: Vec<&str> = values.iter().flatten().filter_map(Value::as_str).collect();
+        let mut texts: Vec<&str> =
+            self.concurrent_values(field).filter_map(Value::as_str).collect();
         texts.sort_unstable();
         texts.join("+")
     }
 
     /// Returns the earliest of the concurrent times.
     pub(super) fn earliest_time(&self, field: &str) -> Option<u64> {
-        let values = &self.fields.get(field)?.values;
-        values.iter().flatten().filter_map(Value::as_u64).min()
-    }
-
-    /// Returns the number under the key `name` in each concurrent value, or `None` for one that is
-    /// unreadable.
-    pub(super) fn concurrent_numbers(
-        &self,
-        field: &str,
-        name: &str,
-    ) -> impl Iterator<Item = Option<u64>> {
-        self.concurrent_values(field).map(move |value| value.get(name).and_then(Value::as_u64))
+        self.concurrent_values(field).filter_map(Value::as_u64).min()
     }
 
     /// Returns the latest of the concurrent times.
     pub(super) fn latest_time(&self, field: &str) -> Option<u64> {
-        let values = &self.fields.get(field)?.values;
-        values.iter().flatten().filter_map(Value::as_u64).max()
+        self.concurrent_values(field).filter_map(Value::as_u64).max()
     }
 
     /// Returns the concurrent values, without deletions.
     pub(super) fn concurrent_values(&self, field: &str) -> impl Iterator<Item = &Value> {
-        self.fields.get(field).into_iter().flat_map(|entry| &entry.values).flatten()
+        self.values_and_deletions(field).flatten()
     }
 
     /// Returns the concurrent values. `None` is a deletion.
@@ -208,7 +202,7 @@ impl Record {
 
     /// Whether any concurrent write sets the field.
     pub(super) fn is_set_by_any(&self, field: &str) -> bool {
-        self.fields.get(field).is_some_and(|entry| entry.values.iter().any(Option::is_some))
+        self.concurrent_values(field).next().is_some()
     }
 
     /// Returns the elements of the list stored in fields that start with `prefix`, each with
@@ -230,6 +224,11 @@ impl Record {
 /// Parses a known-valid field name.
 pub(super) fn parse_field(name: &str) -> Field {
     name.parse().expect("the field names of records are well-formed")
+}
+
+/// Returns the edit that sets one field.
+pub(super) fn set_field_edit(name: &str, value: Value) -> Edit {
+    Edit { set: [(parse_field(name), value)].into(), ..Edit::default() }
 }
 
 /// Who created or revoked a record, on which node and when.

@@ -70,10 +70,10 @@ impl ResourcePath {
     /// Parses the stored form, in which nodes and users are IDs.
     pub(super) fn parse_stored(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text.split('/').skip(1).collect();
-        let fits = text.starts_with('/')
+        let is_valid = text.starts_with('/')
             && text.len() <= RESOURCE_PATH_BYTES_MAX
             && (text == "/" || parts.iter().all(|part| !part.is_empty()));
-        if !fits {
+        if !is_valid {
             return None;
         }
         let id = match parts[..] {
@@ -201,12 +201,12 @@ impl ResourcePath {
     /// Whether this path equals `target` or, if `include_descendants` is set, is an ancestor of it.
     pub(super) fn covers(&self, target: ResolvedResource<'_>, include_descendants: bool) -> bool {
         let mut granted = self.segments();
-        let mut own = target.segments();
+        let mut requested = target.segments();
         loop {
-            match (granted.next(), own.next()) {
+            match (granted.next(), requested.next()) {
                 (None, None) => return true,
                 (None, Some(_)) => return include_descendants,
-                (Some(granted), Some(own)) if granted == own => {}
+                (Some(granted), Some(requested)) if granted == requested => {}
                 (Some(_), _) => return false,
             }
         }
@@ -282,33 +282,29 @@ pub(super) enum ResolvedResource<'a> {
 
 impl<'a> ResolvedResource<'a> {
     fn segments(self) -> ResourceSegments<'a> {
-        use ResourceSegment::{Nobody, Word};
-        let fixed = |first: &[ResourceSegment<'a>]| {
-            let fixed = std::array::from_fn(|at| first.get(at).copied());
-            ResourceSegments { fixed, at: 0, rest: None, id: None }
-        };
-        match self {
-            Self::Root => fixed(&[]),
-            Self::Node(id) => {
-                fixed(&[Word("nodes"), id.map_or(Nobody, |id| ResourceSegment::Id(Id::Node(id)))])
-            }
+        use ResourceSegment::Word;
+        let (leading, rest): (&[_], _) = match self {
+            Self::Root => (&[], None),
+            Self::Node(id) => (&[Word("nodes"), id_segment(id.map(Id::Node))], None),
             Self::Guest(id, engine, key) => {
-                let node = id.map_or(Nobody, |id| ResourceSegment::Id(Id::Node(id)));
-                fixed(&[Word("nodes"), node, Word("guests"), Word(engine), Word(key)])
+                let node = id_segment(id.map(Id::Node));
+                (&[Word("nodes"), node, Word("guests"), Word(engine), Word(key)], None)
             }
-            Self::Setting(path) => {
-                ResourceSegments { rest: Some(path), ..fixed(&[Word("settings")]) }
+            Self::Setting(path) => (&[Word("settings")], Some(path)),
+            Self::Cert(name) => (&[Word("certs")], Some(name)),
+            Self::Access => (&[Word("access")], None),
+            Self::Account(id) => {
+                (&[Word("access"), Word("users"), id_segment(id.map(Id::User))], None)
             }
-            Self::Cert(name) => ResourceSegments { rest: Some(name), ..fixed(&[Word("certs")]) },
-            Self::Access => fixed(&[Word("access")]),
-            Self::Account(id) => fixed(&[
-                Word("access"),
-                Word("users"),
-                id.map_or(Nobody, |id| ResourceSegment::Id(Id::User(id))),
-            ]),
-            Self::Place(place) => place.segments(),
-        }
+            Self::Place(place) => return place.segments(),
+        };
+        let fixed = std::array::from_fn(|at| leading.get(at).copied());
+        ResourceSegments { fixed, at: 0, rest, id: None }
     }
+}
+
+fn id_segment<'a>(id: Option<Id>) -> ResourceSegment<'a> {
+    id.map_or(ResourceSegment::Unknown, ResourceSegment::Id)
 }
 
 /// One segment of a path.
@@ -317,7 +313,7 @@ enum ResourceSegment<'a> {
     Word(&'a str),
     Id(Id),
     /// An unknown name, which matches no path.
-    Nobody,
+    Unknown,
 }
 
 /// A non-allocating iterator over the segments of a path.

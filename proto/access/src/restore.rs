@@ -2,7 +2,8 @@
 //!
 //! Users, groups, roles and grants keep their IDs. A disabled default grant stays disabled, or
 //! users would regain rights. Group memberships and rights with unresolved conflicts are skipped
-//! and reported.
+//! and reported. If several entries have the same name, the one that displays it without a suffix is
+//! written first, so that it keeps the name.
 
 use std::collections::BTreeSet;
 
@@ -37,70 +38,13 @@ impl Access {
         stamp: &AuditStamp,
     ) -> AccessRestorePlan {
         let mut plan = AccessRestorePlan::default();
-        // If several entries have the same name, write the one that currently displays it first, so
-        // that it keeps the name.
-        let mut groups: Vec<&Group> = self.groups().collect();
-        groups.sort_by_key(|group| group.name.has_suffix());
-        let restored_groups: BTreeSet<GroupId> = groups.iter().map(|group| group.id).collect();
-        for group in groups {
-            let update = AccountUpdate {
-                name: Some(group.name.given.clone()),
-                comment: group.comment.clone(),
-                enters: plan.restorable_groups(
-                    &group.groups,
-                    &restored_groups,
-                    &format!("the group {}", group.name.shown),
-                ),
-                ..AccountUpdate::default()
-            };
-            plan.edits.push((Subject::Group(group.id).path(), update.create_edit(stamp)));
-        }
-        let mut accounts: Vec<&Account> = self.accounts().collect();
-        accounts.sort_by_key(|account| account.name.has_suffix());
-        for account in accounts {
-            let update = AccountUpdate {
-                name: Some(account.name.given.clone()),
-                comment: account.comment.clone(),
-                mail: account.mail.clone(),
-                expires_ms: account.expires_ms.map(Some),
-                enabled: Some(!account.disabled),
-                password: account.password.clone(),
-                generation: Some(account.generation.clone()),
-                enters: plan.restorable_groups(
-                    &account.groups,
-                    &restored_groups,
-                    &format!("the user {}", account.name.shown),
-                ),
-                quits: Vec::new(),
-            };
-            let mut edit = update.create_edit(stamp);
-            let codes = account.codes.as_ref().map(TotpState::restore_edit);
-            edit.set.extend(codes.into_iter().flat_map(|codes| codes.set));
-            self.realms().link(&account.id).inspect(|link| link.write(None, &mut edit));
-            plan.edits.push((Subject::User(account.id).path(), edit));
-        }
+        self.restore_groups_and_users(&mut plan, stamp);
         plan.edits.extend(RealmTrust::default().edits_to(self.realms().trust()));
         for realm in self.realms().all() {
             let (path, edit) = realm.edit(None);
             plan.edits.push((path, stamp.stamp_creation(edit)));
         }
-        let mut roles: Vec<&CustomRole> = self.custom_roles().collect();
-        roles.sort_by_key(|role| role.name.has_suffix());
-        for role in roles {
-            if role.sure != role.maybe {
-                let name = &role.name.shown;
-                plan.left_out.push(format!("privileges of the role {name} that are in conflict"));
-            }
-            let name = Some(&*role.name.given);
-            let comment = role.comment.as_deref();
-            let edit = CustomRole::update_edit(None, name, comment, Some(role.sure));
-            plan.edits.push((Subject::Role(role.id).path(), stamp.stamp_creation(edit)));
-        }
-        for role in BuiltInRole::ALL {
-            if self.grants().any(|grant| grant.role == role.reference()) {
-                plan.edits.extend(role.record_edit(stamp));
-            }
-        }
+        self.restore_roles(&mut plan, stamp);
         plan.edits.extend(self.restore_pool_edits(&replacement_of, stamp));
         for grant in self.all_grants() {
             match self.restore_grant_edit(grant, &replacement_of, stamp) {
@@ -121,6 +65,66 @@ impl Access {
         plan
     }
 
+    fn restore_groups_and_users(&self, plan: &mut AccessRestorePlan, stamp: &AuditStamp) {
+        let mut groups: Vec<&Group> = self.groups().collect();
+        groups.sort_by_key(|group| group.name.has_suffix());
+        let restored_groups: BTreeSet<GroupId> = groups.iter().map(|group| group.id).collect();
+        for group in groups {
+            let label = format!("the group {}", group.name.shown);
+            let update = AccountUpdate {
+                name: Some(group.name.given.clone()),
+                comment: group.comment.clone(),
+                enters: plan.restorable_groups(&group.groups, &restored_groups, &label),
+                ..AccountUpdate::default()
+            };
+            plan.edits.push((Subject::Group(group.id).path(), update.create_edit(stamp)));
+        }
+
+        let mut accounts: Vec<&Account> = self.accounts().collect();
+        accounts.sort_by_key(|account| account.name.has_suffix());
+        for account in accounts {
+            let label = format!("the user {}", account.name.shown);
+            let update = AccountUpdate {
+                name: Some(account.name.given.clone()),
+                comment: account.comment.clone(),
+                mail: account.mail.clone(),
+                expires_ms: account.expires_ms.map(Some),
+                enabled: Some(!account.disabled),
+                password: account.password.clone(),
+                generation: Some(account.generation.clone()),
+                enters: plan.restorable_groups(&account.groups, &restored_groups, &label),
+                quits: Vec::new(),
+            };
+            let mut edit = update.create_edit(stamp);
+            let codes = account.codes.as_ref().map(TotpState::restore_edit);
+            edit.set.extend(codes.into_iter().flat_map(|codes| codes.set));
+            if let Some(link) = self.realms().link(&account.id) {
+                link.write(None, &mut edit);
+            }
+            plan.edits.push((Subject::User(account.id).path(), edit));
+        }
+    }
+
+    fn restore_roles(&self, plan: &mut AccessRestorePlan, stamp: &AuditStamp) {
+        let mut roles: Vec<&CustomRole> = self.custom_roles().collect();
+        roles.sort_by_key(|role| role.name.has_suffix());
+        for role in roles {
+            if role.sure != role.maybe {
+                let name = &role.name.shown;
+                plan.left_out.push(format!("privileges of the role {name} that are in conflict"));
+            }
+            let name = Some(&*role.name.given);
+            let comment = role.comment.as_deref();
+            let edit = CustomRole::update_edit(None, name, comment, Some(role.sure));
+            plan.edits.push((Subject::Role(role.id).path(), stamp.stamp_creation(edit)));
+        }
+        for role in BuiltInRole::ALL {
+            if self.grants().any(|grant| grant.role == role.reference()) {
+                plan.edits.extend(role.record_edit(stamp));
+            }
+        }
+    }
+
     /// Returns the edit that recreates a grant, or `None` if it was revoked or refers to something
     /// that is not restored.
     fn restore_grant_edit(
@@ -138,8 +142,8 @@ impl Access {
         };
         // A grant on `/` to local users disables their default grant even after it is revoked, so
         // it must be restored too.
-        let is_whole = !grant.forbid && grant.place.is_root();
-        let ends_default = is_whole && matches!(to, Grantee::Local(..));
+        let is_grant_on_root = !grant.forbid && grant.place.is_root();
+        let ends_default = is_grant_on_root && matches!(to, Grantee::Local(..));
         if grant.ended && !ends_default {
             return None;
         }

@@ -9,8 +9,8 @@ use peerage_types::time::is_in_future;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::names::{Name, Named};
-use super::record::{AuditStamp, Record, parse_field};
+use super::names::{Name, Named, impl_named};
+use super::record::{AuditStamp, NAME, Record, parse_field, set_field_edit};
 use super::resource_path::ResourcePath;
 use super::role::RoleRef;
 
@@ -30,7 +30,6 @@ pub const SCOPES_MAX: usize = 16;
 pub const LAST_USED_INTERVAL_MS: u64 = 3_600_000;
 
 /// Field names in a token's record.
-const NAME: &str = "name";
 pub(super) const TOKEN: &str = "token";
 const REVOKED: &str = "revoked";
 const USED: &str = "used_ms";
@@ -68,19 +67,16 @@ impl ApiToken {
     }
 
     /// Parses a token and verifies its checksum.
-    ///
-    /// # Errors
-    /// [`TokenError`].
     pub fn read(text: &str) -> Result<Self, TokenError> {
         let text = text.trim().strip_prefix(TOKEN_PREFIX).ok_or(TokenError::Foreign)?;
         let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| TokenError::Altered)?;
         let (id, rest) = bytes.split_first_chunk().ok_or(TokenError::Altered)?;
-        let (secret, sum) = rest.split_first_chunk().ok_or(TokenError::Altered)?;
-        let whole = Sha256::digest(&bytes[..TokenId::LEN + SECRET_LEN]);
-        match sum == &whole[..CHECKSUM_LEN] {
-            true => Ok(Self { id: TokenId(*id), secret: *secret }),
-            false => Err(TokenError::Altered),
+        let (secret, checksum) = rest.split_first_chunk().ok_or(TokenError::Altered)?;
+        let hash = Sha256::digest(&bytes[..TokenId::LEN + SECRET_LEN]);
+        if checksum != &hash[..CHECKSUM_LEN] {
+            return Err(TokenError::Altered);
         }
+        Ok(Self { id: TokenId(*id), secret: *secret })
     }
 
     /// Returns the hash that is stored in place of the secret. 192 random bits need no slow hash.
@@ -214,28 +210,16 @@ impl Token {
     /// Returns the edit that records a use at `now_ms`.
     pub fn record_use_edit(now_ms: u64) -> Edit {
         let hour = now_ms - now_ms % LAST_USED_INTERVAL_MS;
-        Edit { set: [(parse_field(USED), json!(hour))].into(), ..Edit::default() }
+        set_field_edit(USED, json!(hour))
     }
 
     /// Returns the edit that revokes a token.
     pub fn revoke_edit(stamp: &AuditStamp) -> Edit {
-        Edit { set: [(parse_field(REVOKED), stamp.to_json())].into(), ..Edit::default() }
+        set_field_edit(REVOKED, stamp.to_json())
     }
 }
 
-impl Named for Token {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn name_mut(&mut self) -> &mut Name {
-        &mut self.name
-    }
-
-    fn exists(&self) -> bool {
-        !self.revoked
-    }
-}
+impl_named!(Token, revoked);
 
 #[cfg(test)]
 mod tests {

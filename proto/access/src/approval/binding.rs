@@ -160,11 +160,12 @@ impl<'r> GuardedDocument<'r> {
     /// Returns whether every destination field that `edit` does not touch was last written by
     /// `author` or by version 0.1.
     pub(super) fn untouched_destination_is_by(&self, edit: &Edit, author: &str) -> bool {
-        let kept = self
+        let untouched = self
             .destination
             .iter()
             .filter(|name| !edit.set.contains_key(**name) && !edit.unset.contains(**name));
-        kept.flat_map(|name| self.document.into_iter().flat_map(|document| document.siblings(name)))
+        untouched
+            .flat_map(|name| self.document.into_iter().flat_map(|document| document.siblings(name)))
             .all(|change| change.actor.who == author || change.dot.writer.is_legacy())
     }
 
@@ -177,12 +178,9 @@ impl<'r> GuardedDocument<'r> {
                 self.binding_digest(json!(["field", field.as_str(), sealed]), fields, None);
             bindings.insert(binding, Secret::Field(field.clone()));
         }
-        if self.section.name == TEMPLATES {
-            let sources = fields.get("secrets").and_then(Value::as_array).into_iter().flatten();
-            for source in sources.filter_map(Value::as_str) {
-                let binding = self.binding_digest(json!(["document", source]), fields, None);
-                bindings.insert(binding, Secret::Document(source.to_owned()));
-            }
+        for source in self.template_sources(fields) {
+            let binding = self.binding_digest(json!(["document", source]), fields, None);
+            bindings.insert(binding, Secret::Document(source.to_owned()));
         }
         if self.section.name == OPTIONS && fields.contains_key(HTTP_PROXY) {
             for section in PROXIED_SECTIONS {
@@ -204,12 +202,15 @@ impl<'r> GuardedDocument<'r> {
     /// documents below it. Unlike other bindings these are optional: without one, the entry names
     /// one document, as in version 0.1.
     pub(super) fn prefix_bindings<'f>(&self, fields: &'f Fields) -> Vec<(Binding, &'f str)> {
-        let sources = fields.get("secrets").filter(|_| self.section.name == TEMPLATES);
-        let sources =
-            sources.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
-        sources
+        self.template_sources(fields)
             .map(|source| (self.binding_digest(json!(["prefix", source]), fields, None), source))
             .collect()
+    }
+
+    /// Returns the entries of `secrets`, if the document is a template.
+    fn template_sources<'f>(&self, fields: &'f Fields) -> impl Iterator<Item = &'f str> {
+        let sources = fields.get("secrets").filter(|_| self.section.name == TEMPLATES);
+        sources.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
     }
 
     /// Returns the prefix bindings in `approved` that belong to a state of `timeline`.
@@ -220,11 +221,11 @@ impl<'r> GuardedDocument<'r> {
     ) -> BTreeMap<Binding, String> {
         let mut prefixes = BTreeMap::new();
         for fields in timeline.states() {
-            let all = self.prefix_bindings(&fields).into_iter();
-            prefixes.extend(
-                all.filter(|(binding, _)| approved.contains(binding))
-                    .map(|(binding, source)| (binding, source.to_owned())),
-            );
+            for (binding, source) in self.prefix_bindings(&fields) {
+                if approved.contains(&binding) {
+                    prefixes.insert(binding, source.to_owned());
+                }
+            }
         }
         prefixes
     }

@@ -14,7 +14,7 @@
 //! Version 0.1 records no approvals. A document needs none while the latest change to its secrets
 //! and destination fields is by such a [legacy writer](peerage_crdt::Writer::is_legacy).
 //!
-//! [destination fields]: crate::settings::Section::destination_fields
+//! [destination fields]: peerage_settings::Section::destination_fields
 
 mod binding;
 #[cfg(test)]
@@ -32,6 +32,7 @@ pub use self::binding::Secret;
 use self::binding::{Binding, GuardedDocument};
 use self::timeline::Timeline;
 pub use self::write::{Author, DeniedError, approval_record_edits, truncate_to_fit_commit};
+use crate::record::{parse_field, set_field_edit};
 
 /// The path prefix of approval records.
 const ROOT: &str = "@approval/";
@@ -84,6 +85,8 @@ impl Pending {
         if secrets.is_empty() {
             return None;
         }
+
+        // Keep the approvals that still apply, and add the missing ones.
         let timeline = Timeline::from_document(guarded.document);
         let mut current = guarded.bindings_in_timeline(&timeline);
         current.extend(guarded.approved_prefixes(&timeline, &approved).into_keys());
@@ -114,7 +117,7 @@ impl Pending {
 /// # Errors
 /// [`UnapprovedError`] if the destination is not approved.
 pub fn check(replica: &Replica, path: &Path) -> Result<(), UnapprovedError> {
-    Pending::of(replica, path).map_or(Ok(()), |_| Err(UnapprovedError))
+    if Pending::of(replica, path).is_some() { Err(UnapprovedError) } else { Ok(()) }
 }
 
 /// Returns the entries of a template's `secrets` that also cover the documents below them: those
@@ -221,9 +224,5 @@ fn listed_bindings(change: &Change) -> impl Iterator<Item = Binding> {
 fn set_bindings_edit(path: &Path, bindings: &BTreeSet<Binding>) -> Option<(Path, Edit)> {
     let path = record_path(path).filter(|_| !bindings.is_empty())?;
     let list = bindings.iter().map(|binding| binding.0.as_str()).collect();
-    Some((path, Edit { set: [(parse_field(APPROVED), list)].into(), ..Edit::default() }))
-}
-
-fn parse_field(name: &str) -> Field {
-    name.parse().expect("a word is the name of a field")
+    Some((path, set_field_edit(APPROVED, list)))
 }

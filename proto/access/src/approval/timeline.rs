@@ -24,8 +24,8 @@ struct Trial<'d> {
 impl<'d> Timeline<'d> {
     pub(super) fn from_document(document: Option<&'d Document>) -> Self {
         let Some(document) = document else { return Self::default() };
-        let now = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
-        let now: Fields = now.collect();
+        let current = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
+        let current: Fields = current.collect();
         let mut trials = BTreeMap::new();
         for tried in document.trials() {
             let Some(trial) = &tried.change.trial else { continue };
@@ -35,15 +35,15 @@ impl<'d> Timeline<'d> {
             trials.extend(fields.map(|field| (field, Trial { until_ms, author })));
         }
         Self {
-            permanent: document.after_trials().unwrap_or_else(|| now.clone()),
-            current: now,
+            permanent: document.after_trials().unwrap_or_else(|| current.clone()),
+            current,
             trials,
         }
     }
 
     pub(super) fn apply_edit(&mut self, edit: &Edit, author: &'d str) {
-        let all = self.current.keys().chain(self.permanent.keys()).filter(|_| edit.remove);
-        let unset: Vec<Field> = all.chain(&edit.unset).cloned().collect();
+        let removed = self.current.keys().chain(self.permanent.keys()).filter(|_| edit.remove);
+        let unset: Vec<Field> = removed.chain(&edit.unset).cloned().collect();
         let set = edit.set.iter().map(|(field, value)| (field.clone(), Some(value)));
         for (field, value) in unset.into_iter().map(|field| (field, None)).chain(set) {
             set_or_remove_field(&mut self.current, &field, value);

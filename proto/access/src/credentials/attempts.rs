@@ -41,9 +41,9 @@ enum AttemptKey {
     /// Sign-in attempts for one user name from one network.
     Name(Source, String),
     /// All sign-in attempts from one network.
-    Any(Source),
+    Network(Source),
     /// A signed-in user's attempts to re-enter the password.
-    Own(UserId),
+    Reauth(UserId),
     /// A user's TOTP attempts after entering the correct password.
     Code(UserId),
 }
@@ -51,9 +51,9 @@ enum AttemptKey {
 impl AttemptKey {
     const fn rate_limit(&self) -> RateLimit {
         match self {
-            Self::Name(..) | Self::Own(_) => PER_NAME,
+            Self::Name(..) | Self::Reauth(_) => PER_NAME,
             Self::Code(_) => PER_TOTP_USER,
-            Self::Any(_) => PER_NETWORK,
+            Self::Network(_) => PER_NETWORK,
         }
     }
 }
@@ -82,7 +82,7 @@ impl Attempts {
     ) -> Result<Attempt, TooManyAttempts> {
         // Normalize the name. Truncation is safe because no valid name is this long.
         let name = fold_name(name).chars().take(2 * ACCESS_NAME_CHARS_MAX).collect();
-        self.take_tokens(vec![AttemptKey::Name(source, name), AttemptKey::Any(source)], now)
+        self.take_tokens(vec![AttemptKey::Name(source, name), AttemptKey::Network(source)], now)
     }
 
     /// Begins a signed-in user's attempt to re-enter the password.
@@ -94,7 +94,7 @@ impl Attempts {
         user: UserId,
         now: Duration,
     ) -> Result<Attempt, TooManyAttempts> {
-        self.take_tokens(vec![AttemptKey::Own(user)], now)
+        self.take_tokens(vec![AttemptKey::Reauth(user)], now)
     }
 
     /// Begins a TOTP attempt after a correct password. It is counted across all networks, because
@@ -111,18 +111,18 @@ impl Attempts {
         keys: Vec<AttemptKey>,
         now: Duration,
     ) -> Result<Attempt, TooManyAttempts> {
-        for tried in &keys {
-            let of = tried.rate_limit();
-            let Some(bucket) = self.buckets.get_mut(tried) else { continue };
-            bucket.refill(of, now);
+        for key in &keys {
+            let limit = key.rate_limit();
+            let Some(bucket) = self.buckets.get_mut(key) else { continue };
+            bucket.refill(limit, now);
             if !bucket.has_one() {
-                return Err(TooManyAttempts { wait: bucket.wait(of) });
+                return Err(TooManyAttempts { wait: bucket.wait(limit) });
             }
         }
-        for tried in &keys {
+        for key in &keys {
             self.buckets
-                .entry(tried.clone())
-                .or_insert_with(|| TokenBucket::full(tried.rate_limit(), now))
+                .entry(key.clone())
+                .or_insert_with(|| TokenBucket::full(key.rate_limit(), now))
                 .take();
         }
         self.evict_fullest_buckets(now);
@@ -131,9 +131,9 @@ impl Attempts {
 
     /// Refunds an attempt that succeeded or was never evaluated.
     pub fn refund(&mut self, attempt: Attempt) {
-        for tried in attempt.0 {
-            if let Some(bucket) = self.buckets.get_mut(&tried) {
-                bucket.give_back(tried.rate_limit());
+        for key in attempt.0 {
+            if let Some(bucket) = self.buckets.get_mut(&key) {
+                bucket.give_back(key.rate_limit());
             }
         }
     }
@@ -143,11 +143,11 @@ impl Attempts {
         if self.buckets.len() <= BUCKETS_MAX {
             return;
         }
-        let mut shares: Vec<f64> =
+        let mut ratios: Vec<f64> =
             self.buckets.iter().map(|(key, bucket)| fill_ratio(key, bucket, now)).collect();
-        shares.sort_by(|a, b| b.total_cmp(a));
+        ratios.sort_by(|a, b| b.total_cmp(a));
         // Evict a quarter at once, so that this runs rarely.
-        let bound = shares[BUCKETS_MAX / 4];
+        let bound = ratios[BUCKETS_MAX / 4];
         self.buckets.retain(|key, bucket| fill_ratio(key, bucket, now) < bound);
     }
 }
@@ -171,9 +171,9 @@ mod tests {
     fn guessing_is_throttled_without_locking_out_the_user() {
         let mut attempts = Attempts::default();
         let now = Duration::from_secs(100);
-        let tried =
+        let key =
             (0..1000).filter(|_| attempts.begin("Alice", source_from_ipv4(1), now).is_ok()).count();
-        assert_eq!(tried, 5);
+        assert_eq!(key, 5);
         let wait = attempts.begin("alice", source_from_ipv4(1), now).unwrap_err().wait;
         assert!(wait <= Duration::from_secs(30), "{wait:?}");
         assert!(attempts.begin("ALICE", source_from_ipv4(1), now).is_err());
@@ -210,14 +210,14 @@ mod tests {
     #[test]
     fn successful_sign_ins_do_not_raise_the_limit() {
         let mut attempts = Attempts::default();
-        let tried = |n: &u32| {
+        let key = |n: &u32| {
             if n.is_multiple_of(5) {
                 let own = attempts.begin("mallory", source_from_ipv4(1), Duration::ZERO);
                 own.into_iter().for_each(|own| attempts.refund(own));
             }
             attempts.begin(&format!("u{n}"), source_from_ipv4(1), Duration::ZERO).is_ok()
         };
-        assert_eq!((0..200).filter(tried).count(), 30);
+        assert_eq!((0..200).filter(key).count(), 30);
     }
 
     #[test]

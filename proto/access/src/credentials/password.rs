@@ -137,9 +137,6 @@ pub enum PasswordError {
 
 /// Checks a new password. `names` are related names that it must not rely on, such as the user's
 /// and the cluster's.
-///
-/// # Errors
-/// [`PasswordError`].
 pub fn check_password(password: &str, names: &[&str]) -> Result<(), PasswordError> {
     let length = password.chars().count();
     if length < PASSWORD_CHARS_MIN {
@@ -165,7 +162,7 @@ pub fn check_password(password: &str, names: &[&str]) -> Result<(), PasswordErro
 /// Counts the letters that remain after greedily removing predictable parts, left to right.
 fn count_unpredictable(text: &[char], names: &[Vec<char>]) -> usize {
     let mut at = 0;
-    let mut left = 0;
+    let mut count = 0;
     while at < text.len() {
         let rest = &text[at..];
         let words = COMMON_WORDS
@@ -178,13 +175,13 @@ fn count_unpredictable(text: &[char], names: &[Vec<char>]) -> usize {
             .map(|name| name.len());
         match words.chain(names).chain([leading_run_len(rest)]).max().unwrap_or(0) {
             0 => {
-                left += usize::from(rest[0].is_alphabetic());
+                count += usize::from(rest[0].is_alphabetic());
                 at += 1;
             }
             guessed => at += guessed,
         }
     }
-    left
+    count
 }
 
 fn starts_with_word(text: &[char], word: impl Iterator<Item = char>) -> bool {
@@ -203,13 +200,14 @@ fn leading_run_len(text: &[char]) -> usize {
 /// Returns how far the start of `text` follows `row`, forwards or backwards.
 fn run_len_in_row(text: &[char], row: &str) -> usize {
     let row: Vec<char> = row.chars().collect();
-    let forth = row.iter().position(|c| *c == text[0]).map_or(0, |from| {
-        text.iter().zip(&row[from..]).take_while(|(one, other)| one == other).count()
-    });
-    let back = row.iter().rposition(|c| *c == text[0]).map_or(0, |from| {
+    let forwards = row
+        .iter()
+        .position(|c| *c == text[0])
+        .map_or(0, |from| text.iter().zip(&row[from..]).take_while(|(a, b)| a == b).count());
+    let backwards = row.iter().rposition(|c| *c == text[0]).map_or(0, |from| {
         text.iter().zip(row[..=from].iter().rev()).take_while(|(a, b)| a == b).count()
     });
-    forth.max(back)
+    forwards.max(backwards)
 }
 
 /// Undoes common character substitutions, so that `p4$$w0rd` becomes `password`.

@@ -158,7 +158,7 @@ impl TotpState {
     /// Returns the number of unused recovery codes.
     pub fn recovery_left(&self) -> usize {
         let recovery = self.claims.iter().filter(|(field, _)| field.starts_with(RECOVERY));
-        recovery.filter(|(_, by)| by.is_empty()).count()
+        recovery.filter(|(_, claim_ids)| claim_ids.is_empty()).count()
     }
 
     /// Verifies that `code` is correct and unused. `key` is the decrypted key.
@@ -181,7 +181,7 @@ impl TotpState {
     /// Whether a code is still unused.
     pub fn is_unused(&self, verified: &VerifiedCode) -> bool {
         match self.claims.get(&verified.field) {
-            Some(by) => by.is_empty(),
+            Some(claim_ids) => claim_ids.is_empty(),
             None => verified.step.is_some(),
         }
     }
@@ -203,7 +203,7 @@ impl TotpState {
     /// Whether `claim_id` is the only recorded use of this code. If there is another, the code was
     /// used concurrently on another node.
     pub fn is_sole_claim(&self, verified: &VerifiedCode, claim_id: &str) -> bool {
-        self.claims.get(&verified.field).is_some_and(|all| all.iter().eq([claim_id]))
+        self.claims.get(&verified.field).is_some_and(|claim_ids| claim_ids.iter().eq([claim_id]))
     }
 
     /// Returns the edit that enrols a user with a sealed key and recovery codes, replacing any
@@ -230,9 +230,10 @@ impl TotpState {
     pub(crate) fn restore_edit(&self) -> Edit {
         // Do not restore the codes if two keys were set concurrently, because the recovery codes
         // could be an attacker's too.
-        let claims = self.claims.iter().filter(|_| self.key.is_some()).map(|(name, by)| {
-            let by = by.iter().next().map_or(json!(true), |by| json!(by));
-            (parse_field(name), by)
+        let claims = self.claims.iter().filter(|_| self.key.is_some()).map(|(name, claim_ids)| {
+            let claim_ids =
+                claim_ids.iter().next().map_or(json!(true), |claim_ids| json!(claim_ids));
+            (parse_field(name), claim_ids)
         });
         let key = self.key.clone().unwrap_or_default();
         Edit { set: claims.chain([(Self::key_field(), key)]).collect(), ..Edit::default() }

@@ -21,16 +21,15 @@ use serde_json::json;
 
 pub use self::entry::PoolEntry;
 pub use self::expected::ExpectedVm;
-use super::names::{Name, Named, find_by_name_or_id, resolve_name_conflicts};
-use super::record::{AuditStamp, REMOVED, Record, parse_field};
+use super::access_map::insert_or_remove;
+use super::names::{Name, Named, find_by_name_or_id, impl_named, resolve_name_conflicts};
+use super::record::{AuditStamp, COMMENT, NAME, REMOVED, Record, parse_field};
 use super::resource_path::pool_path;
 
 /// Maximum number of pools.
 pub const POOLS_MAX: usize = 1000;
 
 const RECORDS: &str = "@access/pool/";
-const NAME: &str = "name";
-const COMMENT: &str = "comment";
 
 /// A pool of guests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,19 +99,7 @@ impl Pool {
     }
 }
 
-impl Named for Pool {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn name_mut(&mut self) -> &mut Name {
-        &mut self.name
-    }
-
-    fn exists(&self) -> bool {
-        !self.removed
-    }
-}
+impl_named!(Pool, removed);
 
 /// The cluster's pools, and the entries of their guests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -181,19 +168,14 @@ impl Pools {
     /// Updates the view for a changed document. Other paths are ignored.
     pub(super) fn reload(&mut self, replica: &Replica, path: &Path) {
         if let Some(id) = parse_record_path(path) {
-            match Record::load(replica, path) {
-                Some(record) => self.pools.insert(id, Arc::new(Pool::from_record(id, &record))),
-                None => self.pools.remove(&id),
-            };
+            let pool = Record::load(replica, path).map(|record| Pool::from_record(id, &record));
+            insert_or_remove(&mut self.pools, id, pool);
         } else if let Some((node, hash)) = entry::parse_path(path) {
             let entries = Arc::make_mut(&mut self.entries);
             let by_node = entries.entry(hash).or_default();
-            match Record::load(replica, path)
-                .and_then(|record| PoolEntry::from_record(node, hash, &record))
-            {
-                Some(entry) => by_node.insert(node, Arc::new(entry)),
-                None => by_node.remove(&node),
-            };
+            let record = Record::load(replica, path);
+            let entry = record.and_then(|record| PoolEntry::from_record(node, hash, &record));
+            insert_or_remove(by_node, node, entry);
             if by_node.is_empty() {
                 entries.remove(&hash);
             }

@@ -11,6 +11,7 @@ use super::link::{RealmLink, RealmUserState};
 use super::status::{RealmStatus, STATUS_RECORDS};
 use super::trust::RealmTrust;
 use super::validation::realm_name;
+use crate::access_map::insert_or_remove;
 use crate::record::Record;
 
 /// The realms, their status, and the users that are linked to them.
@@ -26,12 +27,9 @@ impl Realms {
     /// Reads the record at `path` again, if it is a realm, a status or a CA.
     pub(crate) fn reload(&mut self, replica: &Replica, path: &Path) {
         if let Some(name) = realm_name_below(path, REALM_RECORDS) {
-            self.realms.remove(name);
-            if let Some(record) = Record::load(replica, path)
-                && let Some(realm) = Realm::from_record(name, &record)
-            {
-                self.realms.insert(name.to_owned(), Arc::new(realm));
-            }
+            let realm =
+                Record::load(replica, path).and_then(|record| Realm::from_record(name, &record));
+            insert_or_remove(&mut self.realms, name.to_owned(), realm);
         } else if RealmTrust::reads(path) {
             self.trust = RealmTrust::approved(replica).into();
         } else if let Some(name) = realm_name_below(path, STATUS_RECORDS) {
@@ -44,10 +42,7 @@ impl Realms {
 
     /// Replaces a user's link with the link in `record`, if there is one.
     pub(crate) fn load_user(&mut self, id: UserId, record: Option<&Record>) {
-        self.links.remove(&id);
-        if let Some(link) = record.and_then(RealmLink::from_record) {
-            self.links.insert(id, Arc::new(link));
-        }
+        insert_or_remove(&mut self.links, id, record.and_then(RealmLink::from_record));
     }
 
     /// Returns the realms, ordered by name.
@@ -141,9 +136,5 @@ impl Realms {
 /// Returns what follows `prefix` in a path, if that is a realm's name in its normalized form.
 fn realm_name_below<'p>(path: &'p Path, prefix: &str) -> Option<&'p str> {
     let name = path.as_str().strip_prefix(prefix)?;
-    let normalized = realm_name(name).ok()?;
-    if normalized != name {
-        return None;
-    }
-    Some(name)
+    (realm_name(name).ok()? == name).then_some(name)
 }

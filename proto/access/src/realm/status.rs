@@ -140,10 +140,7 @@ impl RealmStatus {
     /// Returns the redirect address of the last sign-in, if it used the realm's current client.
     pub fn proven_redirect_url(self, realm: &Realm) -> Option<String> {
         let client = self.proven_client?;
-        if client.revision != realm.client_revision() {
-            return None;
-        }
-        Some(client.redirect_url)
+        (client.revision == realm.client_revision()).then_some(client.redirect_url)
     }
 
     /// Returns the edit for a realm with users whose client ID may have changed. With pairwise
@@ -162,11 +159,8 @@ impl RealmStatus {
     /// dated in the future does not count.
     pub fn sync_age(&self, realm: &Realm, now_ms: u64) -> Option<Duration> {
         let last = self.success.as_ref()?;
-        if last.revision != realm.revision() {
-            return None;
-        }
         let is_in_future = last.at_ms > now_ms + DRIFT_MAX.as_millis() as u64;
-        if is_in_future {
+        if last.revision != realm.revision() || is_in_future {
             return None;
         }
         Some(Duration::from_millis(now_ms.saturating_sub(last.at_ms)))
@@ -188,8 +182,5 @@ impl RealmStatus {
 
 /// Returns the stored form of an optional text.
 fn text_or_false(text: Option<&str>) -> Value {
-    match text {
-        Some(text) => Value::from(text),
-        None => Value::from(false),
-    }
+    text.map_or(Value::Bool(false), Value::from)
 }

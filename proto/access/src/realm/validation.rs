@@ -49,34 +49,19 @@ impl RealmOptions {
         let type_name = kind.as_str();
         for (name, value) in &map {
             let Some(text) = value.as_str() else { continue };
-            if !known.iter().any(|(option, _)| *option == name.as_str()) {
-                return Err(FieldProblem::at(
-                    name,
-                    format!(
-                        "{name} has no effect in a realm of the type {type_name}: leave it out"
-                    ),
-                ));
-            }
-            if text.len() > OPTION_BYTES_MAX || text.contains(char::is_control) {
-                return Err(FieldProblem::at(
-                    name,
-                    format!("{name} must be one line of at most {OPTION_BYTES_MAX} bytes"),
-                ));
-            }
-            if name.ends_with("_attribute")
-                && !text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-            {
-                return Err(FieldProblem::at(
-                    name,
-                    format!("{name} must be the name of one attribute, such as uid"),
-                ));
-            }
-            if ["base_dn", "group_dn"].contains(&name.as_str()) && !text.contains('=') {
-                return Err(FieldProblem::at(
-                    name,
-                    format!("{name} must be a distinguished name, such as dc=example,dc=org"),
-                ));
-            }
+            let is_attribute_name = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+            let problem = if !known.iter().any(|(option, _)| *option == name.as_str()) {
+                format!("{name} has no effect in a realm of the type {type_name}: leave it out")
+            } else if text.len() > OPTION_BYTES_MAX || text.contains(char::is_control) {
+                format!("{name} must be one line of at most {OPTION_BYTES_MAX} bytes")
+            } else if name.ends_with("_attribute") && !is_attribute_name {
+                format!("{name} must be the name of one attribute, such as uid")
+            } else if ["base_dn", "group_dn"].contains(&name.as_str()) && !text.contains('=') {
+                format!("{name} must be a distinguished name, such as dc=example,dc=org")
+            } else {
+                continue;
+            };
+            return Err(FieldProblem::at(name, problem));
         }
 
         if let Some(name) = kind.required().iter().find(|name| !map.contains_key(**name)) {

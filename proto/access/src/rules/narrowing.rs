@@ -26,17 +26,17 @@ impl Access {
             };
             // Such a grant replaces the default of those users.
             let replaces_default = matches!(grant.to, Grantee::Local(..)) && grant.place.is_root();
-            let is_new = edit.set.keys().any(|field| field.as_str() == GRANT);
+            let is_new = edit.set.contains_key(GRANT);
             return is_new && !grant.forbid && !replaces_default;
         }
-        if is_creation(edit) || !path.as_str().starts_with(ROOT) {
+        let is_creation = edit.set.contains_key("added");
+        if is_creation || !path.as_str().starts_with(ROOT) {
             return true;
         }
 
         // A deny rule can name the group or the role.
         let has_deny_rules = self.grants().any(|grant| grant.forbid);
-        let starts_with_any =
-            |field: &str, starts: &[&str]| starts.iter().any(|start| field.starts_with(start));
+
         let are_set_fields_harmless = edit.set.iter().all(|(field, value)| {
             let field = field.as_str();
             starts_with_any(field, &NEUTRAL_FIELDS)
@@ -50,7 +50,6 @@ impl Access {
     }
 }
 
-/// Returns whether an edit has the stamp of a new record.
-fn is_creation(edit: &Edit) -> bool {
-    edit.set.keys().any(|field| field.as_str() == "added")
+fn starts_with_any(field: &str, starts: &[&str]) -> bool {
+    starts.iter().any(|start| field.starts_with(start))
 }

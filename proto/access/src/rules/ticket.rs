@@ -98,6 +98,18 @@ pub struct Times {
 }
 
 impl Times {
+    fn check_at(&self, now_ms: u64) -> Result<(), TicketError> {
+        if now_ms.saturating_add(SKEW_MAX.as_millis() as u64) < self.made_ms.max(self.begun_ms) {
+            Err(TicketError::Early)
+        } else if now_ms >= self.ends_ms() {
+            Err(TicketError::Over)
+        } else if now_ms >= self.idle_ms() {
+            Err(TicketError::Idle)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Returns the time at which the session expires regardless of activity.
     pub fn ends_ms(&self) -> u64 {
         self.begun_ms.saturating_add(SESSION_LIFETIME_MAX.as_millis() as u64)
@@ -195,26 +207,15 @@ impl Ticket {
     }
 
     /// Validates the ticket on this node, whose cluster is `datacenter`, and returns the caller.
-    ///
-    /// # Errors
-    /// [`TicketError`].
     pub fn caller(
         &self,
         policy: &Policy,
         datacenter: Option<DataCenterId>,
     ) -> Result<Caller, TicketError> {
-        let now_ms = policy.now_ms;
+        self.times.check_at(policy.now_ms)?;
+
         let is_ours = self.signer == policy.me;
-        let Times { begun_ms, made_ms } = self.times;
-        if now_ms.saturating_add(SKEW_MAX.as_millis() as u64) < made_ms.max(begun_ms) {
-            return Err(TicketError::Early);
-        }
-        if now_ms >= self.times.ends_ms() {
-            return Err(TicketError::Over);
-        }
-        if now_ms >= self.times.idle_ms() {
-            return Err(TicketError::Idle);
-        }
+
         // A user who signs in on a standalone node stays signed in after creating or joining a
         // cluster.
         let is_here = match self.datacenter {
@@ -232,41 +233,39 @@ impl Ticket {
         if policy.access.is_session_revoked(&self.session) {
             return Err(TicketError::Ended);
         }
+
         match &self.bearer {
-            Bearer::User { id, generation } => {
-                let gone = |why: &str| TicketError::NoAccount(why.to_owned());
-                let account =
-                    policy.access.account(id).ok_or_else(|| gone("there is no such user"))?;
-                account.check(now_ms).map_err(|error| TicketError::NoAccount(error.to_string()))?;
-                let realms = policy.access.realms();
-                if realms.refusal(id).is_some() {
-                    return Err(gone("your realm no longer gives you access"));
-                }
-                if realms.session_end_ms(id, begun_ms).is_some_and(|end| end <= now_ms) {
-                    return Err(gone("the session has reached the time limit of your realm"));
-                }
-                if account.generation != *generation {
-                    return Err(TicketError::Ended);
-                }
-                let by = AuthMethod::Session { id: self.session, signer: self.signer };
-                Ok(Caller::User(User { id: *id, name: account.name.shown.clone(), by }))
-            }
-            Bearer::Local { uid, name } if is_ours => {
-                let uid = *uid;
-                let user = name.clone();
-                let session = Some(self.session);
-                Ok(Caller::Process(Process {
-                    uid,
-                    gid: NO_GROUP,
-                    user,
-                    groups: Vec::new(),
-                    session,
-                }))
-            }
+            Bearer::User { id, generation } => self.user(policy, id, generation).map(Caller::User),
+            Bearer::Local { uid, name } if is_ours => Ok(Caller::Process(Process {
+                uid: *uid,
+                gid: NO_GROUP,
+                user: name.clone(),
+                groups: Vec::new(),
+                session: Some(self.session),
+            })),
             Bearer::Local { .. } => {
                 Err(TicketError::OtherHost(policy.roster.name_of(&self.signer)))
             }
         }
+    }
+
+    /// Returns the cluster user who holds the ticket, if the account and its realm still allow it.
+    fn user(&self, policy: &Policy, id: &UserId, generation: &str) -> Result<User, TicketError> {
+        let Policy { access, now_ms, .. } = policy;
+        let account = access.account(id).ok_or_else(|| no_account("there is no such user"))?;
+        account.check(*now_ms).map_err(no_account)?;
+        if access.realms().refusal(id).is_some() {
+            return Err(no_account("your realm no longer gives you access"));
+        }
+        if access.realms().session_end_ms(id, self.times.begun_ms).is_some_and(|end| end <= *now_ms)
+        {
+            return Err(no_account("the session has reached the time limit of your realm"));
+        }
+        if account.generation != generation {
+            return Err(TicketError::Ended);
+        }
+        let by = AuthMethod::Session { id: self.session, signer: self.signer };
+        Ok(User { id: *id, name: account.name.shown.clone(), by })
     }
 
     /// Returns a renewed ticket, or `None` if this one is still fresh.
@@ -277,14 +276,16 @@ impl Ticket {
         now_ms: u64,
     ) -> Option<Self> {
         let age_ms = now_ms.saturating_sub(self.times.made_ms);
+        if age_ms < RENEWED_AFTER.as_millis() as u64 {
+            return None;
+        }
         let times = Times { made_ms: now_ms, ..self.times };
-        (age_ms >= RENEWED_AFTER.as_millis() as u64).then(|| Self {
-            signer: me,
-            datacenter,
-            times,
-            ..self.clone()
-        })
+        Some(Self { signer: me, datacenter, times, ..self.clone() })
     }
+}
+
+fn no_account(why: impl ToString) -> TicketError {
+    TicketError::NoAccount(why.to_string())
 }
 
 /// Why a user may not sign in.

@@ -28,14 +28,14 @@ pub fn unmatched_path_warning(
     propagates: bool,
     known: &impl KnownObjects,
 ) -> Option<String> {
-    let instead = |likely: String| format!("{path} matches nothing: did you mean {likely}?");
-    Some(match Vec::from_iter(path.split('/').skip(1))[..] {
+    match Vec::from_iter(path.split('/').skip(1))[..] {
         ["nodes", node, "guests", name] if !is_engine(name) => {
-            instead(match (known.find_guest(node, name), closest_engine(name)) {
+            let likely = match (known.find_guest(node, name), closest_engine(name)) {
                 (Some((engine, key)), _) => format!("/nodes/{node}/guests/{engine}/{key}"),
                 (None, Some(engine)) => format!("/nodes/{node}/guests/{engine}"),
                 (None, None) => format!("/nodes/{node}/guests/ENGINE/{name}"),
-            })
+            };
+            Some(suggestion(path, &likely))
         }
         ["nodes", node, "guests", engine, name] => {
             let (likely_engine, key) = match known.find_guest(node, name) {
@@ -49,41 +49,47 @@ pub fn unmatched_path_warning(
             if (likely_engine, key) == (engine, name) || known.has_guest(node, engine, name) {
                 return None;
             }
-            instead(format!("/nodes/{node}/guests/{likely_engine}/{key}"))
+            Some(suggestion(path, &format!("/nodes/{node}/guests/{likely_engine}/{key}")))
         }
         ["nodes", node, "guests", engine, key, _, ..] => {
-            instead(format!("/nodes/{node}/guests/{engine}/{key}"))
+            Some(suggestion(path, &format!("/nodes/{node}/guests/{engine}/{key}")))
         }
+        // These paths only have objects below them.
         ["nodes" | "settings"]
         | ["nodes", _, "guests"]
         | ["nodes", _, "guests", _]
-        | ["access", "users"]
-            if !propagates =>
-        {
-            not_propagated(path)
-        }
-        [root @ ("settings" | "certs"), _, ..] => {
-            let prefix = if root == "certs" { "/" } else { "/settings/" };
-            let document = &path[prefix.len()..];
-            let is_section =
-                SECTIONS.iter().any(|section| up_to_depth_of(section.name, document) == document);
-            if is_section || known.has_document(document) == Some(true) {
-                let is_document = known.documents().any(|path| path == document)
-                    || SECTIONS
-                        .iter()
-                        .any(|section| section.name == document && section.id.is_none());
-                return (!propagates && !is_document).then(|| not_propagated(path));
-            }
-            let existing = SECTIONS.iter().map(|section| section.name).chain(known.documents());
-            match closest(document, existing.map(|path| up_to_depth_of(path, document))) {
-                Some(likely) => instead(format!("{prefix}{likely}")),
-                None => {
-                    known.has_document(document).map(|_| format!("{path} matches nothing yet"))?
-                }
-            }
-        }
-        _ => return None,
-    })
+        | ["access", "users"] => (!propagates).then(|| not_propagated(path)),
+        ["settings", _, ..] => document_warning(path, "/settings/", propagates, known),
+        ["certs", _, ..] => document_warning(path, "/", propagates, known),
+        _ => None,
+    }
+}
+
+/// Returns the warning for a `path` that consists of `prefix` and a path in the settings.
+fn document_warning(
+    path: &str,
+    prefix: &str,
+    propagates: bool,
+    known: &impl KnownObjects,
+) -> Option<String> {
+    let document = &path[prefix.len()..];
+    let is_section =
+        SECTIONS.iter().any(|section| up_to_depth_of(section.name, document) == document);
+    if is_section || known.has_document(document) == Some(true) {
+        let is_document = known.documents().any(|path| path == document)
+            || SECTIONS.iter().any(|section| section.name == document && section.id.is_none());
+        return (!propagates && !is_document).then(|| not_propagated(path));
+    }
+
+    let existing = SECTIONS.iter().map(|section| section.name).chain(known.documents());
+    match closest(document, existing.map(|path| up_to_depth_of(path, document))) {
+        Some(likely) => Some(suggestion(path, &format!("{prefix}{likely}"))),
+        None => known.has_document(document).map(|_| format!("{path} matches nothing yet")),
+    }
+}
+
+fn suggestion(path: &str, likely: &str) -> String {
+    format!("{path} matches nothing: did you mean {likely}?")
 }
 
 fn is_engine(name: &str) -> bool {
@@ -96,8 +102,7 @@ fn closest_engine(name: &str) -> Option<&'static str> {
 
 fn not_propagated(path: &str) -> String {
     format!(
-        "{path} matches nothing, because the permission is not propagated to the paths \
-             below it"
+        "{path} matches nothing, because the permission is not propagated to the paths below it"
     )
 }
 

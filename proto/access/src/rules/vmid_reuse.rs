@@ -77,15 +77,13 @@ fn guest_edits(
     // Revoke the grants that belong to an earlier guest with this VMID.
     let mut edits = Vec::new();
     let mut kept_grants = BTreeSet::new();
+    let predecessor = recorded.as_ref().filter(|old| old.identifiers.is_disjoint(&identifiers));
     for grant in grants {
         if !places.iter().any(|place| place == grant.place.as_str()) {
             continue;
         }
         let Some(id) = grant.id else { continue };
-        if let Some(recorded) = &recorded
-            && recorded.identifiers.is_disjoint(&identifiers)
-            && recorded.grants.contains(&id.to_string())
-        {
+        if predecessor.is_some_and(|old| old.grants.contains(&id.to_string())) {
             edits.push((Subject::Grant(id).path(), Grant::revoke_edit(stamp)));
         } else {
             kept_grants.insert(id.to_string());
@@ -93,10 +91,7 @@ fn guest_edits(
     }
 
     if let Some(pool) = access.pools_of(stamp.by, Engine::Pve, &guest.id).sure {
-        if let Some(recorded) = &recorded
-            && recorded.identifiers.is_disjoint(&identifiers)
-            && recorded.grants.contains(&pool.to_string())
-        {
+        if predecessor.is_some_and(|old| old.grants.contains(&pool.to_string())) {
             edits.extend(access.removed_guest_edits(stamp.by, &guest.full_key()));
         } else {
             kept_grants.insert(pool.to_string());

@@ -65,8 +65,7 @@ fn root_and_agent_user_bypass_deny_rules() {
 
 #[test]
 fn denial_names_the_missing_right_and_a_fix() {
-    let mut side = partition_side(1);
-    side.add_user(ALICE, "alice");
+    let side = side_with_alice();
     let policy = policy_of(&side);
     let refusal = |caller: &Caller| match decide(&policy, caller, WRITE) {
         Decision::Refused(refusal) => (refusal.to_string(), refusal.hint()),
@@ -112,7 +111,7 @@ fn restore_keeps_rights_and_disabled_defaults() {
     old.add_member(7, "pve-7");
     old.add_user(ALICE, "alice");
     old.add_group(OPS, "ops");
-    old.update_user(ALICE, &AccountUpdate { enters: vec![OPS], ..AccountUpdate::default() });
+    old.update_user(ALICE, &joining(OPS));
     let role = BuiltInRole::reference;
     let storage = old.resource_path("/settings/storage");
     old.add_grant(&Grant::new(Grantee::Group(OPS), role(BuiltInRole::SettingsEditor), storage));
@@ -124,7 +123,7 @@ fn restore_keeps_rights_and_disabled_defaults() {
     // This grant's role was removed, which revoked the grant.
     let of_old = RoleRef::Custom(RoleId([5; 16]));
     let default = old.add_grant(&Grant::new(all, of_old, ResourcePath::root()));
-    old.write_edit(Subject::Grant(default).path(), Grant::revoke_edit(&audit_stamp()));
+    old.revoke_grant(default);
     let mut new = partition_side_with_founder(2, 2);
     new.add_member(2, "pve-2");
     let was = old.id();
@@ -149,9 +148,8 @@ fn restore_keeps_rights_and_disabled_defaults() {
 
 #[test]
 fn renaming_a_node_or_user_keeps_rights() {
-    let mut side = partition_side(1);
+    let mut side = side_with_alice();
     let node = side.add_member(7, "pve-7");
-    side.add_user(ALICE, "alice");
     let place = side.resource_path("/nodes/pve-7");
     side.add_grant(&Grant::new(Grantee::User(ALICE), BuiltInRole::Operator.reference(), place));
     let may = |side: &Side, name: &str| {
@@ -179,9 +177,7 @@ fn renaming_a_node_or_user_keeps_rights() {
 /// host.
 #[test]
 fn full_scope_token_cannot_escalate() {
-    let mut side = partition_side(1);
-    side.add_user(ALICE, "alice");
-    side.add_grant(&admin_grant(Grantee::User(ALICE)));
+    let mut side = side_with_admin_alice();
     let token = ApiToken::new(TokenId([3; 16]), [0; 24]);
     let edit = Token::create_edit("t", ALICE, &token, &[Scope::All], None, &audit_stamp());
     side.write_edit(Subject::Token(token.id).path(), edit);
@@ -200,11 +196,9 @@ fn full_scope_token_cannot_escalate() {
 
 #[test]
 fn node_rules_transfer_to_its_replacement() {
-    let mut side = partition_side(1);
+    let mut side = side_with_admin_alice();
     let old = side.add_member(7, "pve-7");
     let new = side.add_member(8, "pve-8");
-    side.add_user(ALICE, "alice");
-    side.add_grant(&admin_grant(Grantee::User(ALICE)));
     let place = side.resource_path("/nodes/pve-7");
     side.add_grant(&Grant {
         place: place.clone(),
@@ -250,13 +244,13 @@ fn grant_on_root_path_permanently_replaces_default() {
         decide(&policy, &caller, Privilege::SettingsAudit.on(Resource::Setting(path))).allows()
     };
     let part = side.add_grant(&looks(side.resource_path("/settings/storage")));
-    side.write_edit(Subject::Grant(part).path(), Grant::revoke_edit(&audit_stamp()));
+    side.revoke_grant(part);
     assert!(
         decide(&policy_of(&side), &caller, STATUS).allows(),
         "who may grant on a part takes nothing away elsewhere"
     );
     let all = side.add_grant(&looks(ResourcePath::root()));
-    side.write_edit(Subject::Grant(all).path(), Grant::revoke_edit(&audit_stamp()));
+    side.revoke_grant(all);
     assert!(!sees(&side, "storage/nas1") && !decide(&policy_of(&side), &caller, STATUS).allows());
     side.add_grant(&looks(side.resource_path("/settings/storage")));
     assert!(sees(&side, "storage/nas1") && !sees(&side, "dns"));
@@ -264,8 +258,7 @@ fn grant_on_root_path_permanently_replaces_default() {
 
 #[test]
 fn grants_and_accounts_are_valid_until_expiry() {
-    let mut side = partition_side(1);
-    side.add_user(ALICE, "alice");
+    let mut side = side_with_alice();
     side.add_grant(&Grant { until_ms: Some(NOW_MS + 1000), ..admin_grant(Grantee::User(ALICE)) });
     let policy = policy_of(&side);
     let at = |now_ms| Policy { now_ms, ..policy.clone() };
@@ -282,8 +275,7 @@ fn grants_and_accounts_are_valid_until_expiry() {
 
 #[test]
 fn suspended_grant_resumes_afterwards() {
-    let mut side = partition_side(1);
-    side.add_user(ALICE, "alice");
+    let mut side = side_with_alice();
     let id = side.add_grant(&admin_grant(Grantee::User(ALICE)));
     side.write_edit(Subject::Grant(id).path(), Grant::suspend_edit(&audit_stamp(), NOW_MS + 1000));
     let forbid = Grant { forbid: true, ..admin_grant(Grantee::Local(Rank::Others, None)) };
@@ -299,20 +291,19 @@ fn suspended_grant_resumes_afterwards() {
         assert_eq!(decide(&at(now_ms), &user_caller(ALICE), WRITE).allows(), alice, "{now_ms}");
         assert_eq!(decide(&at(now_ms), &others, STATUS).allows(), other, "{now_ms}");
     }
-    side.write_edit(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
+    side.revoke_grant(id);
     let policy = Policy { now_ms: NOW_MS + 9999, ..self::policy_of(&side) };
     assert!(!decide(&policy, &user_caller(ALICE), WRITE).allows(), "it ended for good");
 }
 
 #[test]
 fn concurrent_edits_resolve_to_fewer_rights() {
-    let mut a = partition_side(1);
+    let mut a = side_with_alice();
     let mut b = partition_side(2);
     let groups = [OPS, GroupId([0xb2; 16])];
-    a.add_user(ALICE, "alice");
     groups.iter().for_each(|group| a.add_group(*group, "ops"));
     let [ops, barred] = groups;
-    a.update_user(ALICE, &AccountUpdate { enters: vec![ops], ..AccountUpdate::default() });
+    a.update_user(ALICE, &joining(ops));
     a.add_grant(&admin_grant(Grantee::Group(ops)));
     a.add_grant(&Grant { forbid: true, ..admin_grant(Grantee::Group(barred)) });
     b.sync_with(&mut a);
@@ -320,25 +311,25 @@ fn concurrent_edits_resolve_to_fewer_rights() {
     assert!(may(&a) && may(&b));
 
     // One side removes alice from the privileged group, the other re-adds her.
-    a.update_user(ALICE, &AccountUpdate { quits: vec![ops], ..AccountUpdate::default() });
-    b.update_user(ALICE, &AccountUpdate { quits: vec![ops], ..AccountUpdate::default() });
-    b.update_user(ALICE, &AccountUpdate { enters: vec![ops], ..AccountUpdate::default() });
+    a.update_user(ALICE, &leaving(ops));
+    b.update_user(ALICE, &leaving(ops));
+    b.update_user(ALICE, &joining(ops));
     assert!(!may(&a) && may(&b));
     b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
-    a.update_user(ALICE, &AccountUpdate { enters: vec![ops], ..AccountUpdate::default() });
+    a.update_user(ALICE, &joining(ops));
     b.sync_with(&mut a);
     assert!(may(&a) && may(&b), "a later decision settles it");
 
     // One side adds her to the denied group, the other removes her from it.
-    a.update_user(ALICE, &AccountUpdate { enters: vec![barred], ..AccountUpdate::default() });
+    a.update_user(ALICE, &joining(barred));
     b.sync_with(&mut a);
-    a.update_user(ALICE, &AccountUpdate { quits: vec![barred], ..AccountUpdate::default() });
-    b.update_user(ALICE, &AccountUpdate { quits: vec![barred], ..AccountUpdate::default() });
-    b.update_user(ALICE, &AccountUpdate { enters: vec![barred], ..AccountUpdate::default() });
+    a.update_user(ALICE, &leaving(barred));
+    b.update_user(ALICE, &leaving(barred));
+    b.update_user(ALICE, &joining(barred));
     b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
-    b.update_user(ALICE, &AccountUpdate { quits: vec![barred], ..AccountUpdate::default() });
+    b.update_user(ALICE, &leaving(barred));
     b.sync_with(&mut a);
     assert!(may(&a));
 
@@ -352,9 +343,8 @@ fn concurrent_edits_resolve_to_fewer_rights() {
 
 #[test]
 fn removal_wins_over_concurrent_edits() {
-    let mut a = partition_side(1);
+    let mut a = side_with_alice();
     let mut b = partition_side(2);
-    a.add_user(ALICE, "alice");
     let id = a.add_grant(&admin_grant(Grantee::User(ALICE)));
     b.sync_with(&mut a);
     let gone =
@@ -395,10 +385,9 @@ fn first_claim_wins_a_user_name_conflict() {
 
 #[test]
 fn full_id_takes_precedence_over_a_name() {
-    let mut side = partition_side(1);
+    let mut side = side_with_alice();
     let bob = UserId([0xb0; 16]);
     let carol = UserId([0xca; 16]);
-    side.add_user(ALICE, "alice");
     side.add_user(bob, &ALICE.to_string());
     side.add_user(carol, &ALICE.to_string()[..8]);
     let access = Access::of(&side.replica);
@@ -423,9 +412,7 @@ fn ambiguous_id_prefix_matches_nothing() {
 
 #[test]
 fn lockout_of_last_administrator_is_detected() {
-    let mut side = partition_side(1);
-    side.add_user(ALICE, "alice");
-    side.add_grant(&admin_grant(Grantee::User(ALICE)));
+    let mut side = side_with_admin_alice();
     let without_password = policy_of(&side);
     side.update_user(
         ALICE,
@@ -453,8 +440,7 @@ fn lockout_of_last_administrator_is_detected() {
     assert!(!without_password.is_locked_out_by(&after(&expires)), "there was none before");
 
     // A deny rule on `/access` is a lockout too, because the user could not remove that rule.
-    let place = side.resource_path("/access");
-    side.add_grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
+    side.deny_alice("/access");
     assert!(now.is_locked_out_by(&policy_of(&side)));
 }
 
@@ -464,28 +450,19 @@ fn group_nesting_is_bounded_and_detects_cycles() {
     let group = |n: u8| GroupId([n; 16]);
     (0..10).for_each(|n| side.add_group(group(n), &format!("g{n}")));
     side.add_user(ALICE, "alice");
-    side.update_user(ALICE, &AccountUpdate { enters: vec![group(0)], ..AccountUpdate::default() });
+    side.update_user(ALICE, &joining(group(0)));
     for n in 0..9 {
-        side.update_group(
-            group(n),
-            &AccountUpdate { enters: vec![group(n + 1)], ..AccountUpdate::default() },
-        );
+        side.update_group(group(n), &joining(group(n + 1)));
     }
     let access = Access::of(&side.replica);
     let all = &access.account(&ALICE).unwrap().all_groups;
     assert_eq!((all.sure.len(), all.maybe.len()), (NESTING_MAX, 10), "a forbid reaches farther");
     assert!(access.nesting_of_group(group(2)) > NESTING_MAX, "ten stand in a row");
-    side.update_group(
-        group(7),
-        &AccountUpdate { quits: vec![group(8)], ..AccountUpdate::default() },
-    );
+    side.update_group(group(7), &leaving(group(8)));
     let access = Access::of(&side.replica);
     assert_eq!(access.nesting_of_group(group(2)), NESTING_MAX);
     assert_eq!(access.nesting_of_group(group(8)), 2);
-    side.update_group(
-        group(9),
-        &AccountUpdate { enters: vec![group(8)], ..AccountUpdate::default() },
-    );
+    side.update_group(group(9), &joining(group(8)));
     let access = Access::of(&side.replica);
     assert!(access.nesting_of_group(group(9)) > NESTING_MAX, "a circle is deeper than any bound");
     assert_eq!(
@@ -521,11 +498,8 @@ fn nesting_depth_is_not_exponential() {
 
 #[test]
 fn deny_rule_matches_any_unicode_form_of_its_path() {
-    let mut side = partition_side(1);
-    side.add_user(ALICE, "alice");
-    side.add_grant(&admin_grant(Grantee::User(ALICE)));
-    let place = side.resource_path("/settings/dns/caf\u{e9}");
-    side.add_grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
+    let mut side = side_with_admin_alice();
+    side.deny_alice("/settings/dns/caf\u{e9}");
     let policy = policy_of(&side);
     for path in ["dns/caf\u{e9}", "dns/cafe\u{301}", "dns/cafe\u{301}/x"] {
         let requirement = Privilege::SettingsAudit.on(Resource::Setting(path));
@@ -573,9 +547,8 @@ fn account_manager_cannot_manage_stronger_accounts() {
 
 #[test]
 fn any_deny_rule_makes_is_allowed_everywhere_false() {
-    let mut side = partition_side(1);
+    let mut side = side_with_alice();
     let bob = UserId([0xb0; 16]);
-    side.add_user(ALICE, "alice");
     side.add_user(bob, "bob");
     side.add_grant(&Grant { propagate: false, ..admin_grant(Grantee::User(ALICE)) });
     let everywhere = |side: &Side, id| {
@@ -584,8 +557,7 @@ fn any_deny_rule_makes_is_allowed_everywhere_false() {
     assert!(!everywhere(&side, ALICE));
     side.add_grant(&admin_grant(Grantee::User(ALICE)));
     assert!(everywhere(&side, ALICE) && !everywhere(&side, bob));
-    let place = side.resource_path("/nodes");
-    side.add_grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
+    side.deny_alice("/nodes");
     assert!(!everywhere(&side, ALICE));
     assert!(is_allowed_everywhere(
         &policy_of(&side),
@@ -596,8 +568,7 @@ fn any_deny_rule_makes_is_allowed_everywhere_false() {
 
 #[test]
 fn denial_hint_names_the_overriding_deny_rule() {
-    let mut side = partition_side(1);
-    side.add_user(ALICE, "alice");
+    let mut side = side_with_alice();
     let place = side.resource_path("/settings/dns");
     let may = Grant { place, ..admin_grant(Grantee::User(ALICE)) };
     side.add_grant(&may);
@@ -629,17 +600,15 @@ fn grant_path_must_match_a_resource_type() {
 
 #[test]
 fn deny_rule_outlives_its_role_and_group() {
-    let mut a = partition_side(1);
+    let mut a = side_with_admin_alice();
     let mut b = partition_side(2);
     let barred = OPS;
     let inner = GroupId([0xb2; 16]);
     let role = RoleId([7; 16]);
-    a.add_user(ALICE, "alice");
-    a.add_grant(&admin_grant(Grantee::User(ALICE)));
     a.add_group(barred, "barred");
     a.add_group(inner, "inner");
-    a.update_group(inner, &AccountUpdate { enters: vec![barred], ..AccountUpdate::default() });
-    a.update_user(ALICE, &AccountUpdate { enters: vec![inner], ..AccountUpdate::default() });
+    a.update_group(inner, &joining(barred));
+    a.update_user(ALICE, &joining(inner));
     let privileges = PrivilegeSet::of([Privilege::SettingsModify]);
     let edit = CustomRole::update_edit(None, Some("writes"), None, Some(privileges));
     a.write_edit(Subject::Role(role).path(), audit_stamp().stamp_creation(edit));
@@ -654,7 +623,7 @@ fn deny_rule_outlives_its_role_and_group() {
     gone.into_iter().for_each(|(path, edit)| b.write_edit(path, edit));
     b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
-    a.write_edit(Subject::Grant(forbid).path(), Grant::revoke_edit(&audit_stamp()));
+    a.revoke_grant(forbid);
     b.sync_with(&mut a);
     assert!(may(&a) && may(&b));
 
@@ -669,16 +638,15 @@ fn deny_rule_outlives_its_role_and_group() {
     let groups = &access.account(&ALICE).unwrap().groups;
     assert_eq!(access.names_of_groups(groups), ["inner~b2b2b2b2"], "so that she can be taken out");
     assert_eq!(access.group_among(groups, "inner~b2b2b2b2"), Some(inner));
-    a.update_user(ALICE, &AccountUpdate { quits: vec![inner], ..AccountUpdate::default() });
+    a.update_user(ALICE, &leaving(inner));
     b.sync_with(&mut a);
     assert!(may(&a) && may(&b));
 }
 
 #[test]
 fn concurrent_passwords_are_void_and_end_sessions() {
-    let mut a = partition_side(1);
+    let mut a = side_with_alice();
     let mut b = partition_side(2);
-    a.add_user(ALICE, "alice");
     let set = |password: &str, generation: &str| AccountUpdate {
         password: Some(password.into()),
         generation: Some(generation.into()),
@@ -713,9 +681,8 @@ fn concurrent_passwords_are_void_and_end_sessions() {
 
 #[test]
 fn ticket_is_valid_on_all_members_until_revoked() {
-    let mut a = partition_side(1);
+    let mut a = side_with_alice();
     let mut b = partition_side(2);
-    a.add_user(ALICE, "alice");
     a.update_user(
         ALICE,
         &AccountUpdate { generation: Some("g1".into()), ..AccountUpdate::default() },
@@ -1054,7 +1021,7 @@ proptest! {
                 };
                 let id = side.add_grant(&made);
                 if grant.ended {
-                    side.write_edit(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
+                    side.revoke_grant(id);
                 }
             }
         }
@@ -1134,6 +1101,15 @@ impl Side {
         }
     }
 
+    fn deny_alice(&mut self, path: &str) {
+        let place = self.resource_path(path);
+        self.add_grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
+    }
+
+    fn revoke_grant(&mut self, id: GrantId) {
+        self.write_edit(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
+    }
+
     fn add_user(&mut self, id: UserId, name: &str) {
         let update = AccountUpdate { name: Some(name.into()), ..AccountUpdate::default() };
         self.write_edit(Subject::User(id).path(), update.create_edit(&audit_stamp()));
@@ -1191,6 +1167,26 @@ fn admin_grant(to: Grantee) -> Grant {
     Grant::new(to, BuiltInRole::Administrator.reference(), ResourcePath::root())
 }
 
+fn joining(group: GroupId) -> AccountUpdate {
+    AccountUpdate { enters: vec![group], ..AccountUpdate::default() }
+}
+
+fn leaving(group: GroupId) -> AccountUpdate {
+    AccountUpdate { quits: vec![group], ..AccountUpdate::default() }
+}
+
+fn side_with_alice() -> Side {
+    let mut side = partition_side(1);
+    side.add_user(ALICE, "alice");
+    side
+}
+
+fn side_with_admin_alice() -> Side {
+    let mut side = side_with_alice();
+    side.add_grant(&admin_grant(Grantee::User(ALICE)));
+    side
+}
+
 fn policy_of(side: &Side) -> Policy {
     let host = Host {
         agent_uid: 991,
@@ -1222,11 +1218,10 @@ fn user_caller(id: UserId) -> Caller {
 
 #[test]
 fn vm_administrator_yields_its_name_ignores_its_record_and_is_restored() {
-    let mut side = partition_side(1);
+    let mut side = side_with_alice();
     let built_in = BuiltInRole::VmAdministrator;
     let reserved = built_in.reserved_id().unwrap();
     let custom = RoleId([5; 16]);
-    side.add_user(ALICE, "alice");
     for id in [reserved, custom] {
         let privileges = Some(PrivilegeSet::of([WRITE.privilege]));
         let edit = CustomRole::update_edit(None, Some(built_in.name()), None, privileges);
