@@ -16,9 +16,16 @@ mod sessions;
 mod sign_in;
 mod totp;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use context::{RequestContext, UnauthenticatedReason};
 pub use host_user::HostUser;
 pub use login_links::LINK_LIFETIME;
 pub use rights::Rights;
 pub use sessions::{ClientInfo, SessionRecord};
 pub use sign_in::{IssuedTicket, SignIn, SignInError, TicketCaller};
+
+/// Locks a mutex, even if it is poisoned.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

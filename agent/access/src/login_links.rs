@@ -46,29 +46,30 @@ impl LoginLinks {
 
     /// Creates a link for a process and returns its secret. `now` is monotonic time.
     pub(super) fn create_link(&mut self, process: Process, now: Duration) -> String {
-        self.pending.retain(|_, open| open.expires_at > now);
+        self.pending.retain(|_, link| link.expires_at > now);
         if self.pending.len() >= LINKS_MAX {
             let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
-            self.pending
-                .values()
-                .for_each(|open| *counts.entry(open.process.uid).or_default() += 1);
-            let order =
-                |open: &PendingLink| (Reverse(counts.get(&open.process.uid)), open.expires_at);
-            let oldest = self.pending.iter().min_by_key(|(_, open)| order(open));
-            if let Some(oldest) = oldest.map(|(hash, _)| *hash) {
+            for link in self.pending.values() {
+                *counts.entry(link.process.uid).or_default() += 1;
+            }
+            let oldest = self
+                .pending
+                .iter()
+                .min_by_key(|(_, link)| (Reverse(counts.get(&link.process.uid)), link.expires_at));
+            if let Some((&oldest, _)) = oldest {
                 self.pending.remove(&oldest);
             }
         }
         let secret = BASE64URL_NOPAD.encode(&rand::random::<[u8; 24]>());
-        self.pending
-            .insert(hash_secret(&secret), PendingLink { process, expires_at: now + LINK_LIFETIME });
+        let link = PendingLink { process, expires_at: now + LINK_LIFETIME };
+        self.pending.insert(hash_secret(&secret), link);
         secret
     }
 
     /// Consumes a link. Returns `None` if it is unknown, used or expired.
     pub(super) fn redeem_link(&mut self, secret: &str, now: Duration) -> Option<Process> {
-        let open = self.pending.remove(&hash_secret(secret.trim()))?;
-        (open.expires_at > now).then_some(open.process)
+        let link = self.pending.remove(&hash_secret(secret.trim()))?;
+        (link.expires_at > now).then_some(link.process)
     }
 }
 

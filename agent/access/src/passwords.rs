@@ -46,9 +46,6 @@ impl PasswordHashPool {
     }
 
     /// Hashes a password into a PHC string.
-    ///
-    /// # Errors
-    /// [`Overloaded`].
     pub(super) async fn hash_password(&self, password: String) -> Result<String, Overloaded> {
         let salt: [u8; 16] = rand::random();
         self.run_with_concurrency_limit(move || {
@@ -61,9 +58,6 @@ impl PasswordHashPool {
 
     /// Verifies a password against a hash. Without a hash it takes just as long and returns
     /// `false`, so timing does not reveal which users exist.
-    ///
-    /// # Errors
-    /// [`Overloaded`].
     pub(super) async fn verify_password(
         &self,
         password: String,

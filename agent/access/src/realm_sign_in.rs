@@ -11,7 +11,8 @@ use peerage_types::id::{SessionId, UserId};
 
 use super::passwords::Overloaded;
 use super::sessions::ClientInfo;
-use super::sign_in::{IssuedTicket, PASSWORD_EXPIRED, SignIn, SignInError, lock_ignoring_poison};
+use super::sign_in::{IssuedTicket, PASSWORD_EXPIRED, SignIn, SignInError};
+use crate::lock;
 use crate::realms::{
     Callback, Claims, Flow, PasswordCheck, RealmError, RealmErrorKind, Replication, UserQuery,
 };
@@ -73,7 +74,7 @@ impl SignIn {
             Some(login) if realm.login_in(login).is_some() => login,
             _ => name,
         };
-        let attempt = lock_ignoring_poison(&state.attempts).begin(key, source, self.now().mono)?;
+        let attempt = lock(&state.attempts).begin(key, source, self.now().mono)?;
 
         let identity = match self.ask_directory(realm, query, password).await {
             PasswordCheck::Accepted(identity) => identity,
@@ -81,11 +82,8 @@ impl SignIn {
                 let why = why.unwrap_or_else(|| {
                     format!("a wrong password was entered from {}", client.address)
                 });
-                self.report_failure(
-                    self.rights().policy().access.account_of(name),
-                    Some(source),
-                    &why,
-                );
+                let access = self.rights().policy().access;
+                self.report_failure(access.account_of(name), Some(source), &why);
                 return Err(SignInError::Wrong);
             }
             PasswordCheck::Expired => {
@@ -95,7 +93,7 @@ impl SignIn {
             }
             PasswordCheck::Unavailable { cause, was_sent } => {
                 if !was_sent {
-                    lock_ignoring_poison(&state.attempts).refund(attempt);
+                    lock(&state.attempts).refund(attempt);
                 }
                 return Err(self.unavailable(realm, &cause));
             }
@@ -108,7 +106,7 @@ impl SignIn {
             method += &self.check_code(&account, code.unwrap_or_default(), Some(source)).await?;
         }
 
-        lock_ignoring_poison(&state.attempts).refund(attempt);
+        lock(&state.attempts).refund(attempt);
         Ok(self.begin_realm_session(SessionId(rand::random()), account, &method, client))
     }
 
@@ -134,25 +132,19 @@ impl SignIn {
     }
 
     /// Returns the address at the provider to which the browser goes for this flow.
-    ///
-    /// # Errors
-    /// [`SignInError`].
     pub async fn authorization_url(&self, flow: &Flow) -> Result<String, SignInError> {
         let realm = self.oidc_realm(&flow.realm)?;
         let state = self.realms().state(&realm);
         let _permit = state.admit_redirect().await.ok_or(Overloaded)?;
 
-        let unavailable = |error| self.unavailable(&realm, &error);
-        let provider = self.realms().provider(&realm).await.map_err(unavailable)?;
-        let oidc = provider.discover().await.map_err(unavailable)?;
-        let url = oidc.authorization_url(flow).map_err(unavailable)?;
-        Ok(String::from(url))
+        let url = async {
+            let provider = self.realms().provider(&realm).await?;
+            provider.discover().await?.authorization_url(flow)
+        };
+        url.await.map(String::from).map_err(|error| self.unavailable(&realm, &error))
     }
 
     /// Signs a user in with the callback that `flow` expects.
-    ///
-    /// # Errors
-    /// [`SignInError`].
     pub async fn by_callback(
         &self,
         flow: &Flow,
@@ -161,11 +153,8 @@ impl SignIn {
     ) -> Result<IssuedTicket, SignInError> {
         let realm = self.oidc_realm(&flow.realm)?;
         let state = self.realms().state(&realm);
-        let attempt = lock_ignoring_poison(&state.attempts).begin(
-            &flow.state(),
-            client.address.into(),
-            self.now().mono,
-        )?;
+        let source = Source::from(client.address);
+        let attempt = lock(&state.attempts).begin(&flow.state(), source, self.now().mono)?;
 
         if self.has_seen_session(&flow.session()) {
             return Err(SignInError::Barred(
@@ -179,7 +168,7 @@ impl SignIn {
 
         let observation = Observation { redirect_url: flow.redirect_url.clone(), warning };
         let account = self.provision(&realm, identity, Some(observation)).await?;
-        lock_ignoring_poison(&state.attempts).refund(attempt);
+        lock(&state.attempts).refund(attempt);
         let method = format!("the realm {}", realm.name);
         Ok(self.begin_realm_session(flow.session(), account, &method, client))
     }

@@ -5,12 +5,14 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use peerage_access_proto::{Caller, Host, Policy};
 use peerage_node::node::Node;
+
+use crate::lock;
 
 /// Upper bound on the time in which a file can be rewritten without a new ctime. The kernel's file
 /// timestamp clock ticks every few milliseconds.
@@ -90,7 +92,7 @@ impl HostUsers {
 
     /// Returns the current group membership, and rereads the file if it has changed.
     fn current_membership(&self) -> Arc<Host> {
-        let mut entry = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entry = lock(&self.cache);
         let file = FileVersion::from_path(&self.groups).ok();
         match &*entry {
             Some(entry) if entry.file.is_some() && entry.file == file => entry.host.clone(),
@@ -107,29 +109,27 @@ impl HostUsers {
 
     /// Returns the group membership as of the last read.
     fn cached_membership(&self) -> Arc<Host> {
-        let entry = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        let host = entry.as_ref().map(|entry| entry.host.clone());
-        drop(entry);
+        let host = lock(&self.cache).as_ref().map(|entry| entry.host.clone());
         host.unwrap_or_else(|| self.current_membership())
     }
 
     fn read_group_file(&self) -> Host {
         let text = fs::read_to_string(&self.groups).unwrap_or_default();
-        let listed = GroupEntry::find_by_name(&text, &self.group);
+        let group = GroupEntry::find_by_name(&text, &self.group);
         Host {
             agent_uid: self.agent_uid,
             group: self.group.clone(),
-            group_id: listed.as_ref().map(|listed| listed.id),
-            members: listed.map(|listed| listed.members).unwrap_or_default(),
+            group_id: group.as_ref().map(|group| group.id),
+            members: group.map(|group| group.members).unwrap_or_default(),
         }
     }
 }
 
 impl FileVersion {
     fn from_path(path: &Path) -> io::Result<Self> {
-        let found = fs::metadata(path)?;
-        let changed = (found.ctime(), found.ctime_nsec());
-        Ok(Self { inode: found.ino(), bytes: found.len(), changed })
+        let metadata = fs::metadata(path)?;
+        let changed = (metadata.ctime(), metadata.ctime_nsec());
+        Ok(Self { inode: metadata.ino(), bytes: metadata.len(), changed })
     }
 
     /// Returns whether another change to the file would alter its ctime.

@@ -69,12 +69,10 @@ impl Sessions {
         if self.records.len() >= SESSIONS_MAX {
             self.evict_one();
         }
-        let ticket = ticket.clone();
-        let name = name.to_owned();
-        self.records.insert(
-            ticket.session,
-            SessionRecord { ticket, name, from: truncate_user_agent(client), used_ms: now_ms },
-        );
+        let from = truncate_user_agent(client);
+        let record =
+            SessionRecord { ticket: ticket.clone(), name: name.to_owned(), from, used_ms: now_ms };
+        self.records.insert(ticket.session, record);
     }
 
     /// Evicts the least recently used session of the user with the most sessions, so that repeated
@@ -100,10 +98,10 @@ impl Sessions {
 
     /// Returns the sessions that have not expired, most recently used first.
     pub(super) fn active_sessions(&self, now_ms: u64) -> Vec<SessionRecord> {
-        let open = self.records.values().filter(|record| now_ms < record.ticket.times.idle_ms());
-        let mut open: Vec<SessionRecord> = open.cloned().collect();
-        open.sort_by_key(|record| Reverse(record.used_ms));
-        open
+        let active = self.records.values().filter(|record| now_ms < record.ticket.times.idle_ms());
+        let mut active: Vec<SessionRecord> = active.cloned().collect();
+        active.sort_by_key(|record| Reverse(record.used_ms));
+        active
     }
 
     pub(super) fn end_session(&mut self, session: SessionId) {

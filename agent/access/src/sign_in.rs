@@ -1,11 +1,11 @@
 //! Authentication by password, TOTP code, sign-in link, session ticket or API token.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use peerage_access_proto::{
-    Account, ApiToken, Attempts, AuthMethod, Bearer, Caller, Process, Subject, Ticket, TicketError,
-    Times, Token, TokenError, TooManyAttempts, User, is_recovery_code,
+    Account, ApiToken, Attempt, Attempts, AuthMethod, Bearer, Caller, Process, Subject, Ticket,
+    TicketError, Times, Token, TokenError, TooManyAttempts, User, is_recovery_code,
 };
 use peerage_base::log_throttle::KeyedLogThrottle;
 use peerage_base::task::spawn;
@@ -24,6 +24,7 @@ use super::passwords::{Overloaded, PasswordHashPool};
 use super::rights::Rights;
 use super::sessions::{ClientInfo, SessionRecord, Sessions};
 use super::totp::{self, TotpError};
+use crate::lock;
 use crate::realms::{PasswordCheck, RealmService, UserQuery};
 
 pub(super) const PASSWORD_EXPIRED: &str =
@@ -125,9 +126,6 @@ impl SignIn {
     }
 
     /// Signs a user in by password, and by TOTP code if the user has one configured.
-    ///
-    /// # Errors
-    /// [`SignInError`].
     pub async fn by_password(
         &self,
         name: &str,
@@ -142,29 +140,33 @@ impl SignIn {
         if let Some(directory) = Self::directory_for(&policy.access, name) {
             return self.by_directory(directory, name, &password, code, client).await;
         }
+
         let now = state.node.now();
         let source = Source::from(client.address);
-        let attempt = lock_ignoring_poison(&state.attempts).begin(name, source, now.mono)?;
+        let attempt = lock(&state.attempts).begin(name, source, now.mono)?;
         let account = policy.access.account_of(name);
         let hash = account.as_ref().and_then(|account| account.password.clone());
-        let is_right = state.passwords.verify_password(password, hash).await;
+        let verified = state.passwords.verify_password(password, hash).await;
         // A successful attempt is not counted against the rate limit. If a TOTP code is also
         // required, a correct password alone still counts, because the difference would reveal it
         // to someone guessing passwords.
-        let needs_code = account.as_ref().is_some_and(|account| account.codes.is_some());
-        let mut attempt = Some(attempt);
-        let is_refunded = is_right.is_err() || (is_right == Ok(true) && !needs_code);
-        if let Some(attempt) = attempt.take_if(|_| is_refunded) {
-            lock_ignoring_poison(&state.attempts).refund(attempt);
-        }
+        let needs_code = account.is_some_and(|account| account.codes.is_some());
+        let is_refunded = verified.is_err() || (verified == Ok(true) && !needs_code);
+        let unrefunded = if is_refunded {
+            self.refund(attempt);
+            None
+        } else {
+            Some(attempt)
+        };
 
-        let is_right = is_right?;
+        let is_right = verified?;
         let Some(account) = account.filter(|_| is_right) else {
-            let why = match account.is_some_and(|account| account.password_contested) {
-                true => "two different passwords were set during a network partition, so neither \
-                     works until one is set again"
-                    .to_owned(),
-                false => format!("a wrong password was entered from {}", client.address),
+            let why = if account.is_some_and(|account| account.password_contested) {
+                "two different passwords were set during a network partition, so neither works \
+                 until one is set again"
+                    .to_owned()
+            } else {
+                format!("a wrong password was entered from {}", client.address)
             };
             self.report_failure(account, Some(source), &why);
             return Err(SignInError::Wrong);
@@ -174,16 +176,23 @@ impl SignIn {
             self.report_failure(Some(account), Some(source), &why);
             return Err(SignInError::Barred(why));
         }
-        let mut by = "a password".to_owned();
+
+        let mut method = "a password".to_owned();
         if account.codes.is_some() {
-            by += " and ";
-            by += &self.check_code(account, code.unwrap_or_default(), Some(source)).await?;
-            if let Some(attempt) = attempt {
-                lock_ignoring_poison(&state.attempts).refund(attempt);
+            method += " and ";
+            method += &self.check_code(account, code.unwrap_or_default(), Some(source)).await?;
+            if let Some(attempt) = unrefunded {
+                self.refund(attempt);
             }
         }
         let bearer = Bearer::User { id: account.id, generation: account.generation.clone() };
-        Ok(self.begin_session(SessionId(rand::random()), bearer, &account.name.shown, &by, client))
+        Ok(self.begin_session(
+            SessionId(rand::random()),
+            bearer,
+            &account.name.shown,
+            &method,
+            client,
+        ))
     }
 
     /// Verifies a TOTP or recovery code and marks it as used. Returns a description of the kind of
@@ -198,20 +207,19 @@ impl SignIn {
         source: Option<Source>,
     ) -> Result<String, SignInError> {
         let state = &self.0;
-        let attempt = match is_recovery_code(code) {
-            true => None,
-            false => Some(
-                lock_ignoring_poison(&state.attempts)
-                    .begin_code(account.id, state.node.now().mono)?,
-            ),
+        // Recovery codes are too long to be guessed, so they are not rate limited.
+        let attempt = if is_recovery_code(code) {
+            None
+        } else {
+            Some(lock(&state.attempts).begin_code(account.id, self.now().mono)?)
         };
-        let taken = totp::verify_and_consume_code(&state.node, account, code).await;
-        if !matches!(taken, Err(TotpError::Rejected(_))) {
-            attempt
-                .into_iter()
-                .for_each(|attempt| lock_ignoring_poison(&state.attempts).refund(attempt));
+        let result = totp::verify_and_consume_code(&state.node, account, code).await;
+        if let Some(attempt) = attempt
+            && !matches!(result, Err(TotpError::Rejected(_)))
+        {
+            self.refund(attempt);
         }
-        taken.map_err(|why| match why {
+        result.map_err(|why| match why {
             TotpError::Rejected(why) => {
                 let why = format!("the password was correct, but {why}");
                 self.report_failure(Some(account), source, &why);
@@ -229,27 +237,21 @@ impl SignIn {
         let Caller::Process(process @ Process { session: None, .. }) = caller else {
             return None;
         };
-        let secret = lock_ignoring_poison(&self.0.links)
-            .create_link(process.clone(), self.0.node.now().mono);
+        let secret = lock(&self.0.links).create_link(process.clone(), self.0.node.now().mono);
         Some((secret, policy.now_ms + super::LINK_LIFETIME.as_millis() as u64))
     }
 
     /// Counts a request for a link, and returns whether it is within the caller's rate limit.
     pub fn admit_link_request(&self, caller: &Caller) -> bool {
         let Caller::Process(process) = caller else { return true };
-        lock_ignoring_poison(&self.0.links).admit(process.uid, self.0.node.now().mono)
+        lock(&self.0.links).admit(process.uid, self.0.node.now().mono)
     }
 
     /// Signs in as the user who requested the link.
-    ///
-    /// # Errors
-    /// [`SignInError`].
     pub fn by_link(&self, secret: &str, client: &ClientInfo) -> Result<IssuedTicket, SignInError> {
         // A 192-bit secret cannot be guessed, so attempts are not rate limited.
         let now = self.0.node.now().mono;
-        let process = lock_ignoring_poison(&self.0.links)
-            .redeem_link(secret, now)
-            .ok_or(SignInError::NoLink)?;
+        let process = lock(&self.0.links).redeem_link(secret, now).ok_or(SignInError::NoLink)?;
         let name = process.to_string();
         let bearer = Bearer::Local { uid: process.uid, name: process.user };
         Ok(self.begin_session(SessionId(rand::random()), bearer, &name, "a sign-in link", client))
@@ -267,20 +269,14 @@ impl SignIn {
     ) -> IssuedTicket {
         let now_ms = self.0.node.now().wall_ms;
         let ticket = Ticket::new(self.0.node.id(), self.datacenter(), session, bearer, now_ms);
-        lock_ignoring_poison(&self.0.sessions).record_use(&ticket, name, client, now_ms);
-        self.report(
-            name,
-            TaskStatus::Ok,
-            format!("{name} signed in with {method} from {}", client.address),
-        );
+        lock(&self.0.sessions).record_use(&ticket, name, client, now_ms);
+        let message = format!("{name} signed in with {method} from {}", client.address);
+        self.report(name, TaskStatus::Ok, message);
         self.issue_ticket(&ticket)
     }
 
     /// Authenticates a caller by session ticket. `is_active` is true for a user action, and false
     /// for a background request of an open page.
-    ///
-    /// # Errors
-    /// [`TicketError`].
     pub fn by_ticket(
         &self,
         text: &str,
@@ -294,7 +290,7 @@ impl SignIn {
             process.gid = HostUser::of(process.uid).map_or(process.gid, |user| user.group);
         }
         {
-            let sessions = lock_ignoring_poison(&self.0.sessions);
+            let sessions = lock(&self.0.sessions);
             if sessions.has_ended(&ticket.session) {
                 return Err(TicketError::Ended);
             }
@@ -305,17 +301,13 @@ impl SignIn {
                 return Err(TicketError::Forgotten);
             }
         }
-        let renewed = ticket.renewed(policy.me, self.datacenter(), policy.now_ms);
-        let renewed = renewed.filter(|_| is_active);
-        if is_active {
-            let presented = renewed.as_ref().unwrap_or(&ticket);
-            lock_ignoring_poison(&self.0.sessions).record_use(
-                presented,
-                &caller.to_string(),
-                client,
-                policy.now_ms,
-            );
+        if !is_active {
+            return Ok(TicketCaller { caller, renewed: None });
         }
+
+        let renewed = ticket.renewed(policy.me, self.datacenter(), policy.now_ms);
+        let latest = renewed.as_ref().unwrap_or(&ticket);
+        lock(&self.0.sessions).record_use(latest, &caller.to_string(), client, policy.now_ms);
         Ok(TicketCaller { caller, renewed: renewed.map(|ticket| self.issue_ticket(&ticket)) })
     }
 
@@ -325,13 +317,13 @@ impl SignIn {
     pub fn reissue_after_leaving(&self, ticket: &str) -> Option<IssuedTicket> {
         let ticket = Ticket::read(ticket).ok()?;
         let state = &self.0;
-        let is_of_host =
+        let is_local =
             matches!(ticket.bearer, Bearer::Local { .. }) && ticket.signer == state.node.id();
         let is_open = {
-            let sessions = lock_ignoring_poison(&state.sessions);
+            let sessions = lock(&state.sessions);
             sessions.contains(&ticket.session) && !sessions.has_ended(&ticket.session)
         };
-        if !is_of_host || !is_open || self.datacenter().is_some() {
+        if !is_local || !is_open || self.datacenter().is_some() {
             return None;
         }
         let times = Times { made_ms: state.node.now().wall_ms, ..ticket.times };
@@ -339,17 +331,12 @@ impl SignIn {
     }
 
     /// Authenticates a caller by API token and records its use.
-    ///
-    /// # Errors
-    /// [`SignInError`].
     pub fn by_token(&self, text: &str) -> Result<Caller, SignInError> {
         let presented = ApiToken::read(text)?;
         let policy = self.0.rights.policy();
         let token = policy.access.token(&presented.id).filter(|token| {
-            let one = token.hash.as_bytes();
-            let other = presented.hash();
             // Both values are hashes, so comparison timing reveals nothing about the secret.
-            one == other.as_bytes() && token.is_valid_at(policy.now_ms)
+            token.hash == presented.hash() && token.is_valid_at(policy.now_ms)
         });
         let token = token.ok_or(SignInError::TokenGone)?;
         let name = policy.access.name_of(&token.user);
@@ -373,7 +360,7 @@ impl SignIn {
         let edit = Token::record_use_edit(now_ms);
         let hour = now_ms / peerage_access_proto::LAST_USED_INTERVAL_MS;
         {
-            let mut uses = lock_ignoring_poison(&self.0.uses);
+            let mut uses = lock(&self.0.uses);
             if uses.insert(token, hour) == Some(hour) {
                 return;
             }
@@ -412,8 +399,7 @@ impl SignIn {
         password: String,
     ) -> Result<(), SignInError> {
         let state = &self.0;
-        let attempt = lock_ignoring_poison(&state.attempts)
-            .begin_reauth(account.id, state.node.now().mono)?;
+        let attempt = lock(&state.attempts).begin_reauth(account.id, state.node.now().mono)?;
         let access = state.rights.policy().access;
         let directory =
             access.realms().of_user(&account.id).filter(|realm| realm.kind.is_directory());
@@ -433,7 +419,7 @@ impl SignIn {
             None => state.passwords.verify_password(password, account.password.clone()).await,
         };
         if is_right != Ok(false) {
-            lock_ignoring_poison(&state.attempts).refund(attempt);
+            self.refund(attempt);
             return is_right.map(|_| ()).map_err(SignInError::from);
         }
         let why = "a wrong password was entered in an open session of this user";
@@ -444,25 +430,29 @@ impl SignIn {
     /// Returns the active sessions that this node has seen, most recently used first.
     pub fn sessions(&self) -> Vec<SessionRecord> {
         let policy = self.0.rights.policy();
-        let mut sessions = lock_ignoring_poison(&self.0.sessions).active_sessions(policy.now_ms);
-        sessions.retain(|seen| seen.ticket.caller(&policy, self.datacenter()).is_ok());
+        let mut sessions = lock(&self.0.sessions).active_sessions(policy.now_ms);
+        sessions.retain(|record| record.ticket.caller(&policy, self.datacenter()).is_ok());
         sessions
     }
 
     /// Ends a session on this node. On other nodes it is ended by a replicated record.
     pub fn end_session(&self, session: SessionId) {
-        lock_ignoring_poison(&self.0.sessions).end_session(session);
+        lock(&self.0.sessions).end_session(session);
     }
 
     /// Whether this node knows that the session has begun or ended.
     pub(super) fn has_seen_session(&self, session: &SessionId) -> bool {
         let is_revoked = self.0.rights.policy().access.is_session_revoked(session);
-        let sessions = lock_ignoring_poison(&self.0.sessions);
+        let sessions = lock(&self.0.sessions);
         is_revoked || sessions.contains(session) || sessions.has_ended(session)
     }
 
     pub(super) fn now(&self) -> Now {
         self.0.node.now()
+    }
+
+    fn refund(&self, attempt: Attempt) {
+        lock(&self.0.attempts).refund(attempt);
     }
 
     fn datacenter(&self) -> Option<DataCenterId> {
@@ -489,30 +479,17 @@ impl SignIn {
         // A failure without a source is not a guess, and one cause must not hide another.
         let key = if source.is_some() { name.to_owned() } else { [name, why].concat() };
         if let Some(repeated) = self.0.failures.record((key, source)) {
-            self.report(
-                name,
-                TaskStatus::Failed,
-                format!("{name} failed to sign in: {why}{repeated}"),
-            );
+            let message = format!("{name} failed to sign in: {why}{repeated}");
+            self.report(name, TaskStatus::Failed, message);
         }
     }
 
     fn report(&self, user: &str, status: TaskStatus, message: String) {
         let node = &self.0.node;
-        node.tasks().record(
-            TaskRecord {
-                user: user.to_owned(),
-                ..TaskRecord::new("sign-in", &node.name(), "access".to_owned())
-            },
-            status,
-            &message,
-        );
+        let task = TaskRecord::new("sign-in", &node.name(), "access".to_owned());
+        node.tasks().record(TaskRecord { user: user.to_owned(), ..task }, status, &message);
         let kind = if status == TaskStatus::Ok { "signed-in" } else { "sign-in-failed" };
         let event = FeedEvent::local_observation(kind, &node.name(), message);
         node.events().publish(event, node.now().wall_ms);
     }
-}
-
-pub(super) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -41,9 +41,10 @@ pub(super) async fn verify_and_consume_code(
     let user = account.id;
     let path = Subject::User(user).path();
 
-    let place = path.clone();
+    // Verify the code.
+    let key_path = path.clone();
     let opened = replica
-        .read(move |replica| replica.open(&place, &TotpState::key_field(), &sealed))
+        .read(move |replica| replica.open(&key_path, &TotpState::key_field(), &sealed))
         .await
         .map_err(|error| TotpError::Unavailable(error.to_string()))?;
     let key = opened.as_ref().ok().and_then(|key| TotpKey::read(key.as_str()?));
@@ -59,30 +60,35 @@ pub(super) async fn verify_and_consume_code(
         });
     };
 
-    let by = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>());
+    // Claim it, unless it was used in the meantime.
+    let claim_id = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>());
     let claimed = matched.clone();
-    let text = by.clone();
+    let stored_claim_id = claim_id.clone();
     let actor = Actor { who: account.name.shown.clone(), via: "sign-in".into() };
     let claiming = replica.transact(actor, true, move |_, views| {
         let account = views.access.account(&user);
         let codes = account.and_then(|account| account.codes.as_ref());
         let codes = codes.filter(|codes| codes.is_unused(&claimed)).ok_or(())?;
-        Ok(((), vec![(path, codes.claim_edit(&claimed, &text))]))
+        Ok(((), vec![(path, codes.claim_edit(&claimed, &stored_claim_id))]))
     });
-    let written = claiming.await.map_err(|error| match error {
+    let ((), written) = claiming.await.map_err(|error| match error {
         TransactionError::Decided(()) => WRONG,
         TransactionError::Failed(why) => TotpError::Unavailable(why.to_string()),
     })?;
-    wait_for_online_members(&membership, written.1).await;
+
+    // Look for another claim only after the members have ours. Of two nodes that claim the code at
+    // once, at least one then sees the other's.
+    wait_for_online_members(&membership, written).await;
     let access = replica.views().borrow().access.clone();
     let codes = access.account(&user).and_then(|account| account.codes.as_ref());
-    let codes = codes.filter(|codes| codes.is_sole_claim(&matched, &by)).ok_or(WRONG)?;
+    let codes = codes.filter(|codes| codes.is_sole_claim(&matched, &claim_id)).ok_or(WRONG)?;
     Ok(describe_code(&matched, codes))
 }
 
 fn describe_code(matched: &VerifiedCode, codes: &TotpState) -> String {
-    match matched.is_recovery() {
-        false => "a TOTP code".to_owned(),
-        true => format!("a recovery code ({} are left)", codes.recovery_left()),
+    if matched.is_recovery() {
+        format!("a recovery code ({} are left)", codes.recovery_left())
+    } else {
+        "a TOTP code".to_owned()
     }
 }

@@ -1,6 +1,6 @@
 //! What a node needs to talk to the provider of one realm.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use peerage_access_proto::{Attempts, BoundSecret, Realm, RealmTrust};
@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use super::error::{RealmError, RealmErrorKind};
+use crate::lock;
 
 /// Maximum number of a realm's sign-ins that talk to the provider at once.
 const SIGN_INS_MAX: usize = 8;
@@ -69,7 +70,7 @@ impl RealmState {
 
     /// Returns a client that trusts these certificates. It is rebuilt only when they change.
     fn egress_trusting(&self, certificates: String) -> Egress {
-        let mut cached = self.egress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = lock(&self.egress);
         if cached.certificates != certificates {
             let egress = cached.egress.also_trusting(&certificates);
             *cached = CachedEgress { certificates, egress };
@@ -158,10 +159,8 @@ impl Provider {
     ) -> Result<T, RealmError> {
         let seconds = limit.as_secs();
         timeout(limit, work).await.map_err(|_| {
-            self.connection_failure(
-                address,
-                &format!("the server did not answer within {seconds} s"),
-            )
+            let why = format!("the server did not answer within {seconds} s");
+            self.connection_failure(address, &why)
         })?
     }
 

@@ -1,7 +1,7 @@
 //! The entry point to the realms of a node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use peerage_access_proto::{AuditStamp, Identity, Realm, RealmUsers};
 use peerage_api::monitor::doctor::{Finding, Level};
@@ -11,6 +11,7 @@ use peerage_node::replica::{Edits, TransactionError, Views};
 
 use super::error::RealmError;
 use super::provider::{Provider, RealmState, node_failure};
+use crate::lock;
 
 const NO_CLUSTER: &str = "this node is not in a cluster";
 
@@ -37,17 +38,12 @@ impl RealmService {
     }
 
     pub(crate) fn state(&self, realm: &Realm) -> Arc<RealmState> {
-        self.states
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(realm.name.clone())
-            .or_default()
-            .clone()
+        lock(&self.states).entry(realm.name.clone()).or_default().clone()
     }
 
     /// Drops the state of the realms that no longer exist.
     pub(super) fn retain_states(&self, exists: impl Fn(&str) -> bool) {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| exists(name));
+        lock(&self.states).retain(|name, _| exists(name));
     }
 
     pub(crate) async fn provider(&self, realm: &Arc<Realm>) -> Result<Provider, RealmError> {

@@ -164,12 +164,10 @@ impl RealmService {
 
         let online = self.online_members();
         let committed = self.commit(realm, Replication::Background, move |users| {
-            let snapshot = match snapshot {
-                Ok(snapshot) => snapshot,
-                Err(error) => {
-                    DirectorySnapshot { failure: Some(error), ..DirectorySnapshot::default() }
-                }
-            };
+            let snapshot = snapshot.unwrap_or_else(|error| DirectorySnapshot {
+                failure: Some(error),
+                ..DirectorySnapshot::default()
+            });
             let mut edits = user_edits(users, &links, &snapshot);
             let record = sync_record(users, &snapshot);
 

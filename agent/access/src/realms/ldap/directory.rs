@@ -1,7 +1,7 @@
 //! Binds and searches on one server, and the failover to the second.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{MutexGuard, PoisonError};
+
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::connection::Server;
 use super::dialect::Dialect;
 use super::entry::Entry;
+use crate::lock;
 use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, excerpt, option};
 
@@ -54,11 +55,8 @@ pub(super) struct Directory<'p> {
 impl Provider {
     /// Returns the servers in their configured order.
     pub(super) fn servers(&self) -> Vec<&str> {
-        [&self.realm.options.server, &self.realm.options.fallback_server]
-            .into_iter()
-            .flatten()
-            .map(String::as_str)
-            .collect()
+        let options = &self.realm.options;
+        options.server.iter().chain(&options.fallback_server).map(String::as_str).collect()
     }
 
     /// Runs `work` on one server.
@@ -79,11 +77,6 @@ impl Provider {
         })?
     }
 
-    /// Locks the time at which the second server last took over from the first.
-    pub(super) fn failed_over(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.state.failed_over.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs `work` on the preferred server, and after an error on the other. If both fail, returns
     /// the preferred server's error.
     pub(super) async fn with_failover<'p, T, F: Future<Output = Result<T, RealmError>>>(
@@ -93,7 +86,7 @@ impl Provider {
     ) -> Result<T, RealmError> {
         let servers = self.servers();
         let has_failed_over =
-            self.failed_over().is_some_and(|since| since.elapsed() < FALLBACK_PERIOD);
+            lock(&self.state.failed_over).is_some_and(|since| since.elapsed() < FALLBACK_PERIOD);
         let has_fallback = servers.len() > 1;
         let prefers_fallback = has_fallback && has_failed_over;
         let (preferred, other) = if prefers_fallback { (1, 0) } else { (0, 1) };
@@ -104,7 +97,7 @@ impl Provider {
         };
 
         let result = self.on_server(servers[other], limit, &work).await.map_err(|_| first_error)?;
-        *self.failed_over() = if prefers_fallback { None } else { Some(Instant::now()) };
+        *lock(&self.state.failed_over) = if prefers_fallback { None } else { Some(Instant::now()) };
         Ok(result)
     }
 }
@@ -197,16 +190,16 @@ impl<'p> Directory<'p> {
         filter: &str,
         attributes: &[&str],
     ) -> Result<Vec<Entry>, RealmError> {
-        let mut all = Vec::new();
+        let mut matches = Vec::new();
         let mut cookie = Vec::new();
         loop {
             self.ldap.with_controls(PagedResults { size: PAGE_ENTRIES, cookie });
             let (entries, result) =
                 self.request(base, Scope::Subtree, filter, attributes, &[]).await?;
-            all.extend(entries);
+            matches.extend(entries);
             cookie = next_page_cookie(&result);
             if cookie.is_empty() {
-                return Ok(all);
+                return Ok(matches);
             }
         }
     }

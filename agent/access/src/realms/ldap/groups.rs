@@ -114,16 +114,16 @@ impl GroupResolver {
         other_terms: &str,
     ) -> Result<BTreeSet<String>, RealmError> {
         let mut pending = directory.groups_with(member, other_terms).await?;
-        let mut seen = BTreeSet::new();
+        let mut ancestors = BTreeSet::new();
         while let Some(group) = pending.pop() {
             if !self.parents.contains_key(&group) {
                 self.parents.insert(group.clone(), directory.groups_with(&group, "").await?);
             }
-            if seen.insert(group.to_lowercase()) {
+            if ancestors.insert(group.to_lowercase()) {
                 pending.extend_from_slice(&self.parents[&group]);
             }
         }
-        Ok(seen)
+        Ok(ancestors)
     }
 }
 
@@ -193,11 +193,7 @@ impl<'p> Directory<'p> {
 
         let base = self.group_base();
         // A base with escapes has several spellings, so it is not compared.
-        if base.contains('\\') || is_in_subtree(&group.dn, base) {
-            Ok(Some(group))
-        } else {
-            Ok(None)
-        }
+        Ok((base.contains('\\') || is_in_subtree(&group.dn, base)).then_some(group))
     }
 
     /// Returns the DNs of the groups that list the DN `member` or match `other_terms`.

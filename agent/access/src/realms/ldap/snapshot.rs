@@ -8,6 +8,7 @@ use peerage_api::access::realms::SYNC_TIMEOUT;
 use super::directory::Directory;
 use super::entry::{Entry, escape};
 use super::groups::GroupResolver;
+use crate::lock;
 use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, option};
 
@@ -35,7 +36,7 @@ impl Provider {
         force: bool,
     ) -> Result<DirectorySnapshot, RealmError> {
         // The second server may be a replica that lags, so each sync gives the first another try.
-        *self.failed_over() = None;
+        *lock(&self.state.failed_over) = None;
         self.with_failover(SYNC_TIMEOUT, |directory| directory.read_snapshot(links, force)).await
     }
 }

@@ -156,20 +156,26 @@ impl<'p> Directory<'p> {
             format!("(&{}({}=*))", option(&options.user_filter), option(&options.user_attribute));
         let search_account = option(&options.bind_dn).replace(' ', "");
         let sample = self.sample(base, &filter, &self.user_attributes()).await?;
-        let other =
+        let user =
             sample.into_iter().find(|user| !same_name(&user.dn.replace(' ', ""), &search_account));
-        let user = other.ok_or_else(|| {
+        let user = user.ok_or_else(|| {
             RealmErrorKind::Filter.error(
                 format!("{address} shows no user below {base} who matches {filter}"),
                 FILTER_REMEDY,
             )
         })?;
 
-        let subject = self.subject_of(&user)?;
+        self.unique_subject_of(&user).await.map(drop)
+    }
+
+    /// Returns the user's subject, if a search for it finds exactly one entry. Two entries with one ID
+    /// would be the same user here.
+    async fn unique_subject_of(&mut self, user: &Entry) -> Result<String, RealmError> {
+        let subject = self.subject_of(user)?;
         if self.users_with_subjects(&[&subject]).await?.len() != 1 {
-            return Err(self.unusable_id(&user));
+            return Err(self.unusable_id(user));
         }
-        Ok(())
+        Ok(subject)
     }
 
     /// Returns the escaped value of the user's ID attribute, which must have exactly one value.
@@ -183,11 +189,7 @@ impl<'p> Directory<'p> {
     }
 
     pub(super) async fn identity_of(&mut self, user: &Entry) -> Result<Identity, RealmError> {
-        let subject = self.subject_of(user)?;
-        // Two entries with one ID would be the same user here.
-        if self.users_with_subjects(&[&subject]).await?.len() != 1 {
-            return Err(self.unusable_id(user));
-        }
+        let subject = self.unique_subject_of(user).await?;
 
         let groups = GroupResolver::new(self).await?.groups_of(self, user).await?;
         if groups.sure.is_empty() {

@@ -171,10 +171,6 @@ fn redirect_query<'r>(response: &'r Response<Value>, url: &str) -> Option<&'r st
 
 /// Returns the decoded value of a parameter, or an empty string if it is missing.
 fn query_parameter(query: &str, name: &str) -> String {
-    for (key, value) in url::form_urlencoded::parse(query.as_bytes()) {
-        if key == name {
-            return value.into_owned();
-        }
-    }
-    String::new()
+    let mut pairs = url::form_urlencoded::parse(query.as_bytes());
+    pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned()).unwrap_or_default()
 }

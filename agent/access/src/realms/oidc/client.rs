@@ -36,11 +36,8 @@ impl Provider {
     pub(crate) async fn discover(&self) -> Result<OidcClient<'_>, RealmError> {
         let issuer = option(&self.realm.options.issuer);
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let mut client = OidcClient {
-            provider: self,
-            session: self.egress.session(None),
-            metadata: Value::Null,
-        };
+        let session = self.egress.session(None);
+        let mut client = OidcClient { provider: self, session, metadata: Value::Null };
         let (head, metadata) = client.get(&url, None).await?.into_parts();
 
         let declared_issuer =
@@ -213,11 +210,8 @@ impl<'p> OidcClient<'p> {
             flow.verifier()
         );
         let post = |more: &str| {
-            WebRequest::post(
-                url.to_string(),
-                "application/x-www-form-urlencoded",
-                format!("{form}{more}"),
-            )
+            let body = format!("{form}{more}");
+            WebRequest::post(url.to_string(), "application/x-www-form-urlencoded", body)
         };
 
         let id = url_encoded(option(&provider.realm.options.client_id), false);
@@ -283,10 +277,8 @@ impl<'p> OidcClient<'p> {
         // closed.
         self.session.disconnect();
         let sending = async {
-            self.session
-                .exchange(&request)
-                .await
-                .map_err(|error| provider.egress_failure(&address, &error))
+            let response = self.session.exchange(&request).await;
+            response.map_err(|error| provider.egress_failure(&address, &error))
         };
         let response = provider.within(REQUEST_TIMEOUT, &address, Box::pin(sending)).await?;
 
