@@ -8,6 +8,7 @@ use peerage_certs_proto::{
     Source, Window,
 };
 use peerage_host::clock::rfc3339;
+use tracing::debug;
 
 use super::x509::{self, Chain};
 use super::{CertContext, CertError, KeyAndChain, ca};
@@ -25,6 +26,7 @@ impl CertContext {
         case: &CertCase<'_>,
         action: NextAction,
     ) -> Result<(), CertError> {
+        debug!(certificate = %case.slot.name, ?action, "starting an action");
         let result = match action {
             NextAction::Rest(_) => Ok(()),
             NextAction::MakeKey => self.generate_next_key(case).await,

@@ -9,7 +9,7 @@ use peerage_helper_proto::{CertFiles, Request};
 use peerage_node::command_output::mask_secrets;
 use peerage_types::address::Address;
 use tokio::time::{sleep, timeout};
-use tracing::info;
+use tracing::{debug, info};
 
 use super::x509::{self, Chain};
 use super::{CertContext, CertError, KeyAndChain};
@@ -31,10 +31,12 @@ impl CertContext {
         let is_key_lost = node_slot == case.slot
             && self.vault.load_key_and_chain(&node_slot, &issued.key).await?.is_none();
         if is_key_lost && case.renewal_reason_and_time().0 == Reason::Age {
+            info!(certificate = %case.slot.name, "requesting a renewal, because the key is lost");
             let asked_ms = self.now_ms().max(issued.fulfils.saturating_add(1));
             self.write_record(&node_slot, vec![Entry::Renew(asked_ms)]).await?;
         }
 
+        debug!(certificate = %case.slot.name, serial = issued.leaf.serial, "deploying");
         let outcome = self.install_and_verify(case).await;
         let fault = outcome.as_ref().err().map(ToString::to_string);
         let serial = &issued.leaf.serial;
@@ -116,6 +118,7 @@ impl CertContext {
         }
 
         let Some(port) = check else { return Ok(()) };
+        debug!(certificate = %case.slot.name, port, "waiting until the port serves it");
         self.wait_until_served(&port, &leaf).await
     }
 

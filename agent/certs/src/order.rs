@@ -15,6 +15,7 @@ use peerage_host::clock::rfc3339;
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_types::time::HumanDuration;
 use tokio::time::sleep;
+use tracing::{debug, info};
 
 use super::x509::{self, Chain};
 use super::{CertContext, CertError};
@@ -75,6 +76,7 @@ impl CertContext {
             certificate,
             format!("certs/{}", certificate),
         ));
+        info!(%certificate, account = %name, %plugin, "starting the order");
         let obtaining = attempt.obtain_certificate(name, plugin, profile.as_deref(), &pair.key);
         let outcome = tokio::select! {
             outcome = obtaining => Some(outcome),
@@ -86,10 +88,11 @@ impl CertContext {
         };
         match &outcome {
             Some(result) => task.end_with(result),
-            None => task.end(
-                TaskStatus::Interrupted,
-                "the certificate order is no longer assigned to this node",
-            ),
+            None => {
+                let why = "the certificate order is no longer assigned to this node";
+                info!(%certificate, "{why}");
+                task.end(TaskStatus::Interrupted, why);
+            }
         }
 
         attempt.clean_up_challenges().await;
@@ -126,7 +129,10 @@ impl OrderAttempt<'_> {
         self.proof = Some(self.context.prover.open(claim).await?);
 
         let mut order = match self.resume_recorded_order(&mut client).await? {
-            Some(order) => order,
+            Some(order) => {
+                info!(certificate = %self.case.slot.name, status = ?order.status, "resuming the order");
+                order
+            }
             None => {
                 let replaces = self.case.replaced_renewal_id();
                 let order = client.new_order(&names, profile, replaces).await?;
@@ -138,6 +144,7 @@ impl OrderAttempt<'_> {
         }
         if order.status == Status::Ready {
             self.commit_step(Step::Validated, None).await?;
+            debug!(certificate = %self.case.slot.name, "submitting the signing request");
             order = client.finalize(order, &x509::build_signing_request(key, &names)?).await?;
         }
         let order = client.wait_while(order, Status::Processing).await?;
@@ -145,6 +152,7 @@ impl OrderAttempt<'_> {
             return Err(CertError::Order(self.failure_reason(&mut client, &order).await?));
         }
 
+        debug!(certificate = %self.case.slot.name, "downloading the chain");
         let pem = client.chain(&order).await?;
         self.accept_chain(&pem, key, &names)
     }
@@ -206,6 +214,7 @@ impl OrderAttempt<'_> {
             let (challenges, offers): (Vec<_>, Vec<_>) = round.unzip();
             self.record_challenges(challenges).await?;
             self.publish_and_check_challenges().await?;
+            debug!(certificate = %self.case.slot.name, "asking the CA to validate");
             for offer in &offers {
                 client.accept(offer).await?;
             }
@@ -261,11 +270,15 @@ impl OrderAttempt<'_> {
     async fn publish_and_check_challenges(&mut self) -> Result<(), CertError> {
         let Some(proof) = &self.proof else { return Ok(()) };
         let challenges = &self.order.challenges;
+        debug!(certificate = %self.case.slot.name, "publishing the challenges");
         proof.publish(challenges).await?;
         sleep(Duration::from_secs(self.plugin.validation_delay)).await;
         let findings = match self.plugin.self_check {
             SelfCheck::Off => Vec::new(),
-            _ => proof.check(challenges, Duration::from_secs(self.plugin.self_check_timeout)).await,
+            _ => {
+                debug!(certificate = %self.case.slot.name, "running the pre-flight check");
+                proof.check(challenges, Duration::from_secs(self.plugin.self_check_timeout)).await
+            }
         };
 
         let fault = findings.iter().find_map(|Finding { from, name, target, fault }| {
@@ -324,6 +337,7 @@ impl OrderAttempt<'_> {
             let why = "another node has taken over the certificate order";
             return Err(CertError::Order(why.to_owned()));
         }
+        info!(certificate = %self.case.slot.name, ?step, "the order has completed a step");
         Ok(())
     }
 
@@ -331,6 +345,7 @@ impl OrderAttempt<'_> {
         if let Some(proof) = &self.proof
             && !self.order.challenges.is_empty()
         {
+            debug!(certificate = %self.case.slot.name, "withdrawing the challenges");
             proof.withdraw(&self.order.challenges).await;
         }
     }

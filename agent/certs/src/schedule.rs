@@ -12,6 +12,7 @@ use peerage_certs_proto::{
 use peerage_crdt::Edit;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::time::{Instant, sleep, sleep_until};
+use tracing::debug;
 
 use super::actions::issuing_account;
 use super::jobs::{CertJob, CertJobPool, CertJobResult};
@@ -329,6 +330,7 @@ async fn install_in_web_ui(
         }
     }
     if !pairs.is_empty() {
+        debug!(count = pairs.len(), "installing certificates in the web UI");
         web.use_certificates(&pairs)?;
     }
     result
@@ -340,6 +342,7 @@ async fn grant_permits(
     account: Arc<str>,
     attempts: BTreeSet<u64>,
 ) -> CertJobResult {
+    debug!(%account, orders = attempts.len(), "permitting orders");
     let permitted = context.commit_edits(move |_, fleet| {
         let queue = fleet.queue(&account).into_iter();
         let unblocked =
