@@ -57,7 +57,8 @@ impl PageBudget {
 
     /// Returns whether another line fits on the page.
     fn admits(&mut self, line: &LogLine) -> bool {
-        (self.lines, self.bytes) = (self.lines + 1, self.bytes + line.text.len() + LINE_OVERHEAD);
+        self.lines += 1;
+        self.bytes += line.text.len() + LINE_OVERHEAD;
         !self.is_limited || self.lines < LINES_MAX && self.bytes <= PAGE_BYTES_MAX
     }
 }
@@ -92,11 +93,12 @@ impl LogLine {
         let mut characters = original.trim_end_matches(['\r', '\n']).chars();
         for character in characters.by_ref().take(LINE_CHARS_MAX) {
             // Bidirectional overrides could make a line read differently than it is.
-            match (character.is_control() && character != '\t')
-                || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-            {
-                true => text.extend(character.escape_default()),
-                false => text.push(character),
+            let is_override =
+                matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+            if is_override || (character.is_control() && character != '\t') {
+                text.extend(character.escape_default());
+            } else {
+                text.push(character);
             }
         }
         text.extend(characters.next().map(|_| '…'));
@@ -173,11 +175,8 @@ impl LogPage {
             LogLine { time_ms, ..line }
         });
         let context = HEXLOWER.encode(&bytes[bytes.len().saturating_sub(CURSOR_CONTEXT)..]);
-        Self::new(
-            lines.collect(),
-            Some(format!("{}-{context}", offset + bytes.len() as u64)),
-            query,
-        )
+        let cursor = format!("{}-{context}", offset + bytes.len() as u64);
+        Self::new(lines.collect(), Some(cursor), query)
     }
 
     /// Parses the output of `journalctl --output=json`.
@@ -185,10 +184,8 @@ impl LogPage {
         let mut lines = Vec::new();
         let mut cursor = None;
         let mut budget = PageBudget::of(query);
-        for entry in output
-            .split(|byte| *byte == b'\n')
-            .filter_map(|line| serde_json::from_slice::<Value>(line).ok())
-        {
+        for json in output.split(|byte| *byte == b'\n') {
+            let Ok(entry) = serde_json::from_slice::<Value>(json) else { continue };
             // A message with control characters is an array of bytes.
             let message = match &entry["MESSAGE"] {
                 Value::Array(bytes) => {
@@ -196,10 +193,8 @@ impl LogPage {
                 }
                 text => text.as_str().unwrap_or_default().as_bytes().to_vec(),
             };
-            let time_ms = entry["__REALTIME_TIMESTAMP"]
-                .as_str()
-                .and_then(|micros| micros.parse::<u64>().ok())
-                .map(|micros| micros / 1000);
+            let micros = entry["__REALTIME_TIMESTAMP"].as_str().unwrap_or_default();
+            let time_ms = micros.parse::<u64>().ok().map(|micros| micros / 1000);
             let line = LogLine::new(time_ms, &message);
             if !budget.admits(&line) {
                 break;
@@ -214,44 +209,25 @@ impl LogPage {
     /// time in nanoseconds and the number of lines with that time, because Podman before 5.8 gives
     /// whole seconds.
     pub fn from_docker(
-        mut body: &[u8],
+        body: &[u8],
         query: &LogQuery,
         parse_time_ms: impl Fn(&str) -> Option<u64>,
     ) -> Self {
-        // Without a TTY, each message has an 8-byte header. With one, the body starts with a digit.
-        let mut messages = Vec::new();
-        while let Some(([0..=3, 0, 0, 0, length @ ..], rest)) = body.split_first_chunk::<8>() {
-            let (message, rest) =
-                rest.split_at(rest.len().min(u32::from_be_bytes(*length) as usize));
-            messages.extend(message.split_inclusive(|byte| *byte == b'\n'));
-            body = rest;
-        }
-        messages.extend(body.split_inclusive(|byte| *byte == b'\n'));
         let after = query.after.as_deref().and_then(DockerCursor::parse);
         let mut lines = Vec::new();
         let mut last = after;
         let mut budget = PageBudget::of(query);
         let mut repeated = 0;
-        for message in messages {
-            let stamp = message
-                .iter()
-                .position(|byte| *byte == b' ')
-                .and_then(|end| str::from_utf8(&message[..end]).ok());
-            let Some((stamp, time_ms)) =
-                stamp.and_then(|stamp| Some((stamp, parse_time_ms(stamp)?)))
-            else {
+        for message in docker_messages(body) {
+            let end = message.iter().position(|byte| *byte == b' ');
+            let stamp = end.and_then(|end| str::from_utf8(&message[..end]).ok());
+            let (Some(stamp), Some(time_ms)) = (stamp, stamp.and_then(&parse_time_ms)) else {
                 lines.push(LogLine::new(None, message));
                 continue;
             };
-            let fraction = String::from_iter(
-                stamp
-                    .chars()
-                    .skip_while(|character| *character != '.')
-                    .skip(1)
-                    .take_while(char::is_ascii_digit),
-            );
-            let nanos = u128::from(time_ms / 1000) * 1_000_000_000
-                + format!("{fraction:0<9.9}").parse::<u128>().unwrap_or_default();
+            let nanos = u128::from(time_ms / 1000) * 1_000_000_000 + subsecond_nanos(stamp);
+
+            // Skip the lines that the previous page had.
             if let Some(after) = after.filter(|after| nanos <= after.nanos) {
                 repeated += usize::from(nanos == after.nanos);
                 if nanos < after.nanos || repeated <= after.lines {
@@ -273,6 +249,26 @@ impl LogPage {
         }
         Self::new(lines, last.map(|cursor| cursor.to_string()), query)
     }
+}
+
+/// Splits the body of a Docker log into lines.
+fn docker_messages(mut body: &[u8]) -> Vec<&[u8]> {
+    // Without a TTY, each message has an 8-byte header. With one, the body starts with a digit.
+    let mut messages = Vec::new();
+    while let Some(([0..=3, 0, 0, 0, length @ ..], rest)) = body.split_first_chunk::<8>() {
+        let (message, rest) = rest.split_at(rest.len().min(u32::from_be_bytes(*length) as usize));
+        messages.extend(message.split_inclusive(|byte| *byte == b'\n'));
+        body = rest;
+    }
+    messages.extend(body.split_inclusive(|byte| *byte == b'\n'));
+    messages
+}
+
+/// Returns the fraction of a second in an RFC 3339 time, in nanoseconds.
+fn subsecond_nanos(stamp: &str) -> u128 {
+    let (_, rest) = stamp.split_once('.').unwrap_or_default();
+    let fraction: String = rest.chars().take_while(char::is_ascii_digit).collect();
+    format!("{fraction:0<9.9}").parse().unwrap_or_default()
 }
 
 /// Returns where in `bytes`, which begin at `offset` of the log, the lines after `cursor` start.

@@ -138,11 +138,8 @@ impl Target {
             } => {
                 let [org, bucket] = [organization, bucket].map(|name| url_encoded(name, false));
                 let url = format!("{influxdbproto}://{at}/api/v2/write?org={org}&bucket={bucket}");
-                let mut request = WebRequest::post(
-                    url,
-                    "text/plain; charset=utf-8",
-                    influx_lines(report).collect(),
-                );
+                let body = influx_lines(report).collect();
+                let mut request = WebRequest::post(url, "text/plain; charset=utf-8", body);
                 if let Some(token) = token {
                     request.headers.push(("authorization".to_owned(), format!("Token {token}")));
                 }
@@ -159,10 +156,8 @@ impl Target {
                 let mut request =
                     WebRequest::post(url, "application/json", otlp_body(report).to_string());
                 request.headers.extend(otel_headers.clone());
-                Payload::Request(WebRequest {
-                    is_compressed: otel_compression == "gzip",
-                    ..request
-                })
+                request.is_compressed = otel_compression == "gzip";
+                Payload::Request(request)
             }
         }
     }

@@ -30,10 +30,8 @@ pub const FACTS_MAX: usize = 64;
 /// Maximum accepted length of a node name or version, in bytes.
 const NAME_LEN_MAX: usize = 255;
 
-/// Maximum length of a replica digest, in bytes.
 const DIGEST_LEN_MAX: usize = 64;
 
-/// Maximum number of addresses parsed per node.
 const ADDRESSES_MAX: usize = 16;
 
 /// Maximum number of [`objectors`](NodeMeta::objectors) that a node reports.
@@ -225,17 +223,17 @@ impl NodeMeta {
             }
             name::FEATURES => self.features = Some(Features::parse(value)),
             name::TOPICS => {
-                let each = value.split_ascii_whitespace().take(SHARED_NOTICES_MAX);
-                self.topics = each.map(strip_control_chars).collect();
+                let words = value.split_ascii_whitespace().take(SHARED_NOTICES_MAX);
+                self.topics = words.map(strip_control_chars).collect();
             }
             name::HELD => self.held = ChangeCount::parse(value),
             name::ADDRESSES => {
-                let each = value.split_ascii_whitespace().take(ADDRESSES_MAX);
-                self.addresses = each.map(strip_control_chars).collect();
+                let words = value.split_ascii_whitespace().take(ADDRESSES_MAX);
+                self.addresses = words.map(strip_control_chars).collect();
             }
             name::OBJECTORS => {
-                let each = value.split_ascii_whitespace().take(OBJECTORS_MAX);
-                self.objectors = each.filter_map(|id| id.parse().ok()).collect();
+                let words = value.split_ascii_whitespace().take(OBJECTORS_MAX);
+                self.objectors = words.filter_map(|id| id.parse().ok()).collect();
             }
             _ => {}
         }

@@ -81,9 +81,6 @@ impl SignedNodeMeta {
     }
 
     /// Decodes a record without verifying its signature. Safe on arbitrary input.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the bytes are not a valid record.
     pub(super) fn decode(bytes: ByteBuf) -> Result<Self, DecodeError> {
         let body = bytes.get(SIGNATURE_LEN..).unwrap_or_default();
         let body: Body = codec::decode(body, RECORD_BYTES_MAX - SIGNATURE_LEN)?;

@@ -128,15 +128,14 @@ impl NodeMetaTable {
         let facts = own.facts();
         let own =
             SignedNodeMeta::sign(&key, datacenter, MetaVersion { boot, count: 1 }, facts.clone());
-        let members = BTreeMap::new();
-        let known = BTreeMap::new();
+
         Self {
             key,
             datacenter,
             own,
             facts,
-            members,
-            stored: known,
+            members: BTreeMap::new(),
+            stored: BTreeMap::new(),
             last_sent: None,
             has_urgent: false,
         }
@@ -179,17 +178,17 @@ impl NodeMetaTable {
 
     /// Returns the other members' metadata, each with its last-seen time.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &Arc<NodeMeta>, Duration)> {
-        self.stored.iter().map(|(node, known)| (*node, &known.record.meta, known.last_seen))
+        self.stored.iter().map(|(node, stored)| (*node, &stored.record.meta, stored.last_seen))
     }
 
     /// Returns when a node was last heard from.
     pub fn last_seen(&self, node: &NodeId) -> Option<Duration> {
-        self.stored.get(node).map(|known| known.last_seen)
+        self.stored.get(node).map(|stored| stored.last_seen)
     }
 
     /// Evicts the records of nodes that have been silent for [`RETENTION`].
     pub fn evict_stale(&mut self, now: Duration) {
-        self.stored.retain(|_, known| now.saturating_sub(known.last_seen) < RETENTION);
+        self.stored.retain(|_, stored| now.saturating_sub(stored.last_seen) < RETENTION);
     }
 
     /// Returns the digest message that starts an exchange.
@@ -205,9 +204,9 @@ impl NodeMetaTable {
     fn records(&self) -> impl Iterator<Item = (&SignedNodeMeta, Option<Duration>)> {
         let me = self.own.node;
         let before =
-            self.stored.range(..me).map(|(_, known)| (&known.record, Some(known.last_seen)));
+            self.stored.range(..me).map(|(_, stored)| (&stored.record, Some(stored.last_seen)));
         let after =
-            self.stored.range(me..).map(|(_, known)| (&known.record, Some(known.last_seen)));
+            self.stored.range(me..).map(|(_, stored)| (&stored.record, Some(stored.last_seen)));
         before.chain([(&self.own, None)]).chain(after)
     }
 
@@ -219,25 +218,26 @@ impl NodeMetaTable {
         lacks: impl Fn(&SignedNodeMeta) -> bool,
     ) -> Vec<ForwardedRecord> {
         let mut lacking: Vec<_> = self.records().filter(|(record, _)| lacks(record)).collect();
+        // Continue after the last record of the previous message, with this node's own record first.
         let turn = lacking.partition_point(|(record, _)| Some(record.node) <= self.last_sent);
         lacking.rotate_left(turn);
-        lacking.sort_by_key(|(_, heard)| heard.is_some());
+        lacking.sort_by_key(|(_, last_seen)| last_seen.is_some());
         let mut budget = MESSAGE_MAX - DIGEST_ENTRIES_MAX * size_of::<NodeIdPrefix>() * 2;
-        let mut passed = Vec::new();
-        for (record, heard) in lacking {
+        let mut selected = Vec::new();
+        for (record, last_seen) in lacking {
             let Some(left) = budget.checked_sub(record.bytes.len() + WRAP_BYTES) else { break };
             budget = left;
-            passed.push((record, heard));
+            selected.push((record, last_seen));
         }
-        let last = passed.last().map(|(record, _)| record.node);
-        passed.sort_by_key(|(record, _)| record.node);
-        let passed = passed.into_iter().map(|(record, heard)| ForwardedRecord {
+        let last = selected.last().map(|(record, _)| record.node);
+        selected.sort_by_key(|(record, _)| record.node);
+        let selected = selected.into_iter().map(|(record, last_seen)| ForwardedRecord {
             word: record.bytes.clone(),
-            age_s: heard.map_or(0, |heard| now.saturating_sub(heard).as_secs()),
+            age_s: last_seen.map_or(0, |last_seen| now.saturating_sub(last_seen).as_secs()),
         });
-        let passed = passed.collect();
+        let selected = selected.collect();
         self.last_sent = last;
-        passed
+        selected
     }
 
     /// Handles a message from the authenticated peer `from`. Safe on arbitrary input.
@@ -281,28 +281,28 @@ impl NodeMetaTable {
         if digest.len() > DIGEST_ENTRIES_MAX {
             return Err(InvalidMessage::Content("too many nodes"));
         }
-        let theirs: BTreeMap<NodeIdPrefix, MetaVersion> =
+        let peer_versions: BTreeMap<NodeIdPrefix, MetaVersion> =
             digest.iter().map(|MetaDigestEntry(node, at)| (*node, *at)).collect();
-        if let Some(known) = self.stored.get_mut(&from)
-            && theirs.get(&id_prefix(&from)) == Some(&known.record.version)
+        if let Some(stored) = self.stored.get_mut(&from)
+            && peer_versions.get(&id_prefix(&from)) == Some(&stored.record.version)
         {
             // The node itself confirms that its record is current.
-            known.last_seen = now;
+            stored.last_seen = now;
         }
         let records = self.select_records_to_send(now, |record| {
-            theirs.get(&id_prefix(&record.node)).is_none_or(|at| *at < record.version)
+            peer_versions.get(&id_prefix(&record.node)).is_none_or(|at| *at < record.version)
         });
 
         let mut wanted = Vec::new();
-        for (node, version) in theirs {
-            let here = match self.members.get(&node) {
-                Some(member) => self.stored.get(member).map(|known| known.record.version),
+        for (node, version) in peer_versions {
+            let stored_version = match self.members.get(&node) {
+                Some(member) => self.stored.get(member).map(|stored| stored.record.version),
                 // Request our own record too if the peer has a newer version. That happens when
                 // this node's start counter was rolled back.
                 None if node == id_prefix(&self.own.node) => Some(self.own.version),
                 None => continue,
             };
-            if here < Some(version) {
+            if stored_version < Some(version) {
                 wanted.push(node);
             }
         }
@@ -327,11 +327,12 @@ impl NodeMetaTable {
             }
             last = Some(node);
             let is_own = node == self.own.node;
-            let before = match is_own {
-                true => Some(self.own.version),
-                false => self.stored.get(&node).map(|known| known.record.version),
+            let before = if is_own {
+                Some(self.own.version)
+            } else {
+                self.stored.get(&node).map(|stored| stored.record.version)
             };
-            let heard = now.saturating_sub(Duration::from_secs(age_s));
+            let last_seen = now.saturating_sub(Duration::from_secs(age_s));
             let is_member = self.members.get(&id_prefix(&node)) == Some(&node);
             if before >= Some(record.version)
                 || !(is_own || is_member)
@@ -348,10 +349,10 @@ impl NodeMetaTable {
                 self.sign_own_record(record.version.next());
                 continue;
             }
-            let known = self.stored.get(&node).map(|known| &known.record.meta);
+            let stored = self.stored.get(&node).map(|stored| &stored.record.meta);
             self.has_urgent =
-                self.has_urgent || known.is_none_or(|known| record.meta.is_urgent_after(known));
-            self.stored.insert(node, StoredMeta { record, last_seen: heard });
+                self.has_urgent || stored.is_none_or(|stored| record.meta.is_urgent_after(stored));
+            self.stored.insert(node, StoredMeta { record, last_seen });
             news = true;
         }
         Ok(news)
@@ -401,7 +402,7 @@ mod tests {
     }
 
     fn stored_load_of(meta_table: &NodeMetaTable, of: u8) -> Option<f64> {
-        meta_table.stored.get(&id(of)).and_then(|known| known.record.meta.load1)
+        meta_table.stored.get(&id(of)).and_then(|stored| stored.record.meta.load1)
     }
 
     #[test]
@@ -455,7 +456,7 @@ mod tests {
         let at = MetaVersion { boot: 7, count: 2 };
         let record = SignedNodeMeta::sign(&key(1), DataCenterId([1; 16]), at, vitals.facts());
         assert_eq!(*record.meta, vitals);
-        let passed = vec![ForwardedRecord { word: record.bytes, age_s: 3 }];
+        let selected = vec![ForwardedRecord { word: record.bytes, age_s: 3 }];
         let talk = |name, talk: MetaMessage| {
             Sample::of(name, talk, codec::encode, |bytes| codec::decode(bytes, MESSAGE_MAX))
         };
@@ -463,8 +464,8 @@ mod tests {
             include_str!("golden.txt"),
             &[
                 talk("ask", MetaMessage::Ask(vec![MetaDigestEntry(5, at)])),
-                talk("answer", MetaMessage::Answer(passed.clone(), vec![6])),
-                talk("words", MetaMessage::Words(passed)),
+                talk("answer", MetaMessage::Answer(selected.clone(), vec![6])),
+                talk("words", MetaMessage::Words(selected)),
             ],
         );
     }
@@ -521,7 +522,7 @@ mod tests {
             }
             run_exchange(&mut b, &mut a, NOW);
         }
-        let latest = b.stored.values().map(|known| known.record.version.count);
+        let latest = b.stored.values().map(|stored| stored.record.version.count);
         assert_eq!((b.stored.len(), latest.min() > Some(8)), (nodes.len(), true));
     }
 

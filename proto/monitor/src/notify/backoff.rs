@@ -79,9 +79,6 @@ impl Pause {
     }
 
     /// Decodes a message. Safe on arbitrary input.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the bytes are not a pause.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, StreamKind::Notify.frame_bytes_max())
     }

@@ -8,7 +8,6 @@ use serde_json::json;
 
 use super::{NotificationMessage, Severity};
 
-/// Maximum length of a Discord message, in characters.
 const DISCORD_CHARS_MAX: usize = 2000;
 
 /// Discord's message flag `SUPPRESS_EMBEDS`.
@@ -100,6 +99,12 @@ impl ChatTarget {
 }
 
 fn escape_markdown(text: &str) -> String {
-    let escaped = text.chars().map(|c| ("\\*_~`|<>#[]".contains(c).then_some('\\'), c));
-    escaped.flat_map(|(backslash, c)| backslash.into_iter().chain([c])).collect()
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if "\\*_~`|<>#[]".contains(character) {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    escaped
 }

@@ -5,7 +5,6 @@ use serde::Deserialize;
 
 use super::{Notification, Severity};
 
-/// Maximum number of field conditions per matcher.
 const CONDITIONS_MAX: usize = 16;
 
 /// Reads one field of a notification.
@@ -13,7 +12,7 @@ type Field = fn(&Notification) -> &str;
 
 /// The fields that conditions can name.
 const FIELDS: [(&str, Field); 3] =
-    [("kind", |one| &one.kind), ("node", |one| &one.node), ("path", |one| &one.path)];
+    [("kind", |event| &event.kind), ("node", |event| &event.node), ("path", |event| &event.path)];
 
 /// A rule that routes matching notifications to targets, parsed from a document of type `matcher`.
 #[derive(Debug, Clone, Deserialize)]
@@ -47,7 +46,7 @@ impl Matcher {
             let message = format!("a matcher has at most {CONDITIONS_MAX} conditions");
             return Err(FieldProblem::at("match-field", message));
         }
-        match self.match_field.iter().find(|one| field_getter(&one.field).is_none()) {
+        match self.match_field.iter().find(|condition| field_getter(&condition.field).is_none()) {
             None => Ok(self),
             Some(Condition { field, .. }) => {
                 let known = FIELDS.map(|(name, _)| name).join(", ");
@@ -60,15 +59,15 @@ impl Matcher {
     /// Returns whether the notification should go to this matcher's targets. A matcher without
     /// conditions matches everything.
     pub fn matches(&self, notification: &Notification) -> bool {
-        let severities = Some(&self.match_severity).filter(|named| !named.is_empty());
-        let by_severity = severities.map(|named| named.contains(&notification.severity));
+        let by_severity = (!self.match_severity.is_empty())
+            .then(|| self.match_severity.contains(&notification.severity));
         let by_field = self.match_field.iter().map(|condition| {
             field_getter(&condition.field).is_some_and(|read| condition.matches(read(notification)))
         });
-        let mut held = by_severity.into_iter().chain(by_field).peekable();
+        let mut results = by_severity.into_iter().chain(by_field).peekable();
         let matches = match self.mode {
-            Mode::All => held.all(|holds| holds),
-            Mode::Any => held.peek().is_none() || held.any(|holds| holds),
+            Mode::All => results.all(|holds| holds),
+            Mode::Any => results.peek().is_none() || results.any(|holds| holds),
         };
         matches != self.invert_match
     }

@@ -201,9 +201,6 @@ impl Dispatch {
     }
 
     /// Decodes a message. Safe on arbitrary input.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the bytes are not a valid message.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, StreamKind::Notify.frame_bytes_max())
     }

@@ -123,7 +123,7 @@ impl Outbox {
             self.restart_failover_timer(now.mono + BATCH_DELAY);
         }
         if self.pending.is_empty() || self.expiries.len() > 2 * WAITING_MAX {
-            let pending: BTreeSet<EventId> = self.pending.iter().map(|one| one.id).collect();
+            let pending: BTreeSet<EventId> = self.pending.iter().map(|event| event.id).collect();
             self.expiries.retain(|id, _| pending.contains(id));
         }
         // An event from before a restart has already waited.
@@ -139,8 +139,12 @@ impl Outbox {
     /// Marks the pending `down` events as unreliable. Called when this node reaches none of several
     /// members, since it may be the one that is partitioned.
     pub fn mark_isolated(&mut self) {
-        self.unreliable_downs =
-            self.pending.iter().filter(|one| one.kind == "down").map(|one| one.id).collect();
+        self.unreliable_downs = self
+            .pending
+            .iter()
+            .filter(|event| event.kind == "down")
+            .map(|event| event.id)
+            .collect();
     }
 
     /// If `event` reports a node alive, drops any pending `down` event for that node that was
@@ -149,8 +153,9 @@ impl Outbox {
     pub fn withdraw(&mut self, event: &Notification) -> bool {
         let before = self.pending.len();
         if event.kind == "alive" {
-            self.pending
-                .retain(|one| one.node != event.node || !self.unreliable_downs.contains(&one.id));
+            self.pending.retain(|down| {
+                down.node != event.node || !self.unreliable_downs.contains(&down.id)
+            });
         }
         self.pending.len() < before
     }
@@ -165,16 +170,16 @@ impl Outbox {
     ) -> Vec<EventId> {
         let mut already_delivered = Vec::new();
         self.accepted.retain(|(witness, _)| *witness != from);
-        for one in offered.into_iter().take(OFFER_MAX) {
+        for event in offered.into_iter().take(OFFER_MAX) {
             let is_taken =
-                self.accepted.iter().any(|(_, other)| one.id.dedup_range().contains(&other.id));
-            if is_delivered(&self.sent, one.id) {
-                already_delivered.push(one.id);
+                self.accepted.iter().any(|(_, other)| event.id.dedup_range().contains(&other.id));
+            if is_delivered(&self.sent, event.id) {
+                already_delivered.push(event.id);
             } else if !is_taken
                 && self.accepted.len() < ACCEPTED_MAX
                 && now.mono >= self.cooldown_until
             {
-                self.accepted.push((from, one.sanitize()));
+                self.accepted.push((from, event.sanitize()));
             }
         }
         already_delivered
@@ -206,8 +211,9 @@ impl Outbox {
     /// so that the next sender has the notifications of all witnesses in order when the pause ends.
     pub fn on_pause(&mut self, from: NodeId, pause: Pause, now: Now) {
         let until = self.paused_until().max(now.mono + pause.duration());
-        (self.pause, self.paused_by) = (Some((pause, until)), Some(from));
-        (self.cooldown_until, self.own_failures) = (Duration::ZERO, 0);
+        self.pause = Some((pause, until));
+        self.paused_by = Some(from);
+        self.end_cooldown();
         self.accepted.clear();
         self.restart_failover_timer(now.mono + BATCH_DELAY / 2);
     }
@@ -220,7 +226,8 @@ impl Outbox {
 
     /// Ends all backoff, because the target's settings have changed.
     pub fn reset_backoff(&mut self, now: Now) {
-        (self.pause, self.cooldown_until, self.own_failures) = (None, Duration::ZERO, 0);
+        self.pause = None;
+        self.end_cooldown();
         self.restart_failover_timer(now.mono + BATCH_DELAY);
     }
 
@@ -229,18 +236,20 @@ impl Outbox {
     pub fn step(&mut self, now: Now, senders: impl FnOnce() -> Vec<NodeId>) -> Option<Step> {
         if !self.pending.is_empty() && self.next_offer <= now.mono {
             let before = self.pending.len();
-            self.pending.retain(|one| self.expiries.get(&one.id).is_some_and(|at| now.mono < *at));
+            self.pending
+                .retain(|event| self.expiries.get(&event.id).is_some_and(|at| now.mono < *at));
             self.dropped += (before - self.pending.len()) as u64;
             if now.mono >= self.failover_at {
                 self.sender_index += 1;
                 self.restart_failover_timer(now.mono);
             }
             self.next_offer = now.mono + OFFER_EVERY;
+
             let offer = Vec::from_iter(self.pending.iter().take(OFFER_MAX).cloned());
             let senders = senders();
             // All witnesses continue with the same sender, or several would send when the pause ends.
-            if let Some(index) =
-                self.paused_by.take().and_then(|by| senders.iter().position(|sender| *sender == by))
+            if let Some(paused_by) = self.paused_by.take()
+                && let Some(index) = senders.iter().position(|sender| *sender == paused_by)
             {
                 let hands_over = self.pause.as_ref().is_some_and(|(pause, _)| pause.hands_over);
                 self.sender_index = index + usize::from(hands_over);
@@ -251,11 +260,12 @@ impl Outbox {
                 _ => {}
             }
         }
+
         if self.is_sending || self.accepted.is_empty() || now.mono < self.paused_until() {
             return None;
         }
         self.is_sending = true;
-        self.accepted.sort_by_key(|(_, one)| one.at_ms);
+        self.accepted.sort_by_key(|(_, event)| event.at_ms);
         Some(Step::Send(std::mem::take(&mut self.accepted)))
     }
 
@@ -282,12 +292,18 @@ impl Outbox {
         std::mem::take(&mut self.dropped)
     }
 
+    fn end_cooldown(&mut self) {
+        self.cooldown_until = Duration::ZERO;
+        self.own_failures = 0;
+    }
+
     fn paused_until(&self) -> Duration {
         self.pause.as_ref().map_or(Duration::ZERO, |(_, until)| *until)
     }
 
     fn restart_failover_timer(&mut self, at: Duration) {
-        (self.next_offer, self.failover_at) = (at, at.max(self.paused_until()) + FAILOVER_TIMEOUT);
+        self.next_offer = at;
+        self.failover_at = at.max(self.paused_until()) + FAILOVER_TIMEOUT;
     }
 
     fn record_delivered(&mut self, sent: &[EventId], is_own: bool, now: Now) {
@@ -297,19 +313,18 @@ impl Outbox {
                 self.delivery_order.push_back(*id);
                 // The target works again, so backoff starts over. A pause runs to its end.
                 self.pause.take_if(|(_, until)| *until <= now.mono);
-                (self.cooldown_until, self.own_failures) = (Duration::ZERO, 0);
+                self.end_cooldown();
             }
         }
         let before = self.pending.len();
-        self.pending.retain(|one| !is_delivered(&self.sent, one.id));
-        self.accepted.retain(|(_, one)| !is_delivered(&self.sent, one.id));
+        self.pending.retain(|event| !is_delivered(&self.sent, event.id));
+        self.accepted.retain(|(_, event)| !is_delivered(&self.sent, event.id));
         if self.pending.len() < before {
             // The current sender made progress, so restart its failover timeout.
             self.restart_failover_timer(now.mono + BATCH_DELAY);
         }
-        for oldest in
-            self.delivery_order.drain(..self.delivery_order.len().saturating_sub(SENT_MAX))
-        {
+        let surplus = self.delivery_order.len().saturating_sub(SENT_MAX);
+        for oldest in self.delivery_order.drain(..surplus) {
             self.sent.remove(&oldest);
         }
     }

@@ -238,7 +238,6 @@ impl Webhook {
 /// The variable that is a number, also in JSON. The default body does not have it.
 const TIMESTAMP: &str = "timestamp";
 
-/// The names of the template variables.
 const VALUE_NAMES: [&str; 10] = [
     "datacenter",
     "kind",

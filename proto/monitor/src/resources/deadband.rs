@@ -8,17 +8,17 @@ use crate::node_meta::NodeMeta;
 /// The deadband of a share of time, such as that in which the CPUs are busy.
 const SHARE: f64 = 0.1;
 
-/// That of the load average, per CPU and at least 1.
+/// The deadband of the load average, per CPU and at least 1.
 const LOAD_PER_CPU: f64 = 0.1;
 
-/// That of memory or disk space in use, as a share of the total.
+/// The deadband of memory or disk space in use, as a share of the total.
 const SPACE: f64 = 0.02;
 
-/// That of a rate, as a share of it, and at least the second number of bytes per second.
+/// The deadband of a rate, as a share of it, and at least the second number of bytes per second.
 const RATE: f64 = 0.25;
 const RATE_MIN: f64 = 1e6;
 
-/// That of the boot time, which is computed from two clocks.
+/// The deadband of the boot time, which is computed from two clocks.
 const BOOT_S: u32 = 10;
 
 /// Returns whether a record differs from an earlier one by more than the deadbands.
@@ -28,8 +28,8 @@ pub fn has_record_changed(before: &Record, now: &Record) -> bool {
     before.boot_s.abs_diff(now.boot_s) > BOOT_S
         || have_figures_changed(&before.figures, &now.figures)
         || old.len() != new.len()
-        || old.iter().zip(&new).any(|(old, new)| {
-            old.0.abs_diff(new.0).max(old.1.abs_diff(new.1)) as f64 > SPACE * new.1 as f64
+        || old.iter().zip(&new).any(|(&(old_used, old_total), &(used, total))| {
+            old_used.abs_diff(used).max(old_total.abs_diff(total)) as f64 > SPACE * total as f64
         })
 }
 
@@ -40,7 +40,7 @@ fn spaces(record: &Record) -> Vec<(u64, u64)> {
     Vec::from_iter(disks.chain(shared).chain([record.local_storage]))
 }
 
-/// Returns the same for the load and the memory in a node's metadata.
+/// Returns whether the load or the memory in a node's metadata has changed beyond the deadbands.
 pub fn has_usage_changed(before: &NodeMeta, now: &NodeMeta) -> bool {
     have_figures_changed(&usage_figures(before), &usage_figures(now))
 }

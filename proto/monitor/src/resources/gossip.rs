@@ -185,6 +185,7 @@ impl RecordTable {
         if !bucket.take() {
             return Err(GossipError::RateLimited);
         }
+
         let message = Message::decode(bytes).ok_or(GossipError::Malformed)?;
         let mut records = BTreeMap::new();
         for (prefix, record) in message.records {
@@ -193,26 +194,23 @@ impl RecordTable {
                 if !record.is_signed_by(&entry.node, self.datacenter) {
                     return Err(GossipError::Forged);
                 }
-                match entry.node == self.me {
-                    true => self.own_version = self.own_version.max(record.version),
-                    false => entry.record = Some(record),
+                if entry.node == self.me {
+                    self.own_version = self.own_version.max(record.version);
+                } else {
+                    entry.record = Some(record);
                 }
             }
-            records.extend(
-                entry
-                    .record
-                    .clone()
-                    .filter(|_| entry.node != self.me)
-                    .map(|record| (prefix, record)),
-            );
+            if let Some(latest) = &entry.record
+                && entry.node != self.me
+            {
+                records.insert(prefix, latest.clone());
+            }
         }
-        let version =
-            |prefix: &u64| (*prefix, message.versions.get(prefix).copied().unwrap_or_default());
-        Ok(Message {
-            kind: message.kind,
-            versions: self.entries.keys().map(version).collect(),
-            records,
-        })
+        let versions = self
+            .entries
+            .keys()
+            .map(|prefix| (*prefix, message.versions.get(prefix).copied().unwrap_or_default()));
+        Ok(Message { kind: message.kind, versions: versions.collect(), records })
     }
 
     /// Returns the latest record of a member.

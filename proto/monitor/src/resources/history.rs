@@ -73,12 +73,18 @@ impl Range {
     }
 }
 
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Row {
+    /// The number of its time slot, counted from 1970.
+    slot: u32,
+    samples: u16,
+}
+
 /// The history of one subject, which has a fixed number of values per sample.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Series {
     width: usize,
-    /// The slot and the number of samples of each row.
-    rows: Vec<(u32, u16)>,
+    rows: Vec<Row>,
     /// The averages of each row. NaN stands for a missing one.
     values: Vec<f32>,
 }
@@ -87,28 +93,25 @@ impl Series {
     /// Creates a series that keeps the ranges up to `longest`.
     pub fn new(width: usize, longest: Range) -> Self {
         let rows = longest.position(0) + longest.points();
-        Self { width, rows: vec![(0, 0); rows], values: vec![f32::NAN; rows * width] }
+        Self { width, rows: vec![Row::default(); rows], values: vec![f32::NAN; rows * width] }
     }
 
     /// Adds a sample to the average of its slot in each range.
     pub fn add(&mut self, time_s: u64, sample: &[Option<f64>]) {
         for range in Range::ALL {
             let slot = (time_s / range.step_s()) as u32;
-            let at = range.position(slot);
-            let Some(row) = self.rows.get_mut(at) else { return };
-            let averages = &mut self.values[at * self.width..][..self.width];
-            if row.0 != slot {
-                *row = (slot, 0);
+            let position = range.position(slot);
+            let Some(row) = self.rows.get_mut(position) else { return };
+            let averages = &mut self.values[position * self.width..][..self.width];
+            if row.slot != slot {
+                *row = Row { slot, samples: 0 };
                 averages.fill(f32::NAN);
             }
-            row.1 = row.1.saturating_add(1);
-            for (average, value) in averages
-                .iter_mut()
-                .zip(sample)
-                .filter_map(|(average, value)| Some((average, (*value)?)))
-            {
+            row.samples = row.samples.saturating_add(1);
+            for (average, value) in averages.iter_mut().zip(sample) {
+                let Some(value) = *value else { continue };
                 let before = if average.is_nan() { value } else { f64::from(*average) };
-                *average = (before + (value - before) / f64::from(row.1)) as f32;
+                *average = (before + (value - before) / f64::from(row.samples)) as f32;
             }
         }
     }
@@ -122,13 +125,16 @@ impl Series {
     }
 
     fn average(&self, column: usize, range: Range, slot: u32) -> Option<f64> {
-        let at = range.position(slot);
-        self.rows.get(at).filter(|row| row.0 == slot && row.1 > 0 && column < self.width)?;
-        Some(f64::from(self.values[at * self.width + column])).filter(|value| value.is_finite())
+        let position = range.position(slot);
+        self.rows
+            .get(position)
+            .filter(|row| row.slot == slot && row.samples > 0 && column < self.width)?;
+        Some(f64::from(self.values[position * self.width + column]))
+            .filter(|value| value.is_finite())
     }
 
     fn last_sample_s(&self) -> u64 {
-        let minutes = self.rows[..Range::Hour.points()].iter().map(|row| row.0).max();
+        let minutes = self.rows[..Range::Hour.points()].iter().map(|row| row.slot).max();
         u64::from(minutes.unwrap_or_default()) * Range::Hour.step_s()
     }
 }
@@ -146,9 +152,10 @@ impl History {
     /// Adds a sample. At capacity, a new subject replaces the one that has been gone longest.
     pub fn add(&mut self, subject: &str, time_s: u64, sample: &[Option<f64>]) {
         if !self.0.contains_key(subject) && subject.len() <= u8::MAX.into() {
-            let oldest =
-                || self.0.iter().map(|(name, series)| (series.last_sample_s(), name)).min();
-            if let Some((last_s, name)) = (self.0.len() >= SUBJECTS_MAX).then(oldest).flatten() {
+            let by_age = self.0.iter().map(|(name, series)| (series.last_sample_s(), name));
+            if self.0.len() >= SUBJECTS_MAX
+                && let Some((last_s, name)) = by_age.min()
+            {
                 if time_s.abs_diff(last_s) < REPLACEABLE_AFTER_S {
                     return;
                 }
@@ -156,7 +163,9 @@ impl History {
             }
             self.0.insert(subject.to_owned(), Series::new(sample.len(), Range::Year));
         }
-        self.0.get_mut(subject).into_iter().for_each(|series| series.add(time_s, sample));
+        if let Some(series) = self.0.get_mut(subject) {
+            series.add(time_s, sample);
+        }
     }
 
     /// Deletes the series of a subject.
@@ -187,33 +196,25 @@ impl History {
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
         for (name, series) in &self.0 {
-            let rows = Vec::from_iter(series.rows.iter().enumerate().filter(|(_, row)| row.1 > 0));
+            let rows =
+                Vec::from_iter(series.rows.iter().enumerate().filter(|(_, row)| row.samples > 0));
             body.push(name.len() as u8);
             body.extend(name.as_bytes());
             body.push(series.width as u8);
             body.extend((rows.len() as u16).to_le_bytes());
-            for (at, (slot, samples)) in rows {
-                body.extend(
-                    (at as u16)
-                        .to_le_bytes()
-                        .into_iter()
-                        .chain(slot.to_le_bytes())
-                        .chain(samples.to_le_bytes()),
-                );
-                body.extend(
-                    series.values[at * series.width..][..series.width]
-                        .iter()
-                        .flat_map(|value| value.to_le_bytes()),
-                );
+            for (position, row) in rows {
+                body.extend((position as u16).to_le_bytes());
+                body.extend(row.slot.to_le_bytes());
+                body.extend(row.samples.to_le_bytes());
+                for value in &series.values[position * series.width..][..series.width] {
+                    body.extend(value.to_le_bytes());
+                }
             }
         }
         [&MAGIC[..], &(body.len() as u32).to_le_bytes(), &Sha256::digest(&body), &body].concat()
     }
 
     /// Decodes a file.
-    ///
-    /// # Errors
-    /// It is not a complete history of this format.
     pub fn decode(bytes: &[u8]) -> Result<Self, HistoryFileError> {
         Self::try_decode(bytes).ok_or(HistoryFileError)
     }
@@ -224,21 +225,22 @@ impl History {
         let digest = reader.array::<32>()?;
         let mut reader =
             Reader(reader.take(length as usize).filter(|body| Sha256::digest(body)[..] == digest)?);
-        let mut all = BTreeMap::new();
-        while !reader.0.is_empty() && all.len() < SUBJECTS_MAX {
+        let mut subjects = BTreeMap::new();
+        while !reader.0.is_empty() && subjects.len() < SUBJECTS_MAX {
             let length = reader.u8()?;
             let name = str::from_utf8(reader.take(length.into())?).ok()?.to_owned();
             let mut series = Series::new(reader.u8()?.into(), Range::Year);
             for _ in 0..reader.u16()? {
-                let at = usize::from(reader.u16()?);
-                *series.rows.get_mut(at)? = (reader.u32()?, reader.u16()?);
-                for value in &mut series.values[at * series.width..][..series.width] {
+                let position = usize::from(reader.u16()?);
+                *series.rows.get_mut(position)? =
+                    Row { slot: reader.u32()?, samples: reader.u16()? };
+                for value in &mut series.values[position * series.width..][..series.width] {
                     *value = f32::from_le_bytes(reader.array()?);
                 }
             }
-            all.insert(name, series);
+            subjects.insert(name, series);
         }
-        Some(Self(all))
+        Some(Self(subjects))
     }
 }
 
@@ -294,7 +296,7 @@ mod tests {
     #[test]
     fn full_history_fits_the_file_and_replaces_only_subjects_that_are_gone() {
         let mut full = Series::new(2, Range::Year);
-        full.rows.fill(((START / 60) as u32, 1));
+        full.rows.fill(Row { slot: (START / 60) as u32, samples: 1 });
         let mut history =
             History((0..SUBJECTS_MAX).map(|n| (format!("{n:0255}"), full.clone())).collect());
         assert!(history.encode().len() + 3 * full.rows.len() * 64 < FILE_BYTES);

@@ -97,9 +97,9 @@ fn visible_mounts(mountinfo: &str) -> BTreeMap<String, Entry<'_>> {
     visible
 }
 
-fn to_mount(path: &str, entry: &Entry<'_>, all: &BTreeMap<String, Entry<'_>>) -> Mount {
+fn to_mount(path: &str, entry: &Entry<'_>, mounts: &BTreeMap<String, Entry<'_>>) -> Mount {
     let parents = Path::new(path).ancestors().skip(1).filter_map(Path::to_str);
-    let remote = parents.filter(|parent| all.get(*parent).is_some_and(Entry::is_remote));
+    let remote = parents.filter(|parent| mounts.get(*parent).is_some_and(Entry::is_remote));
     Mount {
         path: path.to_owned(),
         type_name: entry.type_name.to_owned(),

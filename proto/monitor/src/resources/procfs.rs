@@ -33,8 +33,7 @@ pub struct ProcFiles {
 pub struct Reading {
     /// The figures that need no earlier reading.
     gauges: Figures,
-    /// Ticks of all CPUs: busy, waiting for IO, and in total.
-    ticks: Option<[u64; 3]>,
+    ticks: Option<CpuTicks>,
     /// Microseconds of stalls on CPU, memory and IO.
     stalls: [Option<u64>; 3],
     /// Bytes received and sent, by interface.
@@ -45,24 +44,34 @@ pub struct Reading {
     pub boot_s: Option<u64>,
 }
 
+/// The time that all CPUs have spent.
+#[derive(Debug, Clone, Copy)]
+struct CpuTicks {
+    busy: u64,
+    io_wait: u64,
+    total: u64,
+}
+
+impl CpuTicks {
+    fn parse(stat: &str) -> Option<Self> {
+        // The time of guests, in the columns after these eight, is already part of `user` and `nice`.
+        let columns @ [_, _, _, idle, io_wait, ..] =
+            *numbers_after(stat, "cpu ")?.first_chunk::<8>()?;
+        let total = columns.into_iter().fold(0, u64::saturating_add);
+        Some(Self { busy: total.saturating_sub(idle).saturating_sub(io_wait), io_wait, total })
+    }
+}
+
 impl Reading {
     /// Parses the files. Traffic and IO count only for the given interfaces and disks, because
     /// bridges, bonds, partitions and RAID devices repeat what passes through those.
     pub fn parse(files: &ProcFiles, interfaces: &[String], disks: &[String]) -> Self {
         let mut gauges = parse_memory(&files.meminfo, &files.arcstats);
         gauges[Figure::Load] = files.loadavg.split(' ').next().and_then(|load| load.parse().ok());
-        let cpus = files
-            .stat
-            .lines()
-            .filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "))
-            .count();
+        let lines = files.stat.lines();
+        let cpus =
+            lines.filter(|line| line.starts_with("cpu") && !line.starts_with("cpu ")).count();
         gauges[Figure::Cpus] = (cpus > 0).then_some(cpus as f64);
-        // The time of guests, in the columns after these eight, is already part of `user` and `nice`.
-        let ticks =
-            numbers_after(&files.stat, "cpu ").filter(|ticks| ticks.len() >= 8).map(|ticks| {
-                let total = ticks[..8].iter().fold(0u64, |sum, ticks| sum.saturating_add(*ticks));
-                [total.saturating_sub(ticks[3]).saturating_sub(ticks[4]), ticks[4], total]
-            });
         let traffic = files.net_dev.lines().filter_map(|line| {
             let (name, counters) = line
                 .split_once(':')
@@ -77,7 +86,7 @@ impl Reading {
         });
         Self {
             gauges,
-            ticks,
+            ticks: CpuTicks::parse(&files.stat),
             stalls: files.pressure.each_ref().map(|text| parse_stall(text)),
             traffic: traffic.collect(),
             disk_io: disk_io.collect(),
@@ -93,42 +102,41 @@ impl Reading {
         if elapsed.is_zero() {
             return figures;
         }
-        if let Some((now, before)) =
-            self.ticks.zip(earlier.ticks).filter(|(now, before)| now[2] > before[2])
+        if let (Some(now), Some(before)) = (self.ticks, earlier.ticks)
+            && now.total > before.total
         {
+            let total = (now.total - before.total) as f64;
             // The kernel's count of IO wait can decrease.
-            let total = (now[2] - before[2]) as f64;
-            for (at, figure) in [Figure::Cpu, Figure::IoWait].into_iter().enumerate() {
-                figures[figure] =
-                    Some((now[at].saturating_sub(before[at]) as f64 / total).min(1.0));
-            }
+            let busy = now.busy.saturating_sub(before.busy) as f64;
+            let io_wait = now.io_wait.saturating_sub(before.io_wait) as f64;
+            figures[Figure::Cpu] = Some((busy / total).min(1.0));
+            figures[Figure::IoWait] = Some((io_wait / total).min(1.0));
         }
-        for (at, figure) in [Figure::CpuPressure, Figure::MemoryPressure, Figure::IoPressure]
-            .into_iter()
-            .enumerate()
-        {
-            let stalled = self.stalls[at]
-                .zip(earlier.stalls[at])
-                .map(|(now, before)| now.saturating_sub(before));
-            figures[figure] = stalled.map(|micros| (micros as f64 / 1e6 / seconds).min(1.0));
+        let pressures = [Figure::CpuPressure, Figure::MemoryPressure, Figure::IoPressure];
+        for (index, figure) in pressures.into_iter().enumerate() {
+            let stalls = self.stalls[index].zip(earlier.stalls[index]);
+            let micros = stalls.map(|(now, before)| now.saturating_sub(before));
+            figures[figure] = micros.map(|micros| (micros as f64 / 1e6 / seconds).min(1.0));
         }
-        [figures[Figure::NetIn], figures[Figure::NetOut]] =
-            [0, 1].map(|at| rate(&self.traffic, &earlier.traffic, at, seconds));
-        [figures[Figure::DiskRead], figures[Figure::DiskWrite]] =
-            [0, 1].map(|at| rate(&self.disk_io, &earlier.disk_io, at, seconds));
+        figures[Figure::NetIn] = rate(&self.traffic, &earlier.traffic, 0, seconds);
+        figures[Figure::NetOut] = rate(&self.traffic, &earlier.traffic, 1, seconds);
+        figures[Figure::DiskRead] = rate(&self.disk_io, &earlier.disk_io, 0, seconds);
+        figures[Figure::DiskWrite] = rate(&self.disk_io, &earlier.disk_io, 1, seconds);
         figures
     }
 }
 
-/// A device that is new, or whose counters were reset, adds nothing.
+/// Returns the bytes per second of one of the two counters, summed over all devices. A device that
+/// is new, or whose counters were reset, adds nothing.
 fn rate(
     now: &BTreeMap<String, [u64; 2]>,
     before: &BTreeMap<String, [u64; 2]>,
-    at: usize,
+    column: usize,
     seconds: f64,
 ) -> Option<f64> {
-    let bytes =
-        now.iter().filter_map(|(name, counters)| counters[at].checked_sub(before.get(name)?[at]));
+    let bytes = now
+        .iter()
+        .filter_map(|(name, counters)| counters[column].checked_sub(before.get(name)?[column]));
     (!now.is_empty()).then(|| bytes.fold(0.0, |sum, count| sum + count as f64) / seconds)
 }
 
@@ -137,8 +145,8 @@ fn parse_stall(text: &str) -> Option<u64> {
     text.lines().find(|line| line.starts_with("some "))?.rsplit_once("total=")?.1.parse().ok()
 }
 
-fn sectors_as_bytes(words: &[&str], at: usize) -> Option<u64> {
-    words.get(at)?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES)
+fn sectors_as_bytes(words: &[&str], column: usize) -> Option<u64> {
+    words.get(column)?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES)
 }
 
 /// Returns the figures of memory and swap. The kernel does not count the ZFS ARC as available,

@@ -10,6 +10,7 @@
 //! count:u8 (length:u8 mount used total available)*
 //! ```
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use peerage_types::id::{DataCenterId, NodeId};
@@ -97,9 +98,7 @@ impl Record {
             boot_s: boot_s.and_then(|seconds| seconds.try_into().ok()).unwrap_or_default(),
             figures,
             disks: disks.into_iter().take(DISKS_MAX).cloned().collect(),
-            local_storage: local.iter().fold((0, 0), |sum, storage| {
-                (sum.0.saturating_add(storage.used), sum.1.saturating_add(storage.total))
-            }),
+            local_storage: sum_usage(local.iter().map(|storage| (storage.used, storage.total))),
             shared_storage: shared.take(SHARED_MAX).collect(),
         }
     }
@@ -110,23 +109,16 @@ impl Record {
             .clone()
             .flat_map(|record| &record.shared_storage)
             .map(|storage| (storage.id_hash, (storage.used, storage.total)));
-        let all = std::collections::BTreeMap::from_iter(shared)
-            .into_values()
-            .chain(records.map(|record| record.local_storage));
-        all.fold((0, 0), |sum, usage| {
-            (sum.0.saturating_add(usage.0), sum.1.saturating_add(usage.1))
-        })
+        let local = records.map(|record| record.local_storage);
+        sum_usage(BTreeMap::from_iter(shared).into_values().chain(local))
     }
 
     fn write(&self, bytes: &mut Vec<u8>) {
         bytes.extend([self.time_s, self.boot_s].iter().flat_map(|seconds| seconds.to_le_bytes()));
         bytes.push(Figure::ALL.len() as u8);
-        bytes.extend(
-            self.figures
-                .0
-                .iter()
-                .flat_map(|figure| figure.map_or(f32::NAN, |value| value as f32).to_le_bytes()),
-        );
+        for figure in self.figures.0 {
+            bytes.extend(figure.map_or(f32::NAN, |value| value as f32).to_le_bytes());
+        }
         write_amounts(bytes, &[self.local_storage.0, self.local_storage.1]);
         bytes.push(self.shared_storage.len() as u8);
         for storage in &self.shared_storage {
@@ -165,16 +157,18 @@ impl Record {
             let used = reader.amount()?;
             let total = reader.amount()?;
             let available = reader.amount()?;
-            record.disks.push(FileSystem {
-                mount,
-                used,
-                total,
-                available,
-                ..FileSystem::default()
-            });
+            let disk = FileSystem { mount, used, total, available, ..FileSystem::default() };
+            record.disks.push(disk);
         }
         Some(record)
     }
+}
+
+/// Adds up pairs of used and total bytes.
+fn sum_usage(usages: impl Iterator<Item = (u64, u64)>) -> (u64, u64) {
+    usages.fold((0, 0), |(used_sum, total_sum), (used, total)| {
+        (used_sum.saturating_add(used), total_sum.saturating_add(total))
+    })
 }
 
 fn write_amounts(bytes: &mut Vec<u8>, amounts: &[u64]) {

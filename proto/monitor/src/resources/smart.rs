@@ -43,7 +43,7 @@ const LIFE_LEFT_NAMES: [&str; 9] = [
 /// With this ID, WD and SanDisk count `Media_Wearout_Indicator` up from 0.
 const RISING_WEAR_ID: u64 = 230;
 
-/// Like [`Disk::from_smartctl`], and also returns the disk's counters.
+/// Parses the report of one disk into its health and its counters.
 pub fn parse_smartctl(device: &str, output: &Value) -> (Disk, Counters) {
     let mut messages =
         items(&output["smartctl"]["messages"]).filter_map(|message| message["string"].as_str());
@@ -69,9 +69,8 @@ pub fn parse_smartctl(device: &str, output: &Value) -> (Disk, Counters) {
         (media_errors > 0, "it has media errors"),
         (is_worn_out, "it has reached its rated endurance"),
     ];
-    let problems = Vec::from_iter(
-        problems.into_iter().filter(|problem| problem.0).map(|problem| problem.1.to_owned()),
-    );
+    let present = problems.into_iter().filter(|(is_present, _)| *is_present);
+    let problems = Vec::from_iter(present.map(|(_, text)| text.to_owned()));
     let health = match passed {
         Some(false) => Health::Failed,
         _ if !problems.is_empty() => Health::Warning,

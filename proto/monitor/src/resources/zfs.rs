@@ -88,7 +88,9 @@ pub fn add_status(pool: &mut Pool, text: &str) -> Counters {
             }
             _ => None,
         };
-        problem.into_iter().for_each(|problem| pool.add_problem(Health::Warning, problem));
+        if let Some(problem) = problem {
+            pool.add_problem(Health::Warning, problem);
+        }
     }
     let counters = [
         ("data_errors", data_errors),

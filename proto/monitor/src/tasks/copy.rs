@@ -17,11 +17,8 @@ const OUTPUT_BYTES_MAX: usize = 400;
 
 /// Returns the members in the order in which they keep the copy of `node`: its successors on the ring.
 pub fn keepers_of(node: NodeId, members: &BTreeSet<NodeId>) -> impl Iterator<Item = NodeId> {
-    members
-        .range(node..)
-        .chain(members.range(..node))
-        .copied()
-        .filter(move |member| *member != node)
+    let ring = members.range(node..).chain(members.range(..node));
+    ring.copied().filter(move |member| *member != node)
 }
 
 /// A request to a node that keeps copies.
@@ -64,8 +61,8 @@ impl SignedCopy {
         self.tasks.iter_mut().for_each(|task| task.add_output("", OUTPUT_BYTES_MAX));
         loop {
             let body = serde_json::to_vec(&self).expect("all keys are text");
-            let bytes = [&key.sign(Domain::Tasks, &[&datacenter.0[..], &body].concat())[..], &body]
-                .concat();
+            let signature = key.sign(Domain::Tasks, &[&datacenter.0[..], &body].concat());
+            let bytes = [&signature[..], &body].concat();
             if bytes.len() <= COPY_BYTES_MAX {
                 return bytes;
             }

@@ -7,7 +7,6 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -201,15 +200,15 @@ impl Alerts {
             removable.extend(device.is_removable.then(|| alert_id(device.kind, &device.identity)));
             present.insert(alert_id(device.kind, &device.identity));
         }
+
+        // First the subjects that this observation has no check for, then the checked ones.
         let mut announced = Vec::new();
         for (id, subject) in self.subjects.iter_mut().filter(|(id, _)| !checks.contains_key(*id)) {
             announced.extend(subject.on_no_data(observation, present.contains(id)));
         }
         for (id, check) in checks {
-            let subject = match self.subjects.entry(id.clone()) {
-                Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(Subject::new(check.kind)),
-            };
+            let subject =
+                self.subjects.entry(id.clone()).or_insert_with(|| Subject::new(check.kind));
             let lasted = self.pending_since.get(&id).map(|since| now.saturating_sub(*since));
             subject.is_removable = removable.contains(&id);
             announced.extend(subject.on_check(check, lasted.unwrap_or_default()));
@@ -226,7 +225,8 @@ impl Alerts {
     /// there is one with this ID.
     pub fn acknowledge(&mut self, id: &str) -> bool {
         let Some(alert) = self.raised(id) else { return false };
-        (alert.state, alert.known) = (AlertState::Acknowledged, alert.problem.clone());
+        alert.state = AlertState::Acknowledged;
+        alert.known = alert.problem.clone();
         if !alert.is_observed {
             self.subjects.remove(id);
         }
@@ -265,10 +265,9 @@ impl Alerts {
     #[must_use]
     pub fn without_pending(&self) -> Self {
         let mut subjects = self.subjects.clone();
-        subjects
-            .values_mut()
-            .filter(|subject| subject.is_pending())
-            .for_each(|subject| subject.alert = None);
+        for subject in subjects.values_mut().filter(|subject| subject.is_pending()) {
+            subject.alert = None;
+        }
         subjects.retain(|_, subject| subject.is_expected || subject.alert.is_some());
         Self { subjects, ..Self::default() }
     }
@@ -341,9 +340,8 @@ impl Subject {
             known: problem.clone(),
             is_observed,
         });
-        let is_newly_lost = [&problem, &alert.known]
-            .map(|problem| problem.counters.contains_key(LOST))
-            == [true, false];
+        let is_newly_lost =
+            problem.counters.contains_key(LOST) && !alert.known.counters.contains_key(LOST);
         let is_worse = problem.level > alert.known.level || is_newly_lost;
         let is_news = match alert.state {
             AlertState::Pending => is_due,
@@ -351,12 +349,14 @@ impl Subject {
             AlertState::Acknowledged => is_worse || problem.has_grown_since(&alert.known),
         };
         if is_news {
-            (alert.state, alert.known) = (AlertState::Active, problem.clone());
+            alert.state = AlertState::Active;
+            alert.known = problem.clone();
         } else if alert.state == AlertState::Acknowledged {
             // Once it has improved, the earlier level is a change for the worse again.
             alert.known.level = problem.level;
         }
-        (alert.problem, alert.is_observed) = (problem, is_observed);
+        alert.problem = problem;
+        alert.is_observed = is_observed;
         is_news.then(|| alert.problem.message.clone())
     }
 }

@@ -47,15 +47,9 @@ impl Threshold {
         let default = matches!(name, "alert-disk" | "alert-inodes").then_some(DISK_PERCENT);
         let field = field.unwrap_or(&Value::Null);
         let above = field["above"].as_f64().or(default).filter(|_| field["disable"] != true)?;
-        let clear = field["clear"]
-            .as_f64()
-            .unwrap_or(above - HYSTERESIS_PERCENT)
-            .clamp(1.0, above.max(1.0));
-        Some(Self {
-            above,
-            clear,
-            duration: Duration::from_secs(field["duration"].as_u64().unwrap_or(DURATION_S)),
-        })
+        let clear = field["clear"].as_f64().unwrap_or(above - HYSTERESIS_PERCENT);
+        let duration = Duration::from_secs(field["duration"].as_u64().unwrap_or(DURATION_S));
+        Some(Self { above, clear: clear.clamp(1.0, above.max(1.0)), duration })
     }
 }
 
@@ -193,22 +187,19 @@ impl Observation<'_> {
     pub(super) fn is_off(&self, kind: AlertKind, name: &str) -> bool {
         let ignored = self.options.get("alert-ignore").and_then(Value::as_array);
         let is_health_off = self.options.get("alert-disk-health") == Some(&Value::Bool(false));
-        ignored.is_some_and(|all| all.iter().any(|entry| entry == name))
-            || match kind {
-                AlertKind::ReadOnly | AlertKind::Unresponsive => false,
-                AlertKind::Array => is_health_off,
-                AlertKind::Disk | AlertKind::Pool | AlertKind::Check => {
-                    is_health_off || *self.disk_check == CheckOutcome::NotAllowed
-                }
-                AlertKind::Storage
-                    if self
-                        .configured_storages
-                        .is_some_and(|storages| !storages.contains(name)) =>
-                {
-                    true
-                }
-                _ => self.threshold(kind).is_none(),
+        if ignored.is_some_and(|names| names.iter().any(|entry| entry == name)) {
+            return true;
+        }
+        let is_unconfigured = self.configured_storages.is_some_and(|ids| !ids.contains(name));
+        match kind {
+            AlertKind::ReadOnly | AlertKind::Unresponsive => false,
+            AlertKind::Array => is_health_off,
+            AlertKind::Disk | AlertKind::Pool | AlertKind::Check => {
+                is_health_off || *self.disk_check == CheckOutcome::NotAllowed
             }
+            AlertKind::Storage if is_unconfigured => true,
+            _ => self.threshold(kind).is_none(),
+        }
     }
 
     /// Returns the problem of an expected subject that the observation does not have, if that is one.
@@ -242,12 +233,9 @@ impl Observation<'_> {
             let inodes = file_system.inodes.and_then(|(used, total)| ratio(used, total));
             shares.push((AlertKind::Inodes, &file_system.mount, inodes));
         }
-        let storages = self.storages.iter();
-        shares.extend(
-            storages.map(|storage| {
-                (AlertKind::Storage, &*storage.id, ratio(storage.used, storage.total))
-            }),
-        );
+        for storage in self.storages {
+            shares.push((AlertKind::Storage, &storage.id, ratio(storage.used, storage.total)));
+        }
         shares
             .into_iter()
             .filter_map(|(kind, name, share)| self.usage_check(kind, name, share))
@@ -273,11 +261,10 @@ impl Observation<'_> {
         let mut checks = Vec::new();
         for FileSystem { mount, .. } in self.file_systems {
             checks.push(file_system_check(AlertKind::Unresponsive, mount, Verdict::Well));
-            let verdict = match self.read_only.contains(mount) {
-                true => {
-                    Verdict::Lost(warning(format!("the file system {mount} has become read-only")))
-                }
-                false => Verdict::WellAndExpected,
+            let verdict = if self.read_only.contains(mount) {
+                Verdict::Lost(warning(format!("the file system {mount} has become read-only")))
+            } else {
+                Verdict::WellAndExpected
             };
             checks.push(file_system_check(AlertKind::ReadOnly, mount, verdict));
         }
