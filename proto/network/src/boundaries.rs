@@ -34,14 +34,14 @@ impl Planner<'_> {
     }
 
     fn zone_of(&self, vnet: &str) -> Option<&str> {
-        match &self.all.get(vnet)?.as_ref().ok()?.kind {
+        match &self.parsed.get(vnet)?.as_ref().ok()?.kind {
             Kind::Vnet(vnet) => Some(&vnet.zone),
             _ => None,
         }
     }
 
     fn names_zone(&self, zone: &str, other: &str) -> bool {
-        let Some(Ok(zone)) = self.all.get(zone) else { return false };
+        let Some(Ok(zone)) = self.parsed.get(zone) else { return false };
         zone.routed_zones.iter().any(|named| named == other)
     }
 
@@ -104,7 +104,7 @@ impl Planner<'_> {
     fn tunnel_filters(&self) -> Vec<TunnelFilter> {
         let mut filters = Vec::new();
         for tunnel in &self.result.tunnels {
-            let Some(Ok(vnet)) = self.all.get(tunnel.vnet.as_str()) else { continue };
+            let Some(Ok(vnet)) = self.parsed.get(tunnel.vnet.as_str()) else { continue };
             let Kind::Vnet(vnet) = &vnet.kind else { continue };
             let mut peers = BTreeSet::new();
             for peer in &tunnel.peers {
@@ -142,10 +142,8 @@ pub(super) fn forwarding_rules<'p>(plan: &'p Plan, vnets: &str) -> Vec<Rule<'p>>
     let mut rules = Vec::new();
     for Separation { document, inputs, outputs } in separations {
         let inputs = name_set(inputs.iter());
-        rules.push((
-            document.as_str(),
-            format!("iifname {inputs} oifname {} drop", name_set(outputs.iter())),
-        ));
+        let rule = format!("iifname {inputs} oifname {} drop", name_set(outputs.iter()));
+        rules.push((document.as_str(), rule));
     }
 
     for ClosedSubnet { document, bridge, network, neighbours, allow_from } in closed_subnets {
@@ -162,6 +160,7 @@ pub(super) fn forwarding_rules<'p>(plan: &'p Plan, vnets: &str) -> Vec<Rule<'p>>
         rules.push((document.as_str(), format!("{entering} drop")));
     }
 
+    // Guests must not reach what trusts the host: metadata services, storage servers and tunnels.
     for link in &plan.links {
         let leaving = format!("iifname \"{}\" oifname != {vnets}", link.name);
         for subnet in first_of_each_family(link) {
@@ -170,6 +169,7 @@ pub(super) fn forwarding_rules<'p>(plan: &'p Plan, vnets: &str) -> Vec<Rule<'p>>
             }
         }
         for subnet in link.subnets.iter().filter(|subnet| subnet.snat) {
+            let document = subnet.document.as_str();
             let network = subnet.gateway.network();
             let family = family(&network);
             let source = format!("{leaving} {family} saddr {network} ct direction original");
@@ -181,17 +181,11 @@ pub(super) fn forwarding_rules<'p>(plan: &'p Plan, vnets: &str) -> Vec<Rule<'p>>
                     None => String::new(),
                 };
                 let service = format!("meta l4proto {{ tcp, udp }} th dport {port}");
-                rules.push((
-                    subnet.document.as_str(),
-                    format!("{source}{server}{allowed} {service} drop"),
-                ));
+                rules.push((document, format!("{source}{server}{allowed} {service} drop")));
             }
             // With the host's address, a guest would pass for a peer.
             for tunnel in tunnels {
-                rules.push((
-                    subnet.document.as_str(),
-                    format!("{leaving} {} drop", tunnel.packets()),
-                ));
+                rules.push((document, format!("{leaving} {} drop", tunnel.packets())));
             }
         }
     }
@@ -231,10 +225,8 @@ pub(super) fn input_rules(plan: &Plan) -> Vec<Rule<'_>> {
     for link in &plan.links {
         for subnet in first_of_each_family(link) {
             for destination in host_only_destinations(link, subnet) {
-                rules.push((
-                    subnet.document.as_str(),
-                    format!("iifname \"{}\" {destination} drop", link.name),
-                ));
+                let rule = format!("iifname \"{}\" {destination} drop", link.name);
+                rules.push((subnet.document.as_str(), rule));
             }
         }
     }
@@ -286,11 +278,7 @@ fn host_only_destinations(link: &Link, subnet: &Subnet) -> Vec<String> {
 /// Returns the matches that exempt those of `networks` that have the family of `example`. Each is a match
 /// of its own, because a set must not have overlapping networks.
 fn except(field: &str, networks: &[Cidr], example: IpAddr) -> String {
-    let mut matches = String::new();
-    for network in
-        networks.iter().filter(|network| network.address().is_ipv6() == example.is_ipv6())
-    {
-        matches += &format!(" {field} != {}", network.network());
-    }
-    matches
+    let of_family =
+        networks.iter().filter(|network| network.address().is_ipv6() == example.is_ipv6());
+    of_family.map(|network| format!(" {field} != {}", network.network())).collect()
 }

@@ -54,7 +54,9 @@ impl Checkpoint {
         if self.mac_seed.is_empty() {
             self.mac_seed = if self.confirmed.is_empty() { &me.id } else { &me.name }.clone();
             let documents = self.confirmed.values_mut().chain(self.rejected.values_mut().flatten());
-            documents.for_each(|fields| replace_names_with_ids(fields, roster));
+            for fields in documents {
+                replace_names_with_ids(fields, roster);
+            }
         }
     }
 
@@ -62,11 +64,11 @@ impl Checkpoint {
     pub fn track_peer_names(&mut self, documents: &Documents, cluster: &mut Cluster) {
         let listed =
             documents.values().filter_map(|fields| fields.get("peers")?.as_array()).flatten();
-        let meant = listed.filter_map(Value::as_str).filter_map(|name| {
+        let ids_by_name = listed.filter_map(Value::as_str).filter_map(|name| {
             let current = cluster.hosts().find(|host| host.name == name).map(|host| &host.id);
             Some((name.to_owned(), current.or(self.peer_names.get(name))?.clone()))
         });
-        self.peer_names = meant.collect();
+        self.peer_names = ids_by_name.collect();
         for host in cluster.others.iter_mut().chain([&mut cluster.me]) {
             let names = self.peer_names.iter().filter(|(_, id)| **id == host.id);
             host.listed_as = names.map(|(name, _)| name.clone()).collect();

@@ -43,32 +43,30 @@ pub fn find_conflicts(documents: &Documents) -> Vec<Conflict> {
     conflicts_of(&parse(documents))
 }
 
-pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
-    let mut found = Vec::new();
+pub(super) fn conflicts_of(parsed: &Parsed<'_>) -> Vec<Conflict> {
+    let mut conflicts = Vec::new();
     let mut claims: BTreeMap<String, Vec<Claimant<'_>>> = BTreeMap::new();
     let mut subnets = Vec::new();
-    for (id, document) in all {
-        let checked = document
-            .as_ref()
-            .map_err(FieldProblem::clone)
-            .and_then(|document| check(id, document, all));
-        found.extend(checked.err().map(|problem| Conflict {
-            document: (*id).to_owned(),
-            other: None,
-            reason: problem.message,
-            field: problem.field,
-        }));
+    for (id, document) in parsed {
+        let checked = match document {
+            Ok(document) => check(id, document, parsed),
+            Err(problem) => Err(problem.clone()),
+        };
+        if let Err(FieldProblem { message: reason, field, .. }) = checked {
+            conflicts.push(Conflict { document: (*id).to_owned(), other: None, reason, field });
+        }
         let Ok(document) = document else { continue };
-        for (field, claim) in exclusive_claims(id, document, all) {
+        for (field, claim) in exclusive_claims(id, document, parsed) {
             claims.entry(claim).or_default().push(Claimant { id, document, field });
         }
         if let Kind::Subnet(subnet) = &document.kind {
             subnets.push((subnet.cidr.0, Claimant { id, document, field: "cidr" }));
         }
     }
+
     let mut report = |one: Claimant<'_>, other: Claimant<'_>, reason: &str| {
-        if share_a_node(one.document, other.document, all) {
-            found.extend([(one, other), (other, one)].map(|(claimant, other)| Conflict {
+        if share_a_node(one.document, other.document, parsed) {
+            conflicts.extend([(one, other), (other, one)].map(|(claimant, other)| Conflict {
                 document: claimant.id.to_owned(),
                 other: Some(other.id.to_owned()),
                 reason: reason.to_owned(),
@@ -77,25 +75,27 @@ pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
         }
     };
     for (claim, claimants) in &claims {
-        for (at, one) in claimants.iter().enumerate() {
-            for other in claimants[at + 1..].iter().filter(|other| other.id != one.id) {
+        for (index, one) in claimants.iter().enumerate() {
+            for other in claimants[index + 1..].iter().filter(|other| other.id != one.id) {
                 let reason = format!("also uses {claim}: choose another, or other nodes");
                 report(*one, *other, &reason);
             }
         }
     }
+
     // In sorted order, the subnets inside a subnet follow it directly.
     subnets.sort_by_key(|(cidr, ..)| *cidr);
-    for (at, (cidr, claimant)) in subnets.iter().enumerate() {
-        for other in subnets[at + 1..].iter().take_while(|other| cidr.contains(&other.0)) {
+    for (index, (cidr, claimant)) in subnets.iter().enumerate() {
+        for (_, other) in subnets[index + 1..].iter().take_while(|(inner, _)| cidr.contains(inner))
+        {
             let reason = "has an overlapping subnet: choose another cidr, or other nodes";
-            report(*claimant, other.1, reason);
+            report(*claimant, *other, reason);
         }
     }
-    found
+    conflicts
 }
 
-fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), FieldProblem> {
+fn check(id: &str, document: &Document, parsed: &Parsed<'_>) -> Result<(), FieldProblem> {
     let name = document.device_name(id).map(|name| LinkName::try_from(name.to_owned()));
     let name = name.transpose().map_err(|why| match document.interface() {
         Some(_) => FieldProblem::at("iface", format!("{why}; `iface` sets the name")),
@@ -108,10 +108,8 @@ fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), FieldPro
     }
     if let Some(interface) = document.interface() {
         if interface.cidr.or(interface.cidr6).is_some() && document.single_node().is_none() {
-            return Err(FieldProblem::at(
-                "nodes",
-                "it has an IP address, so `nodes` must list exactly one node",
-            ));
+            let message = "it has an IP address, so `nodes` must list exactly one node";
+            return Err(FieldProblem::at("nodes", message));
         }
         for (field, gateway, cidr) in [
             ("gateway", interface.gateway, interface.cidr),
@@ -121,19 +119,17 @@ fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), FieldPro
             let is_link_local =
                 matches!(gateway, std::net::IpAddr::V6(ip) if ip.is_unicast_link_local());
             if !is_link_local && !cidr.is_some_and(|cidr| cidr.0.contains(&gateway)) {
-                return Err(FieldProblem::at(
-                    field,
-                    format!("the gateway {gateway} is outside the network of its address"),
-                ));
+                let message =
+                    format!("the gateway {gateway} is outside the network of its address");
+                return Err(FieldProblem::at(field, message));
             }
         }
     }
-    match (&document.kind, document.parent(all).map(|parent| &parent.kind)) {
+
+    match (&document.kind, document.parent(parsed).map(|parent| &parent.kind)) {
         (Kind::Bond { primary: Some(primary), slaves, .. }, _) if !slaves.contains(primary) => {
-            Err(FieldProblem::at(
-                "bond-primary",
-                format!("bond-primary {primary} is not one of its slaves"),
-            ))
+            let message = format!("bond-primary {primary} is not one of its slaves");
+            Err(FieldProblem::at("bond-primary", message))
         }
         (Kind::Bond { primary: Some(_), bond_mode, .. }, _)
             if !["active-backup", "balance-tlb", "balance-alb"].contains(&&*bond_mode.0) =>
@@ -161,9 +157,9 @@ fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), FieldPro
 fn exclusive_claims(
     id: &str,
     document: &Document,
-    all: &Parsed<'_>,
+    parsed: &Parsed<'_>,
 ) -> Vec<(&'static str, String)> {
-    let tagged = match (&document.kind, document.parent(all).map(|parent| &parent.kind)) {
+    let tagged = match (&document.kind, document.parent(parsed).map(|parent| &parent.kind)) {
         (Kind::VlanInterface { vlan_raw_device, vlan_id, .. }, _) => {
             Some(vlan_claim(vlan_raw_device, *vlan_id))
         }
@@ -196,8 +192,8 @@ fn vlan_claim(parent: &LinkName, tag: u32) -> String {
     format!("VLAN {tag} on {parent}")
 }
 
-fn share_a_node(one: &Document, other: &Document, all: &Parsed<'_>) -> bool {
-    match (one.effective_nodes(all), other.effective_nodes(all)) {
+fn share_a_node(one: &Document, other: &Document, parsed: &Parsed<'_>) -> bool {
+    match (one.effective_nodes(parsed), other.effective_nodes(parsed)) {
         (Some(one), Some(other)) => one.iter().any(|node| other.contains(node)),
         (Some(nodes), None) | (None, Some(nodes)) => !nodes.is_empty(),
         (None, None) => true,

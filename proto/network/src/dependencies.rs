@@ -44,7 +44,7 @@ pub fn bridges_of_host(documents: &Documents, host: &Host) -> BTreeMap<String, G
 }
 
 fn transitive_dependencies(id: &str, local: &BTreeMap<&str, &Document>) -> BTreeSet<String> {
-    let mut found = BTreeSet::from([id.to_owned()]);
+    let mut dependencies = BTreeSet::from([id.to_owned()]);
     let mut unvisited = vec![id];
     while let Some(id) = unvisited.pop() {
         let document = local[id];
@@ -52,12 +52,12 @@ fn transitive_dependencies(id: &str, local: &BTreeMap<&str, &Document>) -> BTree
             let is_needed = document.parent_id() == Some(other_id)
                 || matches!(&other.kind, Kind::Subnet(subnet) if subnet.vnet == id)
                 || other.device_name(other_id).is_some_and(|name| is_carried_by(document, name));
-            if is_needed && found.insert(other_id.to_owned()) {
+            if is_needed && dependencies.insert(other_id.to_owned()) {
                 unvisited.push(other_id);
             }
         }
     }
-    found
+    dependencies
 }
 
 fn is_carried_by(document: &Document, device: &str) -> bool {

@@ -67,13 +67,13 @@ pub enum VnetDhcp {
 
 /// Returns who serves DHCP to the guests of `host` on each enabled vnet, by ID.
 pub fn vnet_dhcp<'d>(documents: &'d Documents, host: &Host) -> BTreeMap<&'d str, VnetDhcp> {
-    let all = parse(documents);
+    let parsed = parse(documents);
     let mut servers = BTreeMap::new();
-    for (&id, vnet) in &all {
+    for (&id, vnet) in &parsed {
         let Ok(vnet @ Document { kind: Kind::Vnet(_), .. }) = vnet else { continue };
-        let Some(zone) = vnet.parent(&all) else { continue };
+        let Some(zone) = vnet.parent(&parsed) else { continue };
 
-        let is_served = all.values().flatten().any(|document| {
+        let is_served = parsed.values().flatten().any(|document| {
             let Kind::Subnet(subnet) = &document.kind else { return false };
             let has_server = match zone.kind {
                 Kind::Simple { dhcp } => dhcp && host.is_among(document.nodes.as_deref()),

@@ -143,7 +143,6 @@ impl Document {
         if let Some([node]) = self.nodes.as_deref() { Some(node) } else { None }
     }
 
-    /// Returns the ID of the document that it belongs to.
     pub(super) fn parent_id(&self) -> Option<&str> {
         match &self.kind {
             Kind::Subnet(subnet) => Some(&subnet.vnet),
@@ -169,6 +168,14 @@ impl Document {
         }
     }
 
+    /// Returns the name of its device if it is a vnet or a bridge.
+    fn bridge_name<'d>(&'d self, id: &'d str) -> Option<&'d str> {
+        match self.kind {
+            Kind::Vnet(_) | Kind::Bridge { .. } => self.device_name(id),
+            _ => None,
+        }
+    }
+
     /// Returns the devices that it enslaves.
     pub(super) fn ports(&self) -> &[LinkName] {
         match &self.kind {
@@ -178,26 +185,27 @@ impl Document {
     }
 
     /// Returns the document that it belongs to: a subnet's vnet, or a vnet's zone.
-    pub(super) fn parent<'d>(&self, all: &'d Parsed<'_>) -> Option<&'d Self> {
-        let (id, is_expected): (_, fn(&Kind) -> bool) = match &self.kind {
-            Kind::Subnet(subnet) => (&subnet.vnet, |kind| matches!(kind, Kind::Vnet(_))),
-            Kind::Vnet(vnet) => (&vnet.zone, Kind::is_zone),
-            _ => return None,
+    pub(super) fn parent<'d>(&self, parsed: &'d Parsed<'_>) -> Option<&'d Self> {
+        let parent = parsed.get(self.parent_id()?)?.as_ref().ok()?;
+        let is_expected = match self.kind {
+            Kind::Subnet(_) => matches!(parent.kind, Kind::Vnet(_)),
+            _ => parent.kind.is_zone(),
         };
-        all.get(id.as_str())?.as_ref().ok().filter(|parent| is_expected(&parent.kind))
+        is_expected.then_some(parent)
     }
 
     /// Returns the nodes on which it takes effect, which its parents restrict too. `None` means all.
-    pub(super) fn effective_nodes<'d>(&'d self, all: &'d Parsed<'_>) -> Option<Vec<&'d String>> {
-        let inherited = match (&self.kind, self.parent(all)) {
-            (_, Some(parent)) => parent.effective_nodes(all),
+    pub(super) fn effective_nodes<'d>(&'d self, parsed: &'d Parsed<'_>) -> Option<Vec<&'d String>> {
+        let inherited = match (&self.kind, self.parent(parsed)) {
+            (_, Some(parent)) => parent.effective_nodes(parsed),
             (Kind::Vnet(_) | Kind::Subnet(_), None) => return Some(Vec::new()),
             _ => None,
         };
-        let Some(own) = &self.nodes else { return inherited };
-        let is_inherited =
-            |node: &&String| inherited.as_ref().is_none_or(|nodes| nodes.contains(node));
-        Some(own.iter().filter(is_inherited).collect())
+        let Some(listed) = &self.nodes else { return inherited };
+        let nodes = listed
+            .iter()
+            .filter(|node| inherited.as_ref().is_none_or(|nodes| nodes.contains(node)));
+        Some(nodes.collect())
     }
 }
 
@@ -227,16 +235,17 @@ fn has_effect(fields: &BTreeMap<String, Value>) -> bool {
 /// Returns the nodes on which each document takes effect, by ID. `None` means all. A document is
 /// absent if it or a parent is disabled or stored only.
 pub fn nodes_by_document(documents: &Documents) -> BTreeMap<&str, Option<Vec<String>>> {
-    let all = parse(documents);
+    let parsed = parse(documents);
     let entries = documents.iter().filter_map(|(id, fields)| {
-        let nodes = match all.get(id.as_str())? {
-            Ok(document) if broken_reference(document, &all, documents).is_none() => {
+        let nodes = match parsed.get(id.as_str())? {
+            Ok(document) if broken_reference(document, &parsed, documents).is_none() => {
                 let zone =
-                    std::iter::successors(Some(document), |child| child.parent(&all)).last()?;
+                    std::iter::successors(Some(document), |child| child.parent(&parsed)).last()?;
+                // A parent is disabled or stored only.
                 if zone.parent_id().is_some() {
                     return None;
                 }
-                document.effective_nodes(&all).map(|nodes| nodes.into_iter().cloned().collect())
+                document.effective_nodes(&parsed).map(|nodes| nodes.into_iter().cloned().collect())
             }
             // It fails on the nodes that it names itself.
             _ => fields.get("nodes").and_then(|nodes| serde_json::from_value(nodes.clone()).ok()),
@@ -248,23 +257,23 @@ pub fn nodes_by_document(documents: &Documents) -> BTreeMap<&str, Option<Vec<Str
 
 /// Returns the bridges that the document `id` or one in it describes, each with its nodes.
 pub fn guest_bridges(documents: &Documents, id: &str) -> BTreeMap<String, Option<Vec<String>>> {
-    let all = parse(documents);
-    let bridges = nodes_by_document(documents).into_iter().filter_map(|(own, nodes)| {
-        let document = all.get(own)?.as_ref().ok()?;
-        let is_bridge = matches!(document.kind, Kind::Vnet(_) | Kind::Bridge { .. });
-        let is_affected = is_bridge && (own == id || document.parent_id() == Some(id));
-        Some((document.device_name(own).filter(|_| is_affected)?.to_owned(), nodes))
-    });
-    bridges.collect()
+    let parsed = parse(documents);
+    let mut bridges = BTreeMap::new();
+    for (bridge_id, nodes) in nodes_by_document(documents) {
+        if let Some(Ok(document)) = parsed.get(bridge_id)
+            && let Some(name) = document.bridge_name(bridge_id)
+            && (bridge_id == id || document.parent_id() == Some(id))
+        {
+            bridges.insert(name.to_owned(), nodes);
+        }
+    }
+    bridges
 }
 
 /// Returns the name of the bridge of each enabled vnet and bridge, by ID.
 pub fn bridge_names(documents: &Documents) -> BTreeMap<String, String> {
     let names = parse(documents).into_iter().filter_map(|(id, document)| {
-        let document = document
-            .ok()
-            .filter(|document| matches!(document.kind, Kind::Vnet(_) | Kind::Bridge { .. }))?;
-        Some((id.to_owned(), document.device_name(id)?.to_owned()))
+        Some((id.to_owned(), document.ok()?.bridge_name(id)?.to_owned()))
     });
     names.collect()
 }
@@ -272,13 +281,13 @@ pub fn bridge_names(documents: &Documents) -> BTreeMap<String, String> {
 /// Says which zone or vnet a document has lost, directly or through its vnet.
 pub(super) fn broken_reference(
     document: &Document,
-    all: &Parsed<'_>,
+    parsed: &Parsed<'_>,
     documents: &Documents,
 ) -> Option<String> {
-    let last = std::iter::successors(Some(document), |child| child.parent(all)).last()?;
-    let id = last.parent_id()?;
-    let is_off = documents.contains_key(id) && !all.contains_key(id);
-    (!is_off).then(|| match last.kind {
+    let topmost = std::iter::successors(Some(document), |child| child.parent(parsed)).last()?;
+    let id = topmost.parent_id()?;
+    let is_off = documents.contains_key(id) && !parsed.contains_key(id);
+    (!is_off).then(|| match topmost.kind {
         Kind::Vnet(_) => format!("its zone {id} does not exist: create it, or choose another zone"),
         _ => format!("its vnet {id} does not exist: create it, or choose another vnet"),
     })

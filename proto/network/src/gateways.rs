@@ -45,8 +45,8 @@ impl Gateway<'_> {
 impl<'p> Planner<'p> {
     fn gateway(&self, id: &'p str, document: &'p Document) -> Option<Gateway<'p>> {
         let Kind::Subnet(subnet) = &document.kind else { return None };
-        let vnet = document.parent(self.all)?;
-        let zone = &vnet.parent(self.all)?.kind;
+        let vnet = document.parent(self.parsed)?;
+        let zone = &vnet.parent(self.parsed)?.kind;
         let is_vxlan = matches!(zone, Kind::Vxlan { .. });
         let has_one_node = document.single_node().is_some();
         // On a physical network the gateway is a router, unless one node is named for that job.
@@ -61,13 +61,13 @@ impl<'p> Planner<'p> {
             is_vxlan,
             is_anycast: is_vxlan && !has_one_node,
             is_legacy: vnet.is_legacy(),
-            nodes: document.effective_nodes(self.all),
-            vnet_nodes: vnet.effective_nodes(self.all),
+            nodes: document.effective_nodes(self.parsed),
+            vnet_nodes: vnet.effective_nodes(self.parsed),
         })
     }
 
     pub(super) fn gateways(&self) -> Vec<Gateway<'p>> {
-        self.all
+        self.parsed
             .iter()
             .filter_map(|(id, document)| self.gateway(id, document.as_ref().ok()?))
             .collect()
@@ -79,8 +79,10 @@ impl<'p> Planner<'p> {
 
     pub(super) fn add_subnet(&mut self, id: &'p str, document: &'p Document) {
         let Kind::Subnet(subnet) = &document.kind else { return };
-        let Some(vnet) = document.parent(self.all) else { return };
-        let (Kind::Vnet(fields), Some(zone)) = (&vnet.kind, vnet.parent(self.all)) else { return };
+        let Some(vnet) = document.parent(self.parsed) else { return };
+        let (Kind::Vnet(fields), Some(zone)) = (&vnet.kind, vnet.parent(self.parsed)) else {
+            return;
+        };
         let serves_dhcp = match zone.kind {
             Kind::Simple { dhcp } => dhcp,
             _ => document.single_node().is_some(),
@@ -96,32 +98,20 @@ impl<'p> Planner<'p> {
         };
         let mtu = bridge.mtu;
         let name = bridge.name.clone();
-        if let Some(mtu) = mtu.filter(|mtu| subnet.cidr.address().is_ipv6() && *mtu < IPV6_MTU_MIN)
+        if let Some(mtu @ ..IPV6_MTU_MIN) = mtu
+            && subnet.cidr.address().is_ipv6()
         {
             return self.report(id, &small_mtu_problem(mtu));
         }
+
+        // Choose the device that gets the gateway's address.
         let Some(gateway) = gateway else { return };
         let address = gateway.address;
-        let shared_mac = Some(derived_mac(&subnet.vnet));
+
         let device = match (gateway.is_anycast, gateway.is_legacy) {
             (true, false) => {
                 self.add_route(&gateway, Some(address.address()));
-                let own = LinkName::try_from(format!("pgw{}", fields.tag.unwrap_or_default()));
-                let own = own.expect("it has at most 11 characters");
-                if self.bridge(own.as_str()).is_none() {
-                    let link = Link::new(
-                        name.as_str(),
-                        own.clone(),
-                        LinkKind::Macvlan { parent: name.clone() },
-                    );
-                    self.result.plan.links.push(Link {
-                        is_of_vnet: true,
-                        is_guest_only: true,
-                        mtu,
-                        ..link
-                    });
-                }
-                own
+                self.add_anycast_device(name, fields.tag.unwrap_or_default(), mtu)
             }
             (true, true) if self.has_single_node_gateway(&subnet.vnet) => {
                 // Its shared MAC address hides the other gateway from the guests on the other nodes.
@@ -135,6 +125,8 @@ impl<'p> Planner<'p> {
             }
             _ => name,
         };
+
+        // In a simple zone every node serves DHCP, so the nodes share the ranges.
         let mut dhcp_ranges = if serves_dhcp { subnet.dhcp_range.clone() } else { Vec::new() };
         let mut reservations = Leases::new();
         if matches!(zone.kind, Kind::Simple { .. }) && !dhcp_ranges.is_empty() {
@@ -151,7 +143,8 @@ impl<'p> Planner<'p> {
 
         let Some(link) = self.bridge(device.as_str()) else { return };
         if gateway.is_anycast {
-            (link.is_anycast, link.mac) = (true, shared_mac);
+            link.is_anycast = true;
+            link.mac = Some(derived_mac(&subnet.vnet));
         }
         link.addresses.push(address);
         link.subnets.push(Subnet {
@@ -163,6 +156,18 @@ impl<'p> Planner<'p> {
             reservations,
             allow_to: subnet.allow_to.clone(),
         });
+    }
+
+    /// Adds the macvlan device for a bridge's anycast gateways if it is missing. Returns its name.
+    fn add_anycast_device(&mut self, bridge: LinkName, tag: u32, mtu: Option<u32>) -> LinkName {
+        let name = LinkName::try_from(format!("pgw{tag}")).expect("it has at most 11 characters");
+        if self.bridge(name.as_str()).is_none() {
+            let kind = LinkKind::Macvlan { parent: bridge.clone() };
+            let link = Link::new(bridge.as_str(), name.clone(), kind);
+            let link = Link { is_of_vnet: true, is_guest_only: true, mtu, ..link };
+            self.result.plan.links.push(link);
+        }
+        name
     }
 
     fn has_single_node_gateway(&self, vnet: &str) -> bool {
@@ -237,25 +242,29 @@ fn input_problem(
     let wants_dhcp = !subnet.dhcp_range.is_empty();
     let gateway = subnet.gateway.filter(|gateway| subnet.cidr.contains(*gateway));
     let gateway = gateway.and_then(|address| Cidr::new(address, subnet.cidr.prefix_len()));
-    Some(match gateway.map(|gateway| (gateway.address(), is_reserved(gateway))) {
-        Some((address, true)) => format!(
+    let is_simple = matches!(zone.kind, Kind::Simple { .. });
+    if let Some(gateway) = gateway
+        && is_reserved(gateway)
+    {
+        let address = gateway.address();
+        return Some(format!(
             "the gateway {address} is the subnet's network or broadcast address: choose another"
-        ),
-        _ if wants_dhcp && matches!(zone.kind, Kind::Simple { dhcp: false }) => {
-            format!("its dhcp-range has no effect: set dhcp=true in {SECTION}{zone_id}")
-        }
-        None if subnet.gateway.is_some_and(|gateway| gateway.is_ipv4()) && matches!(zone.kind, Kind::Simple { .. }) => {
- "peerage cannot provide a gateway outside the subnet: route this address yourself, and unset \
-  `gateway`".to_owned()
-}
-None if subnet.snat || wants_dhcp => {
-            "snat and dhcp-range need a gateway in the subnet: set `gateway`".to_owned()
-        }
-        _ if subnet.snat && !has_gateway || wants_dhcp && !serves_dhcp => {
-            "in this zone, a single node must provide DHCP (or NAT, for a VLAN): set `nodes` to \
-             that node"
-                .to_owned()
-        }
-        _ => return None,
-    })
+        ));
+    }
+    if wants_dhcp && matches!(zone.kind, Kind::Simple { dhcp: false }) {
+        return Some(format!("its dhcp-range has no effect: set dhcp=true in {SECTION}{zone_id}"));
+    }
+    let problem = if gateway.is_none() && is_simple && subnet.gateway.is_some_and(|ip| ip.is_ipv4())
+    {
+        "peerage cannot provide a gateway outside the subnet: route this address yourself, and \
+         unset `gateway`"
+    } else if gateway.is_none() && (subnet.snat || wants_dhcp) {
+        "snat and dhcp-range need a gateway in the subnet: set `gateway`"
+    } else if (subnet.snat && !has_gateway) || (wants_dhcp && !serves_dhcp) {
+        "in this zone, a single node must provide DHCP (or NAT, for a VLAN): set `nodes` to \
+         that node"
+    } else {
+        return None;
+    };
+    Some(problem.to_owned())
 }

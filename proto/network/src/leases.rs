@@ -43,15 +43,15 @@ pub fn parse_leases(file: &str) -> Leases {
 
 /// Returns the claims of all nodes, by node ID.
 pub fn read_claims(replica: &Replica) -> BTreeMap<String, Claims> {
-    let mut all = BTreeMap::new();
+    let mut by_node = BTreeMap::new();
     for (path, document) in replica.documents(RECORDS) {
         if let Some(node) = path.as_str().strip_prefix(RECORDS)
             && let Some(claims) = system_record::read(document, FIELD)
         {
-            all.insert(node.to_owned(), claims);
+            by_node.insert(node.to_owned(), claims);
         }
     }
-    all
+    by_node
 }
 
 /// Returns the edit that stores a node's claims.
@@ -100,7 +100,8 @@ impl Pool {
         let me = cluster.me.id.clone();
         let mut pool = Self { ranges, gateway, me, own: None, others: BTreeMap::new() };
         for host in hosts {
-            let mut claims = cluster.claims.get(&host.id).and_then(|all| all.get(subnet)).cloned();
+            let mut claims =
+                cluster.claims.get(&host.id).and_then(|claims| claims.get(subnet)).cloned();
             if let Some(claims) = &mut claims {
                 claims.retain(|address, _| pool.contains(*address));
             }

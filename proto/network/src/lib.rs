@@ -2,6 +2,10 @@
 //!
 //! The agent builds a [`Plan`] and sends it to the helper, which makes the host match it. The helper
 //! does not trust the agent, so a plan consists only of types that are validated when deserialized.
+//!
+//! `documents` parses the settings, and `conflicts` finds those that cannot take effect. The `planner`
+//! builds the plan with `gateways`, `tunnels`, `leases` and `boundaries`. `firewall` and `dhcp` render
+//! it for nftables and dnsmasq, and `monitor` judges the probes of its tunnels.
 
 mod boundaries;
 mod checkpoint;

@@ -118,13 +118,15 @@ impl TunnelMonitor {
     /// as new.
     pub fn update(&mut self, tunnels: &[Tunnel]) {
         let mut old = std::mem::take(&mut self.paths);
-        for (tunnel, peer) in
-            tunnels.iter().flat_map(|tunnel| tunnel.peers.iter().map(move |peer| (tunnel, peer)))
-        {
-            let key = (tunnel.vnet.clone(), peer.id.clone());
-            let state =
-                old.remove(&key).filter(|state| state.address == peer.address && !peer.is_offline);
-            self.paths.insert(key, state.unwrap_or_else(|| PathState::new(peer.address)));
+        for tunnel in tunnels {
+            for peer in &tunnel.peers {
+                let key = (tunnel.vnet.clone(), peer.id.clone());
+                let state = match old.remove(&key) {
+                    Some(state) if state.address == peer.address && !peer.is_offline => state,
+                    _ => PathState::new(peer.address),
+                };
+                self.paths.insert(key, state);
+            }
         }
     }
 
@@ -148,15 +150,13 @@ impl TunnelMonitor {
                 // An answer is recognized by its target, so two peers with the same one take turns.
                 let is_ambiguous = round
                     .iter()
-                    .flat_map(|probe| &probe.1.targets)
+                    .flat_map(|(_, probe)| &probe.targets)
                     .any(|target| peer.probe_targets.contains(target));
                 if round.len() < PROBES_PER_ROUND && !is_ambiguous {
                     let device = tunnel.device.clone();
                     let targets = peer.probe_targets.clone();
-                    round.push((
-                        peer.id.clone(),
-                        Probe { device, address: state.next_address(peer), targets },
-                    ));
+                    let address = state.next_address(peer);
+                    round.push((peer.id.clone(), Probe { device, address, targets }));
                 }
             }
             for (peer, probe) in round {
@@ -171,19 +171,21 @@ impl TunnelMonitor {
     pub fn end_round(&mut self, outcomes: &[ProbeOutcome], now: Duration) {
         for ((key, address), outcome) in self.in_flight.drain(..).zip(outcomes) {
             let Some(state) = self.paths.get_mut(&key) else { continue };
-            (state.probed_at, state.rounds) = (Some(now), state.rounds + 1);
+            state.probed_at = Some(now);
+            state.rounds += 1;
             match *outcome {
                 ProbeOutcome::Answered => {
-                    (state.address, state.has_worked, state.failure) = (address, true, None);
+                    state.address = address;
+                    state.has_worked = true;
+                    state.failure = None;
                 }
                 ProbeOutcome::Skipped => {}
+                // The failure of another address says nothing about the one in use.
                 _ if address != state.address => {}
                 outcome => {
-                    let (count, since) = state
-                        .failure
-                        .as_ref()
-                        .map_or((0, now), |failure| (failure.count, failure.since));
-                    let count = count.saturating_add(1);
+                    let earlier = state.failure.as_ref();
+                    let count = earlier.map_or(1, |failure| failure.count.saturating_add(1));
+                    let since = earlier.map_or(now, |failure| failure.since);
                     state.failure = Some(Failure { outcome, count, since, latest: now });
                 }
             }
@@ -231,7 +233,7 @@ impl TunnelMonitor {
         }
         if let Some((_, first)) = failed.first() {
             let peers =
-                failed.iter().filter(|(_, outcome)| outcome == first).map(|failure| failure.0);
+                failed.iter().filter(|(_, outcome)| outcome == first).map(|(peer, _)| *peer);
             TunnelState::Failed(describe_failure(tunnel, *first, &list_peers(peers.collect())))
         } else if is_pending {
             TunnelState::Pending

@@ -375,13 +375,13 @@ impl TryFrom<String> for LinkName {
             && name.starts_with(|c: char| c.is_ascii_alphabetic())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
             && !["all", "default", "lo"].contains(&name.as_str());
-        match is_valid {
-            true => Ok(Self(name)),
-            false => Err(Self::Error::general(format!(
-                "{name:.80?} is not a valid device name: use at most 15 letters, digits and . _ \
-                 -; all, default and lo are reserved"
-            ))),
+        if is_valid {
+            return Ok(Self(name));
         }
+        Err(Self::Error::general(format!(
+            "{name:.80?} is not a valid device name: use at most 15 letters, digits and . _ \
+             -; all, default and lo are reserved"
+        )))
     }
 }
 

@@ -32,33 +32,35 @@ pub struct NodePlan {
 
 /// Returns the plan for this node.
 pub fn plan_for_host(documents: &Documents, cluster: &Cluster) -> NodePlan {
-    let all = documents::parse(documents);
-    let mut planner = Planner { all: &all, cluster, result: NodePlan::default() };
+    let parsed = documents::parse(documents);
+    let mut planner = Planner { parsed: &parsed, cluster, result: NodePlan::default() };
     let nodes = documents::nodes_by_document(documents);
-    let own = nodes.iter().filter(|(_, nodes)| cluster.me.is_among(nodes.as_deref()));
-    let own = BTreeSet::from_iter(own.map(|(id, _)| *id));
-    planner.result.documents = own.iter().map(|id| (*id).to_owned()).collect();
-    let mut usable = own.clone();
-    for id in &own {
-        let document = all[id].as_ref().ok();
-        if let Some(why) =
-            document.and_then(|document| documents::broken_reference(document, &all, documents))
+    let local = nodes.iter().filter(|(_, nodes)| cluster.me.is_among(nodes.as_deref()));
+    let local = BTreeSet::from_iter(local.map(|(id, _)| *id));
+    planner.result.documents = local.iter().map(|id| (*id).to_owned()).collect();
+
+    let mut usable = local.clone();
+    for id in &local {
+        if let Ok(document) = &parsed[id]
+            && let Some(why) = documents::broken_reference(document, &parsed, documents)
         {
             usable.remove(id);
             planner.report(id, &why);
         }
     }
     // Concurrent writes can store conflicting documents. The one whose ID sorts first wins.
-    for conflict in conflicts_of(&all) {
+    for conflict in conflicts_of(&parsed) {
         let loses = conflict
             .other
             .as_ref()
-            .is_none_or(|other| *other < conflict.document && own.contains(other.as_str()));
+            .is_none_or(|other| *other < conflict.document && local.contains(other.as_str()));
         if loses && usable.remove(conflict.document.as_str()) {
             planner.report(&conflict.document, &conflict.to_string());
         }
     }
-    let usable = Vec::from_iter(usable.iter().filter_map(|id| Some((*id, all[id].as_ref().ok()?))));
+
+    let usable =
+        Vec::from_iter(usable.iter().filter_map(|id| Some((*id, parsed[id].as_ref().ok()?))));
     for (id, document) in &usable {
         planner.add_device(id, document);
     }
@@ -72,7 +74,7 @@ pub fn plan_for_host(documents: &Documents, cluster: &Cluster) -> NodePlan {
 }
 
 pub(super) struct Planner<'p> {
-    pub(super) all: &'p Parsed<'p>,
+    pub(super) parsed: &'p Parsed<'p>,
     pub(super) cluster: &'p Cluster,
     pub(super) result: NodePlan,
 }
@@ -95,9 +97,12 @@ impl Planner<'_> {
 
     fn add_device(&mut self, id: &str, document: &Document) {
         if let Kind::Vxlan { peers: Some(_), .. } = document.kind {
-            let ends = tunnels::named_hosts(document, document, self.all, self.cluster.hosts());
+            let ends = tunnels::named_hosts(document, document, self.parsed, self.cluster.hosts());
             let unknown = ends.iter().find_map(|host| tunnels::unknown_name_problem(host));
-            return unknown.iter().for_each(|problem| self.report(id, problem));
+            if let Some(problem) = unknown {
+                self.report(id, &problem);
+            }
+            return;
         }
         let name = document.device_name(id).map(|name| LinkName::try_from(name.to_owned()));
         let Some(Ok(name)) = name else { return };
@@ -134,7 +139,8 @@ impl Planner<'_> {
     }
 
     fn add_vnet(&mut self, name: LinkName, vnet: &Vnet, document: &Document) {
-        let (id, Some(zone)) = (name.as_str(), document.parent(self.all)) else { return };
+        let id = name.as_str();
+        let Some(zone) = document.parent(self.parsed) else { return };
         self.warn_if_legacy(id, document);
         let mut mtu = vnet_mtu(zone, document, 0);
         let uplink = match (&zone.kind, vnet.tag) {
@@ -147,15 +153,18 @@ impl Planner<'_> {
                 let outer = LinkKind::Vlan { parent, id: *outer_tag, protocol, is_nested: false };
                 // The outer device keeps the MTU of the bridge, which leaves room for the inner tag.
                 let outer = self.add_uplink(&vnet.zone, outer, None);
-                Some(tag.map_or(outer.clone(), |tag| {
+                if let Some(tag) = tag {
                     mtu = vnet_mtu(zone, document, VLAN_TAG_BYTES);
-                    self.add_uplink(id, vlan(&outer, tag, true), mtu)
-                }))
+                    Some(self.add_uplink(id, vlan(&outer, tag, true), mtu))
+                } else {
+                    Some(outer)
+                }
             }
             (Kind::Vxlan { vxlan_port: port, .. }, Some(vni)) => {
-                let ends = tunnels::tunnel_ends(id, document, zone, self.all, self.cluster);
+                let ends = tunnels::tunnel_ends(id, document, zone, self.parsed, self.cluster);
                 for problem in &ends.problems {
-                    [&vnet.zone, id].into_iter().for_each(|id| self.report(id, problem));
+                    self.report(&vnet.zone, problem);
+                    self.report(id, problem);
                 }
                 let is_ipv6 = ends.is_ipv6;
                 let sources = ends.sources;
@@ -225,10 +234,8 @@ impl Planner<'_> {
             self.result.plan.links.extend(ready);
         }
         for link in waiting {
-            self.report(
-                &link.document,
-                "its devices depend on each other in a loop, as ports or parents",
-            );
+            let problem = "its devices depend on each other in a loop, as ports or parents";
+            self.report(&link.document, problem);
         }
     }
 }

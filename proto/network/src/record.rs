@@ -83,11 +83,13 @@ pub fn record_edits(
     after.extend(written.clone());
     after.retain(|_, fields| !fields.is_empty());
     let old = documents::parse(&before);
-    let all = without_disable(&after);
+    let enabled = without_disable(&after);
     let hosts = underlay.hosts();
-    let all = documents::parse(&all);
+    let parsed = documents::parse(&enabled);
+
+    // A record is decided when its document is created, moves to another zone, or is adopted.
     let records = written.keys().filter_map(|id| {
-        let document = all.get(id.as_str())?.as_ref().ok()?;
+        let document = parsed.get(id.as_str())?.as_ref().ok()?;
         let is_adopted = before.contains_key(id)
             && stored_record(replica, id).is_none_or(|record| record.is_adopted);
         let was_legacy = old
@@ -101,10 +103,11 @@ pub fn record_edits(
         if !is_due || !matches!(document.kind, Kind::Vnet(_) | Kind::Bridge { .. }) {
             return None;
         }
-        let record = decide(document, &all, &hosts, is_adopted, underlay);
+        let record = decide_record(document, &parsed, &hosts, is_adopted, underlay);
         let set = BTreeMap::from([(Field::named(FIELD).ok()?, json!(record))]);
         Some((format!("{RECORDS}{id}").parse().ok()?, Edit { set, ..Edit::default() }))
     });
+
     // A record outlives its document for as long as a revert can restore that.
     let orphans = replica.documents(RECORDS).filter_map(|(path, _)| {
         let id = path.as_str().strip_prefix(RECORDS)?;
@@ -126,28 +129,25 @@ fn without_disable(documents: &Documents) -> Documents {
     documents
 }
 
-fn decide(
+fn decide_record(
     document: &Document,
-    all: &Parsed<'_>,
+    parsed: &Parsed<'_>,
     hosts: &[Host],
     is_adopted: bool,
     underlay: &impl Underlay,
 ) -> Record {
     let mut record = Record { is_adopted, underlay_mtu: ETHERNET_MTU, is_ipv6: false };
-    let Some(zone) = document.parent(all) else { return record };
+    let Some(zone) = document.parent(parsed) else { return record };
     let mtu = match &zone.kind {
         Kind::Vlan { bridge } | Kind::Qinq { bridge, .. } => {
-            let defined = all.iter().filter_map(|(id, parsed)| {
-                parsed
-                    .as_ref()
-                    .ok()
-                    .filter(|document| document.device_name(id) == Some(bridge.as_str()))?
-                    .mtu
+            let defined = parsed.iter().filter_map(|(id, document)| match document {
+                Ok(document) if document.device_name(id) == Some(bridge.as_str()) => document.mtu,
+                _ => None,
             });
             defined.min().or_else(|| underlay.device_mtu(bridge))
         }
         Kind::Vxlan { .. } => {
-            let ends = named_hosts(document, zone, all, hosts.iter());
+            let ends = named_hosts(document, zone, parsed, hosts.iter());
             record.is_ipv6 = configured_family(zone).unwrap_or_else(|| prefers_ipv6(&ends));
             let mut addresses = Vec::from_iter(ends.iter().filter_map(|host| host.mesh_path));
             addresses.retain(|address| address.is_ipv6() == record.is_ipv6);
@@ -156,11 +156,9 @@ fn decide(
                     host.addresses.iter().find(|address| address.is_ipv6() == record.is_ipv6)
                 }));
             }
+            addresses.truncate(ROUTES_MAX);
             // The route to one of this host's own addresses has the MTU of the loopback device.
-            let mtus = addresses
-                .into_iter()
-                .take(ROUTES_MAX)
-                .filter_map(|address| underlay.route_mtu(address));
+            let mtus = addresses.into_iter().filter_map(|address| underlay.route_mtu(address));
             let mtu = mtus.filter(|mtu| *mtu < u16::MAX.into()).min();
             // This host's jumbo frames say nothing about the others'. Running guests keep theirs.
             if is_adopted { mtu } else { mtu.min(Some(ETHERNET_MTU)) }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::cluster::{Cluster, Host};
@@ -42,6 +42,7 @@ pub(super) struct TunnelPeer {
     pub(super) is_offline: bool,
 }
 
+#[derive(Default)]
 pub(super) struct TunnelEnds {
     pub(super) is_ipv6: bool,
     pub(super) peers: Vec<TunnelPeer>,
@@ -54,11 +55,11 @@ pub(super) struct TunnelEnds {
 pub(super) fn named_hosts<'h>(
     vnet: &Document,
     zone: &Document,
-    all: &Parsed<'_>,
+    parsed: &Parsed<'_>,
     hosts: impl Iterator<Item = &'h Host> + Clone,
 ) -> Vec<Cow<'h, Host>> {
     let Kind::Vxlan { peers: Some(listed), .. } = &zone.kind else {
-        let nodes = vnet.effective_nodes(all);
+        let nodes = vnet.effective_nodes(parsed);
         return hosts.filter(|host| host.is_among(nodes.as_deref())).map(Cow::Borrowed).collect();
     };
     listed.iter().map(|text| resolve_peer(hosts.clone(), text)).collect()
@@ -95,73 +96,63 @@ pub(super) fn prefers_ipv6(ends: &[Cow<'_, Host>]) -> bool {
     with_ipv6.count() > with_ipv4.count()
 }
 
+/// Chooses a tunnel's address family, its sources on this node, and an address for each peer.
 pub(super) fn tunnel_ends(
     id: &str,
     vnet: &Document,
     zone: &Document,
-    all: &Parsed<'_>,
+    parsed: &Parsed<'_>,
     cluster: &Cluster,
 ) -> TunnelEnds {
-    let ends = named_hosts(vnet, zone, all, cluster.hosts());
+    let ends = named_hosts(vnet, zone, parsed, cluster.hosts());
     let is_legacy = vnet.is_legacy();
     let has_family = matches!(zone.kind, Kind::Vxlan { family: Some(_), .. });
-    let fixed = configured_family(zone).or(vnet.record.map(|record| record.is_ipv6));
-    let is_ipv6 = fixed.filter(|_| has_family || !is_legacy).unwrap_or_else(|| prefers_ipv6(&ends));
-    let is_usable = |address: &IpAddr| address.is_ipv6() == is_ipv6;
+    let is_ipv6 = match configured_family(zone).or(vnet.record.map(|record| record.is_ipv6)) {
+        Some(is_ipv6) if has_family || !is_legacy => is_ipv6,
+        _ => prefers_ipv6(&ends),
+    };
+    let mut result = TunnelEnds { is_ipv6, ..TunnelEnds::default() };
+
     let (own, others): (Vec<_>, Vec<_>) = ends.iter().partition(|host| is_own(cluster, host));
     // The members in the list would not send their broadcasts here.
-    let is_omitted = own.is_empty() && others.iter().any(|host| !host.id.is_empty());
-    let own = own.first().map_or(&cluster.me.addresses, |host| &host.addresses);
-    let sources = own.iter().copied().filter(is_usable).filter(|_| !is_legacy).collect();
-    let mut result = TunnelEnds { is_ipv6, peers: Vec::new(), sources, problems: Vec::new() };
-    result.problems.extend(is_omitted.then(|| OMITTED.to_owned()));
-    let owners = count_owners(cluster);
-    let chosen = cluster.endpoints.get(id);
-    let proved = Vec::from_iter(cluster.others.iter().filter_map(|host| host.mesh_path));
+    if own.is_empty() && others.iter().any(|host| !host.id.is_empty()) {
+        result.problems.push(OMITTED.to_owned());
+    }
+    if !is_legacy {
+        let addresses = own.first().map_or(&cluster.me.addresses, |host| &host.addresses);
+        result.sources.extend(addresses.iter().filter(|address| address.is_ipv6() == is_ipv6));
+    }
+
+    let chooser = AddressChooser {
+        cluster,
+        owners: count_owners(cluster),
+        mesh_paths: cluster.others.iter().filter_map(|host| host.mesh_path).collect(),
+        is_ipv6,
+        is_legacy,
+    };
     for host in others {
-        let is_unique = |address: &IpAddr| {
-            !cluster.own_addresses.contains(address)
-                && owners.get(address).is_none_or(|count| *count == 1)
-        };
-        let mut candidates = Vec::from_iter(host.addresses.iter().copied().filter(is_usable));
-        let mesh_path = host.mesh_path.filter(|address| is_usable(address) && !is_legacy);
         let peer_id = if host.id.is_empty() { &host.name } else { &host.id };
-        let chosen = chosen.and_then(|by_peer| by_peer.get(peer_id));
-        if is_legacy {
-            candidates.truncate(1);
-        } else {
-            candidates.retain(is_unique);
-            // A member whose links are DNS names has no other address.
-            let last_known =
-                chosen.copied().filter(|address| is_usable(address) && host.addresses.is_empty());
-            candidates.extend(mesh_path.or(last_known).filter(|_| candidates.is_empty()));
-            // The mesh connects to only some members of a large cluster. The others are probably in
-            // the same networks.
-            candidates.sort_by_cached_key(|address| {
-                let affinity = proved.iter().map(|to| common_bytes(*address, *to)).max();
-                (Some(*address) != mesh_path, Reverse(affinity))
-            });
-        }
-        let Some(address) =
-            chosen.filter(|address| candidates.contains(address)).or(candidates.first()).copied()
-        else {
-            result.problems.push(
-                unknown_name_problem(host)
-                    .unwrap_or_else(|| no_address_problem(host, is_ipv6, vnet)),
-            );
+        let in_use = cluster.endpoints.get(id).and_then(|by_peer| by_peer.get(peer_id)).copied();
+        let candidates = chooser.candidates(host, in_use);
+        let address = in_use.filter(|address| candidates.contains(address));
+        let Some(address) = address.or(candidates.first().copied()) else {
+            let problem = unknown_name_problem(host);
+            result
+                .problems
+                .push(problem.unwrap_or_else(|| no_address_problem(host, is_ipv6, vnet)));
             continue;
         };
         let ipv4 =
-            [&address].into_iter().chain(&host.addresses).filter(|address| is_unique(address));
-        let ipv4 = ipv4
-            .copied()
-            .find_map(|address| if let IpAddr::V4(ip) = address { Some(ip) } else { None });
+            [&address].into_iter().chain(&host.addresses).find_map(|address| match address {
+                IpAddr::V4(ip) if chooser.is_unique(address) => Some(*ip),
+                _ => None,
+            });
         let link_local = (!host.id.is_empty()).then(|| host.link_local());
         result.peers.push(TunnelPeer {
             id: peer_id.clone(),
             name: host.name.clone(),
             address,
-            mesh_path: mesh_path.filter(|address| candidates.contains(address)),
+            mesh_path: chooser.mesh_path(host).filter(|address| candidates.contains(address)),
             candidates,
             probe_targets: link_local.into_iter().chain(ipv4).collect(),
             may_be_silent: is_legacy && (link_local.is_none() || is_ipv6 && ipv4.is_none()),
@@ -169,6 +160,55 @@ pub(super) fn tunnel_ends(
         });
     }
     result
+}
+
+/// Ranks the addresses at which one tunnel can reach its peers.
+struct AddressChooser<'c> {
+    cluster: &'c Cluster,
+    /// The result of [`count_owners`].
+    owners: BTreeMap<IpAddr, usize>,
+    /// The addresses at which the mesh reaches any member.
+    mesh_paths: Vec<IpAddr>,
+    is_ipv6: bool,
+    is_legacy: bool,
+}
+
+impl AddressChooser<'_> {
+    /// Returns the usable addresses of a peer, most promising first. `in_use` is the current one.
+    fn candidates(&self, host: &Host, in_use: Option<IpAddr>) -> Vec<IpAddr> {
+        let mut candidates = host.addresses.clone();
+        candidates.retain(|address| address.is_ipv6() == self.is_ipv6);
+        if self.is_legacy {
+            candidates.truncate(1);
+            return candidates;
+        }
+
+        candidates.retain(|address| self.is_unique(address));
+        let mesh_path = self.mesh_path(host);
+        if candidates.is_empty() {
+            // A member whose links are DNS names has no other address.
+            let last_known =
+                in_use.filter(|ip| ip.is_ipv6() == self.is_ipv6 && host.addresses.is_empty());
+            candidates.extend(mesh_path.or(last_known));
+        }
+        // The mesh connects to only some members of a large cluster. The others are probably in the
+        // same networks.
+        candidates.sort_by_cached_key(|address| {
+            let affinity = self.mesh_paths.iter().map(|path| common_bytes(*address, *path)).max();
+            (Some(*address) != mesh_path, Reverse(affinity))
+        });
+        candidates
+    }
+
+    fn mesh_path(&self, host: &Host) -> Option<IpAddr> {
+        host.mesh_path.filter(|address| address.is_ipv6() == self.is_ipv6 && !self.is_legacy)
+    }
+
+    /// Returns whether neither this host nor a second member has the address.
+    fn is_unique(&self, address: &IpAddr) -> bool {
+        !self.cluster.own_addresses.contains(address)
+            && self.owners.get(address).is_none_or(|count| *count == 1)
+    }
 }
 
 fn is_own(cluster: &Cluster, host: &Host) -> bool {
@@ -182,10 +222,9 @@ fn count_owners(cluster: &Cluster) -> BTreeMap<IpAddr, usize> {
     let mut owners = BTreeMap::new();
     // An offline member's address may have gone to its successor.
     for host in cluster.hosts().filter(|host| !host.is_offline) {
-        let mut addresses = host.addresses.clone();
-        addresses.sort();
-        addresses.dedup();
-        addresses.into_iter().for_each(|address| *owners.entry(address).or_default() += 1);
+        for address in BTreeSet::from_iter(&host.addresses) {
+            *owners.entry(*address).or_default() += 1;
+        }
     }
     owners
 }
