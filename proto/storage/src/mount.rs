@@ -249,10 +249,11 @@ impl Storage {
     /// # Errors
     /// If `content-dirs` names an invalid one.
     pub fn backup_directory(&self) -> Result<&str, FieldProblem> {
-        validate_path(
-            "content-dirs",
-            self.content_dirs.get("backup").map_or(BACKUP_DIR, String::as_str),
-        )
+        self.content_dir("backup", BACKUP_DIR)
+    }
+
+    fn content_dir<'s>(&'s self, kind: &str, default: &'s str) -> Result<&'s str, FieldProblem> {
+        validate_path("content-dirs", self.content_dirs.get(kind).map_or(default, String::as_str))
     }
 
     /// Returns the host layout of the storage `id`. `credentials` is the path of its credentials
@@ -275,37 +276,32 @@ impl Storage {
             }
             _ => Some(path.clone()),
         };
-        let kinds =
-            CONTENT_DIRS.iter().filter(|(kind, _)| self.content.iter().any(|one| one == kind));
-        let is_writable = !self.is_read_only();
-        let folders = kinds.filter(|_| self.create_subdirs && is_writable).map(|(kind, usual)| {
-            validate_path(
-                "content-dirs",
-                self.content_dirs.get(*kind).map_or(usual, String::as_str),
-            )
-        });
-        let folders = folders.map(|folder| folder.map(str::to_owned)).collect::<Result<_, _>>()?;
-        Ok(Layout {
-            unit: self.render_mount_unit(id, &path, credentials)?,
-            path,
-            mount_point,
-            folders,
-        })
+        let mut folders = Vec::new();
+        if self.create_subdirs && !self.is_read_only() {
+            for (kind, default) in CONTENT_DIRS {
+                if self.content.iter().any(|content| content == kind) {
+                    folders.push(self.content_dir(kind, default)?.to_owned());
+                }
+            }
+        }
+        let unit = self.render_mount_unit(id, &path, credentials)?;
+        Ok(Layout { path, unit, mount_point, folders })
     }
 
     fn render_mount_unit(
         &self,
         id: &str,
         path: &str,
-        file: &Path,
+        credentials_file: &Path,
     ) -> Result<Option<MountUnit>, FieldProblem> {
-        let given = self
-            .options
-            .split(',')
-            .map(str::trim)
-            .filter(|one| !one.is_empty() && !IMPLIED_OPTIONS.contains(one));
-        let mut options: Vec<_> =
-            given.map(|option| validate_option("options", option)).collect::<Result<_, _>>()?;
+        let mut options = Vec::new();
+        for option in self.options.split(',').map(str::trim) {
+            if !option.is_empty() && !IMPLIED_OPTIONS.contains(&option) {
+                options.push(validate_option("options", option)?);
+            }
+        }
+
+        // Each type adds its options, and gives the unit's `Type` and `What`.
         let mut credentials = None;
         let mut monitors = String::new();
         let (kind, what) = match &self.source {
@@ -313,16 +309,16 @@ impl Storage {
             Source::Cephfs { monhost, username, keyring, fs_name, subdir } => {
                 monhost.iter().try_for_each(|host| check_word("monhost", host, ":"))?;
                 monitors = Vec::from_iter(monhost.iter().map(|host| bracketed(host))).join(",");
-                for (field, option, value) in
-                    [("username", "name", Some(username)), ("fs-name", "fs", fs_name.as_ref())]
-                {
-                    if let Some(value) = value {
-                        check_word(field, value, "")?;
-                        options.push(format!("{option}={value}"));
-                    }
+                check_word("username", username, "")?;
+                options.push(format!("name={username}"));
+                if let Some(fs_name) = fs_name {
+                    check_word("fs-name", fs_name, "")?;
+                    options.push(format!("fs={fs_name}"));
                 }
-                credentials = keyring.as_deref().map(|keyring| ceph_key(keyring).to_owned());
-                options.extend(keyring.as_ref().map(|_| format!("secretfile={}", file.display())));
+                if let Some(keyring) = keyring {
+                    credentials = Some(ceph_key(keyring).to_owned());
+                    options.push(format!("secretfile={}", credentials_file.display()));
+                }
                 ("ceph", format!(":{}", subdir.as_deref().unwrap_or("/")))
             }
             Source::Nfs { server, export } => ("nfs", format!("{}:{export}", bracketed(server))),
@@ -333,17 +329,16 @@ impl Storage {
                 if smbversion != "default" {
                     options.push(validate_option("smbversion", &format!("vers={smbversion}"))?);
                 }
-                credentials = username
-                    .as_ref()
-                    .map(|user| render_credentials(user, password, domain))
-                    .transpose()?;
-                options.push(match credentials {
-                    Some(_) => format!("credentials={}", file.display()),
-                    None => "guest".to_owned(),
-                });
+                if let Some(user) = username {
+                    credentials = Some(render_credentials(user, password, domain)?);
+                    options.push(format!("credentials={}", credentials_file.display()));
+                } else {
+                    options.push("guest".to_owned());
+                }
                 ("cifs", format!("//{server}/{share}{}", subdir.as_deref().unwrap_or_default()))
             }
         };
+
         if what.contains(is_special) || what.starts_with('-') || what.trim() != what {
             return Err(FieldProblem::at(
                 self.source.unmountable_field(),
@@ -353,6 +348,7 @@ impl Storage {
                 ),
             ));
         }
+
         // Append these options last, so that user options cannot override them. `nofail` keeps an
         // unreachable server from blocking the boot.
         options.push("nosuid,nodev,_netdev,nofail".to_owned());
@@ -422,29 +418,26 @@ fn render_credentials(
 
 fn validate_option(field: &str, option: &str) -> Result<String, FieldProblem> {
     let (name, value) = option.split_once('=').unwrap_or((option, "1"));
-    match OPTIONS.split(' ').any(|known| known == name) && is_plain_name(value) {
-        true => Ok(option.to_owned()),
-        false => Err(FieldProblem::at(
-            field,
-            format!(
-                "the mount option {name:.40?} is not allowed in this form: use common options, \
-                 such as ro or vers=4.2"
-            ),
-        )),
+    if OPTIONS.split(' ').any(|known| known == name) && is_plain_name(value) {
+        return Ok(option.to_owned());
     }
+    let message = format!(
+        "the mount option {name:.40?} is not allowed in this form: use common options, \
+         such as ro or vers=4.2"
+    );
+    Err(FieldProblem::at(field, message))
 }
 
 /// Validates that every segment of `path` is a plain name, and returns it without leading and
 /// trailing slashes.
 fn validate_path<'p>(field: &str, path: &'p str) -> Result<&'p str, FieldProblem> {
     let inner = path.trim_matches('/');
-    match inner.split('/').all(is_plain_name) {
-        true => Ok(inner),
-        false => Err(FieldProblem::at(
-            field,
-            format!("{field} must be a path of letters, digits and . _ -, and is {path:.200?}"),
-        )),
+    if inner.split('/').all(is_plain_name) {
+        return Ok(inner);
     }
+    let message =
+        format!("{field} must be a path of letters, digits and . _ -, and is {path:.200?}");
+    Err(FieldProblem::at(field, message))
 }
 
 fn is_plain_name(name: &str) -> bool {

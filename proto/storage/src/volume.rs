@@ -142,15 +142,12 @@ pub(crate) fn check_word(field: &str, value: &str, extra: &str) -> Result<(), Fi
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c) || extra.contains(c))
         && !value.contains("..");
-    match is_valid {
-        true => Ok(()),
-        false => Err(FieldProblem::at(
-            field,
-            format!(
-                "{field} must be a name of letters, digits and ._-{extra}, and is {value:.80?}"
-            ),
-        )),
+    if is_valid {
+        return Ok(());
     }
+    let message =
+        format!("{field} must be a name of letters, digits and ._-{extra}, and is {value:.80?}");
+    Err(FieldProblem::at(field, message))
 }
 
 /// Parses the `blocksize` of a ZFS storage, such as `16k`, into bytes. Returns `None` for a size that
