@@ -207,9 +207,6 @@ pub enum StorageError {
 
 impl BackupStorage {
     /// Looks a storage up by its name.
-    ///
-    /// # Errors
-    /// If there is none, or it cannot take backups.
     pub fn find(id: &str, replica: &Replica, roster: &Roster) -> Result<Self, StorageError> {
         let Ok(path) = Path::setting(&format!("storage/{id}")) else {
             return Err(StorageError::Missing { id: id.to_owned() });
