@@ -77,9 +77,6 @@ pub fn is_encrypted(start: &[u8]) -> bool {
 }
 
 /// Checks that a passphrase is usable for a new file.
-///
-/// # Errors
-/// [`PassphraseError`].
 pub fn check_passphrase(passphrase: &str) -> Result<(), PassphraseError> {
     if passphrase.trim().is_empty() {
         Err(PassphraseError::Empty)
@@ -93,9 +90,6 @@ pub fn check_passphrase(passphrase: &str) -> Result<(), PassphraseError> {
 }
 
 /// Encrypts `from` into `to`. Blocks for about a second to derive the key.
-///
-/// # Errors
-/// Reading or writing failed.
 pub fn encrypt(passphrase: &str, from: impl Read, to: impl Write) -> io::Result<()> {
     encrypt_with_work_factor(passphrase, WORK_FACTOR, from, to)
 }

@@ -86,9 +86,6 @@ impl<'a> Replacement<'a> {
     }
 
     /// Replaces the file with one that contains `bytes`.
-    ///
-    /// # Errors
-    /// As for [`write_with`](Self::write_with).
     pub fn write(&self, bytes: &[u8]) -> io::Result<()> {
         self.write_with(|file| file.write_all(bytes))
     }
@@ -120,9 +117,6 @@ impl<'a> Replacement<'a> {
 
     /// Creates the temporary file, in place of one that a crash has left. For asynchronous writers,
     /// which cannot use [`stage`](Self::stage) and must sync the file themselves.
-    ///
-    /// # Errors
-    /// Any I/O error.
     pub fn create_temp_file(&self) -> io::Result<File> {
         if self.temp_path == self.path {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -153,9 +147,6 @@ impl<'a> Replacement<'a> {
     }
 
     /// Removes the temporary file, if there is one.
-    ///
-    /// # Errors
-    /// Any other I/O error.
     pub fn discard(&self) -> io::Result<()> {
         match unlinkat(self.dir, &self.temp_path, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
@@ -184,26 +175,17 @@ impl<'a> Replacement<'a> {
 
 /// Renames a file or directory, and syncs the directory of its new name. Unlike
 /// [`Replacement::commit`], it keeps `from` if the rename fails.
-///
-/// # Errors
-/// Any I/O error.
 pub fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     rename_durably_at(CWD, from, to)
 }
 
 /// Does what [`rename_durably`] does, with both paths relative to an open directory.
-///
-/// # Errors
-/// Any I/O error.
 pub fn rename_durably_at(dir: BorrowedFd<'_>, from: &Path, to: &Path) -> io::Result<()> {
     renameat(dir, from, dir, to)?;
     sync_parent_dir_at(dir, to)
 }
 
 /// Syncs the directory that contains `path`, so that a new name in it survives a power failure.
-///
-/// # Errors
-/// Any I/O error.
 pub fn sync_parent_dir(path: &Path) -> io::Result<()> {
     sync_parent_dir_at(CWD, path)
 }

@@ -22,9 +22,6 @@ where
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
     /// Starts a connection over `stream`, and a task that drives it.
-    ///
-    /// # Errors
-    /// The stream fails.
     pub async fn handshake(
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> hyper::Result<Self> {
@@ -59,9 +56,6 @@ where
 
     /// Sends the last request. The connection stays open until the response body is read or
     /// dropped.
-    ///
-    /// # Errors
-    /// Same as [`send`](Self::send).
     pub async fn send_last_request(
         mut self,
         request: Request<B>,

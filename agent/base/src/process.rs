@@ -109,9 +109,6 @@ impl<'a> Runner<'a> {
 
     /// Does what [`capture`](Self::capture) does, on a thread that runs no asynchronous tasks.
     ///
-    /// # Errors
-    /// As for [`capture`](Self::capture).
-    ///
     /// # Panics
     /// If an asynchronous task calls it.
     pub fn capture_blocking(self, bytes_max: u64) -> Result<Output, RunError> {
@@ -142,7 +139,6 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// A running process.
 struct Process {
     child: Child,
     /// The process group that it leads, if any.

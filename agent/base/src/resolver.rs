@@ -71,7 +71,6 @@ struct Shared {
     permits: Arc<Semaphore>,
 }
 
-/// The cache entry for one name.
 #[derive(Debug)]
 struct Entry {
     /// The last resolved addresses, at most [`ANSWERS_MAX`]; empty until a lookup succeeds.
@@ -107,28 +106,28 @@ impl Entry {
     /// Stores the result of a lookup. Addresses that were already cached keep their order, because
     /// DNS servers rotate their records and a working address should not lose its position.
     fn record_result(&mut self, result: LookupResult) {
-        let failure = match result {
-            Ok(ips) => {
-                let ips: Vec<IpAddr> = ips.into_iter().map(|ip| ip.to_canonical()).collect();
-                let mut answer = Vec::new();
-                let known = self.addresses.iter().filter(|ip| ips.contains(ip));
-                for ip in known.chain(ips.iter().filter(|ip| is_dialable(**ip))) {
-                    if answer.len() < ANSWERS_MAX && !answer.contains(ip) {
-                        answer.push(*ip);
-                    }
-                }
-                match (answer.is_empty(), ips.first()) {
-                    (false, _) => {
-                        self.addresses = answer;
-                        None
-                    }
-                    (true, Some(ip)) => Some(format!("{ip} is not a valid host address")),
-                    (true, None) => Some("it has no address".to_owned()),
-                }
+        let ips: Vec<IpAddr> = match result {
+            Ok(ips) => ips.into_iter().map(|ip| ip.to_canonical()).collect(),
+            Err(error) => {
+                self.failure = Some(error_message(&error).into());
+                return;
             }
-            Err(error) => Some(error_message(&error)),
         };
-        self.failure = failure.map(Arc::from);
+        let mut answer = Vec::new();
+        let known = self.addresses.iter().filter(|ip| ips.contains(ip));
+        for ip in known.chain(ips.iter().filter(|ip| is_dialable(**ip))) {
+            if answer.len() < ANSWERS_MAX && !answer.contains(ip) {
+                answer.push(*ip);
+            }
+        }
+        if !answer.is_empty() {
+            self.addresses = answer;
+            self.failure = None;
+        } else if let Some(ip) = ips.first() {
+            self.failure = Some(format!("{ip} is not a valid host address").into());
+        } else {
+            self.failure = Some("it has no address".into());
+        }
     }
 }
 
@@ -251,15 +250,16 @@ impl Resolver {
         drop(permit);
         let mut names = self.lock_cache();
         let Some(entry) = names.get_mut(&name) else { return };
-        let before = (entry.addresses.clone(), entry.failure.clone());
+        let old_addresses = entry.addresses.clone();
+        let old_failure = entry.failure.clone();
         entry.record_result(found);
         entry.last_lookup = Some(Instant::now());
         entry.in_flight = None;
         match &entry.failure {
-            Some(cause) if before.1.as_ref() != Some(cause) => {
+            Some(cause) if old_failure.as_ref() != Some(cause) => {
                 tracing::debug!(%name, %cause, "a name does not resolve");
             }
-            None if before.0 != entry.addresses => {
+            None if old_addresses != entry.addresses => {
                 tracing::debug!(%name, leads_to = ?entry.addresses, "a name was looked up");
             }
             _ => {}
