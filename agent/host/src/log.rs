@@ -8,6 +8,7 @@ use std::fmt::{self, Display};
 use std::io::{self, IsTerminal};
 
 use peerage_types::redact::redact;
+use recent::append_span_fields;
 pub use recent::recent_lines;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
@@ -36,9 +37,6 @@ impl Filter {
 }
 
 /// Initializes logging with a filter such as `info` or `warn,peerage=debug`. Call it once.
-///
-/// # Errors
-/// The filter is invalid.
 pub fn begin(filter: &str) -> Result<Filter, FilterError> {
     let (targets, handle) = reload::Layer::new(parse_filter(filter)?);
     let registry = tracing_subscriber::registry().with(targets).with(recent::RecentLines);
@@ -65,14 +63,10 @@ pub enum FilterError {
 }
 
 /// Checks a log filter without installing it.
-///
-/// # Errors
-/// The filter is invalid.
 pub fn check_filter(filter: &str) -> Result<(), FilterError> {
     parse_filter(filter).map(drop)
 }
 
-/// Parses a log filter.
 fn parse_filter(filter: &str) -> Result<Targets, FilterError> {
     let bare_words = filter.split(',').map(str::trim).filter(|part| !part.contains('='));
     for word in bare_words {
@@ -136,6 +130,7 @@ where
     ) -> fmt::Result {
         let mut text = String::new();
         context.field_format().format_fields(Writer::new(&mut text), event)?;
+        append_span_fields(&mut text, context.event_scope());
         writeln!(to, "<{}>{}", syslog_priority(event.metadata().level()), join_lines(&text))
     }
 }
