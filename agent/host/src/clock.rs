@@ -13,7 +13,6 @@ pub struct Clock {
     wall: WallSource,
 }
 
-/// The source of wall-clock time.
 #[derive(Debug, Clone, Copy)]
 enum WallSource {
     /// The host's clock, which may be set while the agent runs.

@@ -326,9 +326,6 @@ pub type Environment = BTreeMap<String, String>;
 
 impl Config {
     /// Merges and validates the layers.
-    ///
-    /// # Errors
-    /// The first [`ConfigError`] found.
     pub fn load(flags: &Flags, environment: &Environment) -> Result<Self, ConfigError> {
         let mut figment = Figment::from(layers::defaults_layer());
         let named =
@@ -353,8 +350,8 @@ impl Config {
             DEFAULTS => Listen::Default,
             _ => raw.listen.parse().map_err(|error| invalid(figment, "listen", error))?,
         };
-        let links = links::parse_configured_links(figment, &raw.advertise, raw.link)?;
-        let join = match (raw.join, raw.join_file) {
+        let links = links::parse_configured_links(figment, &raw.advertise, raw.link.clone())?;
+        let join = match (raw.join.clone(), raw.join_file.clone()) {
             (Some(_), Some(_)) => {
                 return Err(ConfigError::TwoJoins {
                     join: source_name_of_key(figment, "join"),
@@ -364,61 +361,15 @@ impl Config {
             (Some(token), None) => Some(JoinSource::Token(token)),
             (None, file) => file.map(JoinSource::File),
         };
-        let name =
-            raw.name.map(|name| name.parse().map_err(|error| invalid(figment, "name", error)));
+        let name = raw
+            .name
+            .as_ref()
+            .map(|name| name.parse().map_err(|error| invalid(figment, "name", error)));
 
-        for (key, path) in [("data_dir", &raw.data_dir), ("socket", &raw.socket)] {
-            if path.as_os_str().is_empty() {
-                return Err(invalid(figment, key, "it is empty"));
-            }
-        }
-        let length = raw.socket.as_os_str().len();
-        if length > SOCKET_PATH_BYTES_MAX {
-            let message = format!(
-                "the socket path is {length} bytes long, but Linux allows at most \
-                 {SOCKET_PATH_BYTES_MAX}: use a shorter one, for the agent and the CLI (--socket \
-                 or PEERAGE_SOCKET)"
-            );
-            return Err(invalid(figment, "socket", message));
-        }
+        raw.check_data_dir_and_socket(figment)?;
+        let (web, proxies) = raw.parse_web(figment)?;
 
-        let proxies = raw.web_trusted_proxies.iter().map(|text| parse_proxy(text.trim()));
-        let proxies: Result<Vec<IpNet>, _> = proxies.collect();
-        let proxies = proxies.map_err(|error| invalid(figment, "web_trusted_proxies", error))?;
-        let single_proxies = proxies.iter().filter(|net| net.prefix_len() == net.max_prefix_len());
-        let web = WebConfig {
-            listen: raw.web.parse().map_err(|error| invalid(figment, "web", error))?,
-            certificate: match (raw.web_certificate, raw.web_key) {
-                (None, None) => None,
-                (Some(certificate), Some(key)) => Some((certificate, key)),
-                (Some(_), None) => {
-                    return Err(invalid(figment, "web_certificate", "web_key must be set too"));
-                }
-                (None, Some(_)) => {
-                    return Err(invalid(figment, "web_key", "web_certificate must be set too"));
-                }
-            },
-            trusted_origins: raw.web_trusted_origins,
-            trusted_proxies: single_proxies.map(IpNet::addr).collect(),
-            metrics_open: raw.web_metrics_open,
-        };
-        if let Some(origin) = web.trusted_origins.iter().find(|origin| !is_web_origin(origin)) {
-            let message =
-                format!("{origin:?} is not a valid origin, such as https://dc.example.org");
-            return Err(invalid(figment, "web_trusted_origins", message));
-        }
-
-        let libraries = Some(raw.web_libraries.clone());
-        for (key, dir) in [
-            ("mirror", &raw.mirror),
-            ("credentials", &raw.credentials),
-            ("web_libraries", &libraries),
-        ] {
-            if let Some(dir) = dir.as_ref().filter(|dir| !dir.is_absolute()) {
-                let message = format!("{dir:?} is not an absolute path");
-                return Err(invalid(figment, key, message));
-            }
-        }
+        raw.check_absolute_paths(figment)?;
 
         let secrets = raw.mirror_secrets;
         Ok(Self {
@@ -439,7 +390,7 @@ impl Config {
                 .map_err(|error| invalid(figment, "connections", error))?,
             guests: guests::parse_engine_sockets(raw.guests)
                 .map_err(|error| invalid(figment, "guests", error))?,
-            entries: display_entries(figment),
+            entries: KEYS.map(|key| display_entry(figment, key)).into(),
             unknown_variables: Vec::new(),
             trusted_proxy_networks: proxies,
             task_log_limits: (
@@ -459,19 +410,15 @@ impl Config {
     /// immediately; other changes need a restart.
     pub fn reload_message(&self, new: &Self) -> String {
         let later = self.keys_needing_restart(new);
-        let level = match self.log == new.log {
-            true => format!("the log level is still {:?}", new.log),
-            false => format!("the log level is now {:?}", new.log),
+        let level = if self.log == new.log {
+            format!("the log level is still {:?}", new.log)
+        } else {
+            format!("the log level is now {:?}", new.log)
         };
-        match later.is_empty() {
-            true => format!("{level}; nothing else has changed"),
-            false => {
-                format!(
-                    "{level}; the changes to {} take effect when the agent restarts",
-                    later.join(", ")
-                )
-            }
+        if later.is_empty() {
+            return format!("{level}; nothing else has changed");
         }
+        format!("{level}; the changes to {} take effect when the agent restarts", later.join(", "))
     }
 
     /// Loads the configuration again, and returns the keys whose changes wait for a restart. May block.
@@ -627,6 +574,70 @@ struct UnvalidatedConfig {
     connections: Value,
 }
 
+impl UnvalidatedConfig {
+    fn check_data_dir_and_socket(&self, figment: &Figment) -> Result<(), ConfigError> {
+        for (key, path) in [("data_dir", &self.data_dir), ("socket", &self.socket)] {
+            if path.as_os_str().is_empty() {
+                return Err(invalid(figment, key, "it is empty"));
+            }
+        }
+        let length = self.socket.as_os_str().len();
+        if length > SOCKET_PATH_BYTES_MAX {
+            let message = format!(
+                "the socket path is {length} bytes long, but Linux allows at most \
+                 {SOCKET_PATH_BYTES_MAX}: use a shorter one, for the agent and the CLI (--socket \
+                 or PEERAGE_SOCKET)"
+            );
+            return Err(invalid(figment, "socket", message));
+        }
+        Ok(())
+    }
+
+    /// Returns the settings of the web UI, and all networks of trusted proxies.
+    fn parse_web(&self, figment: &Figment) -> Result<(WebConfig, Vec<IpNet>), ConfigError> {
+        let proxies = self.web_trusted_proxies.iter().map(|text| parse_proxy(text.trim()));
+        let proxies: Result<Vec<IpNet>, _> = proxies.collect();
+        let proxies = proxies.map_err(|error| invalid(figment, "web_trusted_proxies", error))?;
+        let single_proxies = proxies.iter().filter(|net| net.prefix_len() == net.max_prefix_len());
+        let web = WebConfig {
+            listen: self.web.parse().map_err(|error| invalid(figment, "web", error))?,
+            certificate: match (self.web_certificate.clone(), self.web_key.clone()) {
+                (None, None) => None,
+                (Some(certificate), Some(key)) => Some((certificate, key)),
+                (Some(_), None) => {
+                    return Err(invalid(figment, "web_certificate", "web_key must be set too"));
+                }
+                (None, Some(_)) => {
+                    return Err(invalid(figment, "web_key", "web_certificate must be set too"));
+                }
+            },
+            trusted_origins: self.web_trusted_origins.clone(),
+            trusted_proxies: single_proxies.map(IpNet::addr).collect(),
+            metrics_open: self.web_metrics_open,
+        };
+        if let Some(origin) = web.trusted_origins.iter().find(|origin| !is_web_origin(origin)) {
+            let message =
+                format!("{origin:?} is not a valid origin, such as https://dc.example.org");
+            return Err(invalid(figment, "web_trusted_origins", message));
+        }
+        Ok((web, proxies))
+    }
+
+    fn check_absolute_paths(&self, figment: &Figment) -> Result<(), ConfigError> {
+        let paths = [
+            ("mirror", self.mirror.as_ref()),
+            ("credentials", self.credentials.as_ref()),
+            ("web_libraries", Some(&self.web_libraries)),
+        ];
+        for (key, dir) in paths {
+            if let Some(dir) = dir.filter(|dir| !dir.is_absolute()) {
+                return Err(invalid(figment, key, format!("{dir:?} is not an absolute path")));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Parses the connection limit, which is a string if it comes from the environment.
 fn parse_connections(value: &Value) -> Result<usize, ValueError> {
     let number = value.as_str().map_or(value.deserialize().ok(), |text| text.parse().ok());
@@ -667,10 +678,6 @@ fn is_web_origin(text: &str) -> bool {
 
 fn source_name_of_key(figment: &Figment, key: &str) -> String {
     figment.find_metadata(key).map_or("nobody".to_owned(), |metadata| metadata.name.to_string())
-}
-
-fn display_entries(figment: &Figment) -> Vec<ConfigEntry> {
-    KEYS.into_iter().map(|key| display_entry(figment, key)).collect()
 }
 
 fn display_entry(figment: &Figment, key: &'static str) -> ConfigEntry {

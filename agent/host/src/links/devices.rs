@@ -98,9 +98,6 @@ impl Device {
 }
 
 /// Returns the host's devices with their addresses.
-///
-/// # Errors
-/// The netlink request failed.
 pub fn list_devices() -> io::Result<Vec<Device>> {
     let mut devices = query_devices()?;
     for interface in if_addrs::get_if_addrs()? {
@@ -123,9 +120,6 @@ pub(super) fn query_devices() -> io::Result<Vec<Device>> {
 }
 
 /// Returns the MAC addresses that bridges have seen, each after the index of its port.
-///
-/// # Errors
-/// The netlink request failed.
 pub fn learned_macs() -> io::Result<BTreeSet<(u32, String)>> {
     Ok(dump(RTM_GETNEIGH, AddressFamily::BRIDGE, parse_neighbour)?.into_iter().collect())
 }

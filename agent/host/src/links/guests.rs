@@ -21,9 +21,6 @@ pub(super) struct GuestInterfaces {
 }
 
 /// Asks the kernel for the interfaces that exist for guests.
-///
-/// # Errors
-/// The netlink request failed.
 pub(super) fn query_guest_interfaces() -> io::Result<GuestInterfaces> {
     let devices = query_devices()?;
     let of_vnets = devices

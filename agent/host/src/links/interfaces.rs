@@ -80,8 +80,8 @@ pub fn default_route_addresses() -> Vec<IpAddr> {
     // matches them.
     let v4 =
         source_address(Ipv4Addr::UNSPECIFIED.into(), (Ipv4Addr::new(203, 0, 113, 1), 9).into());
-    let far = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1);
-    let v6 = source_address(Ipv6Addr::UNSPECIFIED.into(), (far, 9).into());
+    let documentation = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1);
+    let v6 = source_address(Ipv6Addr::UNSPECIFIED.into(), (documentation, 9).into());
     [v4, v6].into_iter().flatten().filter(|ip| !ip.is_loopback()).collect()
 }
 
@@ -96,12 +96,12 @@ fn source_address(any: IpAddr, destination: SocketAddr) -> io::Result<IpAddr> {
 pub fn host_network() -> Network {
     // The IPv6 address flags are left out. A NIC without a carrier has only tentative addresses,
     // and would otherwise be missing from the result.
-    let Ok(addresses_found) = list_addresses(&BTreeMap::new()) else { return Network::Unknown };
-    network_state_from_addresses(addresses_found)
+    let Ok(addresses) = list_addresses(&BTreeMap::new()) else { return Network::Unknown };
+    network_state_from_addresses(addresses)
 }
 
-fn network_state_from_addresses(addresses_found: Vec<HostAddress>) -> Network {
-    let mut cards: Vec<NetworkCard> = filter_and_sort_addresses(addresses_found.into_iter())
+fn network_state_from_addresses(addresses: Vec<HostAddress>) -> Network {
+    let mut cards: Vec<NetworkCard> = filter_and_sort_addresses(addresses.into_iter())
         .into_iter()
         .map(|address| NetworkCard { name: address.interface, is_up: address.is_up })
         .collect();
@@ -113,12 +113,12 @@ fn network_state_from_addresses(addresses_found: Vec<HostAddress>) -> Network {
 fn list_addresses(ipv6_flags: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddress>> {
     let for_guests = query_guest_interfaces().unwrap_or_default();
     // A vnet's gateway address is on other nodes too, and its tunnel runs over this host's links.
-    let mut all = if_addrs::get_if_addrs()?;
-    all.retain(|interface| {
+    let mut interfaces = if_addrs::get_if_addrs()?;
+    interfaces.retain(|interface| {
         interface.index.is_none_or(|index| !for_guests.of_vnets.contains(&index))
     });
 
-    let addresses = all.into_iter().map(|interface| HostAddress {
+    let addresses = interfaces.into_iter().map(|interface| HostAddress {
         ip: interface.ip().to_canonical(),
         is_guest_bridge: interface
             .index
@@ -132,10 +132,8 @@ fn list_addresses(ipv6_flags: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddre
     Ok(addresses.collect())
 }
 
-fn filter_and_sort_addresses(
-    addresses_found: impl Iterator<Item = HostAddress>,
-) -> Vec<HostAddress> {
-    let mut reachable: Vec<_> = addresses_found.filter(is_reachable_from_other_hosts).collect();
+fn filter_and_sort_addresses(addresses: impl Iterator<Item = HostAddress>) -> Vec<HostAddress> {
+    let mut reachable: Vec<_> = addresses.filter(is_reachable_from_other_hosts).collect();
     // Addresses on container and VM bridges are dropped only if the host has another address.
     // Otherwise the host is probably a guest itself and needs them.
     if reachable.iter().any(|address| !is_guest_interface(&address.interface)) {
@@ -221,8 +219,8 @@ mod tests {
         }
     }
 
-    fn ranked_ip_strings(addresses_found: Vec<HostAddress>) -> Vec<String> {
-        filter_and_sort_addresses(addresses_found.into_iter())
+    fn ranked_ip_strings(addresses: Vec<HostAddress>) -> Vec<String> {
+        filter_and_sort_addresses(addresses.into_iter())
             .iter()
             .map(|address| address.ip.to_string())
             .collect()
@@ -231,7 +229,7 @@ mod tests {
     #[test]
     fn private_ranks_before_global_before_tunnel() {
         let tunnel = HostAddress { tunnel: true, ..test_address("10.99.0.1", "wg0", 5) };
-        let addresses_found = vec![
+        let addresses = vec![
             tunnel,
             test_address("100.64.0.9", "cg0", 6),
             test_address("2001:db8::7", "eth0", 2),
@@ -249,16 +247,16 @@ mod tests {
             "10.99.0.1",
             "100.64.0.9",
         ];
-        let mut turned = addresses_found.clone();
+        let mut turned = addresses.clone();
         turned.reverse();
-        assert_eq!(ranked_ip_strings(addresses_found), expected);
+        assert_eq!(ranked_ip_strings(addresses), expected);
         assert_eq!(ranked_ip_strings(turned), expected, "the kernel's order does not matter");
     }
 
     #[test]
     fn unreachable_addresses_are_excluded() {
         let tentative = HostAddress { flags: TENTATIVE, ..test_address("fd00::8", "eth0", 2) };
-        let addresses_found = vec![
+        let addresses = vec![
             test_address("127.0.0.1", "lo", 1),
             test_address("::1", "lo", 1),
             test_address("169.254.7.7", "eth0", 2),
@@ -270,7 +268,7 @@ mod tests {
             test_address("10.0.0.7", "br-lan", 6),
             test_address("10.0.0.8", "vmbr0", 7),
         ];
-        assert_eq!(ranked_ip_strings(addresses_found), ["10.0.0.7", "10.0.0.8"]);
+        assert_eq!(ranked_ip_strings(addresses), ["10.0.0.7", "10.0.0.8"]);
     }
 
     /// Twenty guest bridges must not push the real network address out of the truncated list.
@@ -280,17 +278,17 @@ mod tests {
             is_guest_bridge: true,
             ..test_address(&format!("10.10.{n}.1"), &format!("lan{n}"), n)
         });
-        let addresses_found = bridges.chain([test_address("192.0.2.9", "eth9", 42)]).collect();
-        let ranked = ranked_ip_strings(addresses_found);
+        let addresses = bridges.chain([test_address("192.0.2.9", "eth9", 42)]).collect();
+        let ranked = ranked_ip_strings(addresses);
         assert_eq!((ranked.len(), ranked[0].as_str()), (ADDRESSES_MAX, "192.0.2.9"));
         assert_eq!(ranked[1], "10.10.1.1");
     }
 
     #[test]
     fn guest_network_address_is_used_as_a_last_resort() {
-        let addresses_found =
+        let addresses =
             vec![test_address("127.0.0.1", "lo", 1), test_address("172.17.0.2", "docker0", 3)];
-        assert_eq!(ranked_ip_strings(addresses_found), ["172.17.0.2"]);
+        assert_eq!(ranked_ip_strings(addresses), ["172.17.0.2"]);
     }
 
     #[test]
@@ -302,12 +300,12 @@ fd0000000000000000000000000000bb 02 40 00 20 eth0
 nonsense
 ";
         let ipv6_flags = parse_ipv6_flags(table);
-        let addresses_found = ["fd00::aa", "fd00::bb", "fd00::1", "2001:db8::7"].map(|ip| {
+        let addresses = ["fd00::aa", "fd00::bb", "fd00::1", "2001:db8::7"].map(|ip| {
             let address = test_address(ip, "eth0", 2);
             HostAddress { flags: ipv6_flags.get(&address.ip).copied().unwrap_or(0), ..address }
         });
         assert_eq!(
-            ranked_ip_strings(addresses_found.into()),
+            ranked_ip_strings(addresses.into()),
             ["fd00::1", "2001:db8::7", "fd00::aa", "fd00::bb"]
         );
     }
@@ -315,8 +313,8 @@ nonsense
     #[test]
     fn truncation_keeps_the_best_addresses() {
         let many = (1..=40).map(|n| test_address(&format!("192.0.2.{n}"), "eth0", 2));
-        let addresses_found = many.chain([test_address("10.0.0.1", "eth1", 3)]).collect();
-        let ranked = ranked_ip_strings(addresses_found);
+        let addresses = many.chain([test_address("10.0.0.1", "eth1", 3)]).collect();
+        let ranked = ranked_ip_strings(addresses);
         assert_eq!((ranked.len(), ranked[0].as_str()), (ADDRESSES_MAX, "10.0.0.1"));
     }
 
@@ -324,21 +322,21 @@ nonsense
     fn network_state_lists_nics_with_usable_addresses() {
         let pulled = HostAddress { is_up: false, ..test_address("10.0.0.7", "eth0", 2) };
         let both = HostAddress { is_up: false, ..test_address("fd00::7", "eth0", 2) };
-        let addresses_found = vec![pulled, both, test_address("10.0.1.7", "eth1", 3)];
+        let addresses = vec![pulled, both, test_address("10.0.1.7", "eth1", 3)];
         let cards = vec![
             NetworkCard { name: "eth0".into(), is_up: false },
             NetworkCard { name: "eth1".into(), is_up: true },
         ];
-        assert_eq!(network_state_from_addresses(addresses_found), Network::Cards(cards));
+        assert_eq!(network_state_from_addresses(addresses), Network::Cards(cards));
         let alone = vec![test_address("127.0.0.1", "lo", 1), test_address("fe80::7", "eth0", 2)];
         assert_eq!(network_state_from_addresses(alone), Network::Gone);
     }
 
     #[test]
     fn host_addresses_are_reachable_and_name_an_interface() {
-        let addresses_found = host_addresses();
+        let addresses = host_addresses();
         assert!(
-            addresses_found
+            addresses
                 .iter()
                 .all(|address| is_reachable_from_other_hosts(address)
                     && !address.interface.is_empty())

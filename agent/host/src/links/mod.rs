@@ -43,7 +43,6 @@ const DEBOUNCE: Duration = Duration::from_millis(200);
 /// Polling interval for the host's addresses if kernel notifications are unavailable.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Maximum number of queued commands.
 const COMMANDS_MAX: usize = 8;
 
 /// A function that returns the state of this host's network. Simulations substitute their own.
@@ -183,7 +182,7 @@ impl LinkSources {
     }
 
     fn interface_links(&self, host: &[HostAddress]) -> Vec<OwnLink> {
-        let ips = host.iter().map(|found| found.ip);
+        let ips = host.iter().map(|candidate| candidate.ip);
         let mut ips: Vec<_> = ips.filter(|ip| self.bound.is_ipv6() || ip.is_ipv4()).collect();
         if ips.is_empty() {
             // The host has no usable address. Advertise loopback, so that at least agents on the
@@ -206,10 +205,17 @@ fn own_link(
     name: Option<String>,
     host: &[HostAddress],
 ) -> OwnLink {
-    let found = address.ip().and_then(|at| host.iter().find(|found| found.ip == at.ip()));
-    OwnLink { interface: found.map(|found| found.interface.clone()), address, priority, name }
+    let candidate =
+        address.ip().and_then(|at| host.iter().find(|candidate| candidate.ip == at.ip()));
+    OwnLink {
+        interface: candidate.map(|candidate| candidate.interface.clone()),
+        address,
+        priority,
+        name,
+    }
 }
 
+#[derive(Debug)]
 enum LinksTaskCommand {
     /// Sets the links. `None` reverts to the configuration or the host's addresses.
     Set(Option<Vec<Link>>, oneshot::Sender<Result<(), StoreError>>),
@@ -238,26 +244,14 @@ pub struct LinksHandle {
     addresses: watch::Receiver<Vec<Address>>,
 }
 
-impl std::fmt::Debug for LinksTaskCommand {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Set(links, _) => f.debug_tuple("Set").field(links).finish(),
-            Self::Confirm(_) => f.write_str("Confirm"),
-            Self::Try(links, duration, _) => {
-                f.debug_tuple("Try").field(links).field(duration).finish()
-            }
-        }
-    }
-}
-
 impl LinksHandle {
     /// Starts the task. Needs tokio's runtime.
     pub fn spawn(inputs: LinkInputs, store: Store, clock: Clock) -> Self {
         let sources = LinkSources::from_inputs(inputs);
         let links = sources.effective_links(&host_addresses());
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
-        let (own, own_seen) = watch::channel(links.clone());
-        let (addresses, addresses_seen) = watch::channel(links.addresses());
+        let (own, own_receiver) = watch::channel(links.clone());
+        let (addresses, addresses_receiver) = watch::channel(links.addresses());
         let task = Task {
             sources,
             trial: None,
@@ -268,7 +262,7 @@ impl LinksHandle {
             flap_damper: FlapDamper::default(),
         };
         spawn(task.run(inbox));
-        Self { commands, own: own_seen, addresses: addresses_seen }
+        Self { commands, own: own_receiver, addresses: addresses_receiver }
     }
 
     /// Returns this node's current links.
@@ -287,7 +281,7 @@ impl LinksHandle {
     /// # Errors
     /// [`LinksError`]; the links are unchanged.
     pub async fn set(&self, links: Option<Vec<Link>>) -> Result<(), LinksError> {
-        self.send_command(|reply_sender| LinksTaskCommand::Set(links, reply_sender)).await
+        self.send_command(|reply| LinksTaskCommand::Set(links, reply)).await
     }
 
     /// Sets the links temporarily. The previous links are restored after `duration` unless the new
@@ -296,7 +290,7 @@ impl LinksHandle {
     /// # Errors
     /// [`LinksError`]; the links are unchanged.
     pub async fn try_out(&self, links: Vec<Link>, duration: Duration) -> Result<(), LinksError> {
-        self.send_command(|reply_sender| LinksTaskCommand::Try(links, duration, reply_sender)).await
+        self.send_command(|reply| LinksTaskCommand::Try(links, duration, reply)).await
     }
 
     /// Makes temporary links permanent. Returns `false` if no links await confirmation.
@@ -311,8 +305,8 @@ impl LinksHandle {
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, StoreError>>) -> LinksTaskCommand,
     ) -> Result<T, LinksError> {
-        let (reply_sender, reply_receiver) = oneshot::channel();
-        self.commands.send(command(reply_sender)).await.map_err(|_| LinksError::Stopping)?;
+        let (reply, reply_receiver) = oneshot::channel();
+        self.commands.send(command(reply)).await.map_err(|_| LinksError::Stopping)?;
         Ok(reply_receiver.await.map_err(|_| LinksError::Stopping)??)
     }
 }
@@ -333,21 +327,21 @@ impl Task {
         // When to read the host's addresses next, if at all.
         let mut due: Option<Instant> = None;
         loop {
-            let follow = self.sources.uses_interface_addresses();
+            let tracks_host = self.sources.uses_interface_addresses();
             tokio::select! {
                 command = commands.recv() => match command {
-                    Some(LinksTaskCommand::Set(links, reply_sender)) => {
-                        let _ = reply_sender.send(self.set_links(links).await);
+                    Some(LinksTaskCommand::Set(links, reply)) => {
+                        let _ = reply.send(self.set_links(links).await);
                         // Re-read the host's addresses now, because they were not tracked while
                         // explicit links were in effect.
                         due = Some(Instant::now());
                     }
-                    Some(LinksTaskCommand::Try(links, duration, reply_sender)) => {
+                    Some(LinksTaskCommand::Try(links, duration, reply)) => {
                         self.start_trial(links, duration);
-                        let _ = reply_sender.send(Ok(()));
+                        let _ = reply.send(Ok(()));
                     }
-                    Some(LinksTaskCommand::Confirm(reply_sender)) => {
-                        let _ = reply_sender.send(self.confirm_links().await);
+                    Some(LinksTaskCommand::Confirm(reply)) => {
+                        let _ = reply.send(self.confirm_links().await);
                     }
                     None => return,
                 },
@@ -355,8 +349,8 @@ impl Task {
                     self.revert_trial();
                     due = Some(Instant::now());
                 }
-                () = host.wait_for_change(), if follow => due = due.or(Some(Instant::now() + DEBOUNCE)),
-                () = sleep_until_or_forever(due), if follow => due = self.refresh_host_addresses(),
+                () = host.wait_for_change(), if tracks_host => due = due.or(Some(Instant::now() + DEBOUNCE)),
+                () = sleep_until_or_forever(due), if tracks_host => due = self.refresh_host_addresses(),
             }
         }
     }
@@ -420,8 +414,8 @@ impl Task {
     fn refresh_host_addresses(&mut self) -> Option<Instant> {
         let host = host_addresses();
         let links = self.sources.effective_links(&host);
-        let cut_off = links.links.iter().all(|link| link.address.is_loopback());
-        if cut_off || links == *self.own_links.borrow() {
+        let is_cut_off = links.links.iter().all(|link| link.address.is_loopback());
+        if is_cut_off || links == *self.own_links.borrow() {
             // Keep the current links if nothing changed or only loopback is left. A host without
             // addresses cannot notify any peer, and its old addresses can come back.
             return None;
