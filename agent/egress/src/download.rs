@@ -106,11 +106,8 @@ impl Egress {
                     return is_verifiable.then_some(download).ok_or(DownloadError::UnknownEnd);
                 }
                 (301..=303 | 307 | 308, Some(location)) => {
-                    url = resolve_redirect(
-                        &url,
-                        &String::from_utf8_lossy(location.as_bytes()),
-                        rules,
-                    )?;
+                    let location = String::from_utf8_lossy(location.as_bytes());
+                    url = resolve_redirect(&url, &location, rules)?;
                     on_redirect(&url.origin());
                 }
                 _ => return Err(DownloadError::Status(head.status)),
@@ -149,10 +146,10 @@ impl Egress {
                 found.ok().and_then(Result::ok).unwrap_or_default()
             }
         };
-        match is_localhost(host) || addresses.iter().any(|address| is_local(address.ip())) {
-            true => Err(DownloadError::LocalAddress(host.clone())),
-            false => Ok(route),
+        if is_localhost(host) || addresses.iter().any(|address| is_local(address.ip())) {
+            return Err(DownloadError::LocalAddress(host.clone()));
         }
+        Ok(route)
     }
 }
 
@@ -161,12 +158,11 @@ fn resolve_redirect(
     location: &str,
     rules: DownloadRules,
 ) -> Result<DownloadUrl, DownloadError> {
-    match from.join(location)? {
-        to if from.is_https() && !to.is_https() && !rules.has_checksum => {
-            Err(DownloadError::Downgrade)
-        }
-        to => Ok(to),
+    let to = from.join(location)?;
+    if from.is_https() && !to.is_https() && !rules.has_checksum {
+        return Err(DownloadError::Downgrade);
     }
+    Ok(to)
 }
 
 #[cfg(test)]

@@ -154,9 +154,11 @@ impl Egress {
 }
 
 pub(super) fn parse_url(request: &WebRequest) -> Result<Uri, ConnectionError> {
-    request.url.parse().map_err(|error| {
-        ConnectionError::InvalidRequest(format!("the address is invalid: {error}"))
-    })
+    request.url.parse().map_err(|error| invalid_request(format!("the address is invalid: {error}")))
+}
+
+pub(super) fn invalid_request(message: impl Into<String>) -> ConnectionError {
+    ConnectionError::InvalidRequest(message.into())
 }
 
 pub(super) fn no_response_error(error: impl std::fmt::Display) -> ConnectionError {
@@ -180,8 +182,8 @@ pub fn build_request(
 ) -> Result<Request<Full<Bytes>>, ConnectionError> {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     if authority.contains('@') {
-        return Err(ConnectionError::InvalidRequest(
-            "the address contains a user name: use an Authorization header instead".to_owned(),
+        return Err(invalid_request(
+            "the address contains a user name: use an Authorization header instead",
         ));
     }
     let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -193,10 +195,8 @@ pub fn build_request(
     let mut body = Vec::new();
     if request.is_compressed {
         head = head.header(CONTENT_ENCODING, "gzip");
-        let mut packed = GzEncoder::new(request.body.as_bytes(), Compression::fast());
-        packed
-            .read_to_end(&mut body)
-            .map_err(|error| ConnectionError::InvalidRequest(error.to_string()))?;
+        let mut encoder = GzEncoder::new(request.body.as_bytes(), Compression::fast());
+        encoder.read_to_end(&mut body).map_err(|error| invalid_request(error.to_string()))?;
     } else {
         body.extend(request.body.as_bytes());
     }
@@ -205,21 +205,17 @@ pub fn build_request(
         head = head.header(CONTENT_LENGTH, 0);
     }
     let mut http_request = head.body(body.into()).map_err(|error| {
-        ConnectionError::InvalidRequest(format!(
-            "the request is invalid, and was not sent: {error}"
-        ))
+        invalid_request(format!("the request is invalid, and was not sent: {error}"))
     })?;
     for (name, value) in &request.headers {
         let header =
             HeaderName::try_from(name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok());
-        let (name, value) = header.ok_or_else(|| {
-            ConnectionError::InvalidRequest(
-                "a header has a character that HTTP does not allow".to_owned(),
-            )
-        })?;
-        http_request.headers_mut().try_insert(name, value).map_err(|_| {
-            ConnectionError::InvalidRequest("there are too many headers".to_owned())
-        })?;
+        let (name, value) = header
+            .ok_or_else(|| invalid_request("a header has a character that HTTP does not allow"))?;
+        http_request
+            .headers_mut()
+            .try_insert(name, value)
+            .map_err(|_| invalid_request("there are too many headers"))?;
     }
     Ok(http_request)
 }

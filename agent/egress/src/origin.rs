@@ -3,6 +3,7 @@
 use hyper::Uri;
 
 use super::ConnectionError;
+use super::http::invalid_request;
 
 /// The scheme, host and port of a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,9 +19,7 @@ impl Origin {
             Some("https") => true,
             Some("http") => false,
             _ => {
-                return Err(ConnectionError::InvalidRequest(
-                    "the address does not begin with https:// or http://".to_owned(),
-                ));
+                return Err(invalid_request("the address does not begin with https:// or http://"));
             }
         };
         let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();

@@ -52,14 +52,11 @@ impl ProxySettings {
     }
 
     fn with_environment(self, variable: impl Fn(&str) -> Option<String>) -> Self {
+        let exceptions = find_variable(&variable, "no_proxy").unwrap_or_default();
         Self {
             http: find_variable(&variable, "http_proxy").unwrap_or(self.http),
             https: find_variable(&variable, "https_proxy").unwrap_or(self.https),
-            no_proxy: format!(
-                "{},{}",
-                self.no_proxy,
-                find_variable(&variable, "no_proxy").unwrap_or_default()
-            ),
+            no_proxy: format!("{},{exceptions}", self.no_proxy),
         }
     }
 

@@ -6,14 +6,12 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::Response;
 use peerage_types::web_request::WebRequest;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
 use super::Egress;
 use super::error::ConnectionError;
-use super::http::{Connection, build_request, no_response_error, parse_url};
+use super::http::{Connection, build_request, invalid_request, no_response_error, parse_url};
 use super::origin::Origin;
-use super::tls::TrustStore;
+use super::tls::{TrustStore, parse_pem};
 
 /// Maximum size of a response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 128 * 1024;
@@ -30,11 +28,7 @@ pub struct Session {
 impl Egress {
     /// Creates a session that trusts the given PEM roots, or the host's roots if `roots` is `None`.
     pub fn session(&self, roots: Option<&str>) -> Session {
-        let roots = roots.map(|pem| {
-            Arc::new(TrustStore::new(
-                CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
-            ))
-        });
+        let roots = roots.map(|pem| Arc::new(TrustStore::new(parse_pem(pem))));
         Session { egress: self.clone(), roots, allows_plain_http: false, idle: None }
     }
 }
@@ -60,11 +54,10 @@ impl Session {
         request: &WebRequest,
     ) -> Result<Response<Bytes>, ConnectionError> {
         let url = parse_url(request)?;
-        let origin =
-            Origin::of(&url).ok().filter(|origin| origin.is_https || self.allows_plain_http);
-        let origin = origin.ok_or_else(|| {
-            ConnectionError::InvalidRequest("the address does not begin with https://".to_owned())
-        })?;
+        let origin = match Origin::of(&url) {
+            Ok(origin) if origin.is_https || self.allows_plain_http => origin,
+            _ => return Err(invalid_request("the address does not begin with https://")),
+        };
         let mut connection = match self.idle.take() {
             Some(idle) if idle.origin == origin && !idle.is_closed() => idle,
             _ => self.egress.connect_http(&url, self.roots.clone(), true).await?,

@@ -111,6 +111,7 @@ impl Egress {
 async fn request_starttls(stream: &mut TcpStream, hello: &ClientId) -> Result<(), DeliveryError> {
     let (reader, mut writer) = stream.split();
     let mut lines = BufReader::new(reader.take(READ_BYTES_MAX));
+    // The empty command reads the greeting. A `-` after the code continues a reply.
     for command in [String::new(), format!("EHLO {hello}\r\n"), "STARTTLS\r\n".to_owned()] {
         writer.write_all(command.as_bytes()).await?;
         let mut line = Vec::new();
@@ -149,11 +150,10 @@ async fn send_to_recipients(
     let text = mail.formatted();
     // Non-ASCII text can only come from an address, since everything else is encoded. It requires
     // SMTPUTF8 (RFC 6531).
-    let options = match text.is_ascii() {
-        true => Vec::new(),
-        false => {
-            vec![MailParameter::SmtpUtfEight, MailParameter::Body(MailBodyParameter::EightBitMime)]
-        }
+    let options = if text.is_ascii() {
+        Vec::new()
+    } else {
+        vec![MailParameter::SmtpUtfEight, MailParameter::Body(MailBodyParameter::EightBitMime)]
     };
     connection.command(commands::Mail::new(envelope.from().cloned(), options)).await?;
     let mut refusals = Vec::new();
@@ -167,7 +167,9 @@ async fn send_to_recipients(
             answer => drop(answer?),
         }
     }
-    if let Some(first) = refusals.first().filter(|_| refusals.len() == envelope.to().len()) {
+    if let Some(first) = refusals.first()
+        && refusals.len() == envelope.to().len()
+    {
         return Err(refused(first.to_string()));
     }
     connection.command(commands::Data).await?;

@@ -41,6 +41,11 @@ impl TrustStore {
     }
 }
 
+/// Returns the certificates in a PEM text, and skips those that are malformed.
+pub(super) fn parse_pem(pem: &str) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect()
+}
+
 /// A cache of the host's root certificates, with their load time.
 #[derive(Debug, Default)]
 pub(super) struct Roots {
@@ -51,8 +56,7 @@ pub(super) struct Roots {
 
 impl Roots {
     pub(super) fn with_additional(pem: &str) -> Self {
-        let additional = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
-        Self { additional, ..Self::default() }
+        Self { additional: parse_pem(pem), ..Self::default() }
     }
 
     /// Performs a TLS handshake with `host`. Verifies its certificate if `verify_certificate` is
@@ -75,7 +79,8 @@ impl Roots {
 
     async fn cached_or_load(&self) -> io::Result<Arc<TrustStore>> {
         let mut cached = self.cache.lock().await;
-        if let Some((_, roots)) = cached.as_ref().filter(|(read, _)| read.elapsed() < ROOTS_TTL) {
+        if let Some((_, roots)) = cached.as_ref().filter(|(loaded, _)| loaded.elapsed() < ROOTS_TTL)
+        {
             return Ok(roots.clone());
         }
         let native = spawn_blocking(rustls_native_certs::load_native_certs).await?.certs;
