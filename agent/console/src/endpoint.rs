@@ -50,9 +50,6 @@ impl<'s> Endpoint<'s> {
     }
 
     /// Handles data and acknowledgements, and returns the next other message.
-    ///
-    /// # Errors
-    /// The socket has ended.
     pub async fn next_control(&self) -> Result<Control, SocketError> {
         loop {
             match self.socket.receive().await? {
@@ -122,11 +119,8 @@ impl<'s> Endpoint<'s> {
     pub async fn write(&self, channel: Channel, mut data: Bytes) {
         while !data.is_empty() {
             let chunk = data.split_to(data.len().min(CHUNK_BYTES));
-            self.credit
-                .acquire_many(chunk.len() as u32)
-                .await
-                .expect("it is never closed")
-                .forget();
+            let credit = self.credit.acquire_many(chunk.len() as u32).await;
+            credit.expect("it is never closed").forget();
             self.socket.send(Message::Data(channel, chunk)).await;
         }
     }

@@ -20,7 +20,10 @@ pub async fn end_processes(mut pids: Vec<Pid>, user: Option<Uid>) {
     pids.retain(|pid| !pid.is_init());
     let (done, ended) = oneshot::channel();
     thread::spawn(move || {
-        user.map(|user| set_thread_res_uid(user, user, user)).transpose().ok()?;
+        // The user changes only for this thread, which ends afterwards.
+        if let Some(user) = user {
+            set_thread_res_uid(user, user, user).ok()?;
+        }
         signal_all(&pids, Signal::HUP);
         let deadline = Instant::now() + HANG_UP_GRACE;
         while !pids.is_empty() && Instant::now() < deadline {
@@ -44,17 +47,18 @@ fn signal_all(pids: &[Pid], signal: Signal) {
 /// Returns the children that a program such as lxc-attach has started in a container. They do not
 /// end with it.
 pub(crate) fn children_in_containers(parent: Pid) -> Vec<Pid> {
-    let own = fs::read_link("/proc/self/ns/pid").ok();
+    let own_namespace = fs::read_link("/proc/self/ns/pid").ok();
     let parent = parent.as_raw_nonzero().to_string();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let children = entries.filter_map(|entry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let stat = fs::read(entry.path().join("stat")).ok()?;
+        // The parent is the second field after the command's name: see proc_pid_stat(5).
         if String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)? != parent {
             return None;
         }
         let namespace = fs::read_link(entry.path().join("ns/pid")).ok()?;
-        (Some(namespace) != own).then_some(pid)
+        (Some(namespace) != own_namespace).then_some(pid)
     });
     children.collect()
 }

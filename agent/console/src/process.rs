@@ -203,11 +203,8 @@ impl OutputStream {
     async fn read(&mut self) -> Option<(Channel, Bytes)> {
         let Some(descriptor) = &self.descriptor else { return pending().await };
         let result = loop {
-            match descriptor
-                .readable()
-                .await
-                .and_then(|()| descriptor.try_io(|| read_available(descriptor)))
-            {
+            let ready = descriptor.readable().await;
+            match ready.and_then(|()| descriptor.try_io(|| read_available(descriptor))) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => yield_now().await,
                 result => break result,
             }
@@ -259,8 +256,6 @@ fn open_terminal(size: TerminalSize) -> io::Result<(OwnedFd, OwnedFd)> {
 }
 
 fn set_size(master: &OwnedFd, size: TerminalSize) -> rustix::io::Result<()> {
-    tcsetwinsize(
-        master,
-        Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 },
-    )
+    let size = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
+    tcsetwinsize(master, size)
 }

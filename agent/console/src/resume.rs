@@ -112,13 +112,10 @@ async fn transfer(
         result = receive(reader, to_user, counts) => result,
         result = outbox.send(writer, position, reported, counts) => result,
     };
-    result.or_else(|error| {
-        if outbox.has_ended && error.kind() == io::ErrorKind::UnexpectedEof {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+    match result {
+        Err(error) if outbox.has_ended && error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+        result => result,
+    }
 }
 
 async fn receive(
@@ -153,6 +150,7 @@ impl Outbox {
         counts: &Counts,
     ) -> io::Result<()> {
         loop {
+            // Drop what the peer has confirmed. It cannot have received what was never sent.
             let confirmed = counts.confirmed.load(Ordering::Relaxed);
             if !(self.offset..=position).contains(&confirmed)
                 || position - self.offset > self.unconfirmed.len() as u64
@@ -169,7 +167,8 @@ impl Outbox {
                 |length: u16| [&received.to_be_bytes()[..], &length.to_be_bytes(), data].concat();
             if !data.is_empty() || received - reported >= REPORT_BYTES {
                 writer.write_all(&frame(data.len() as u16)).await?;
-                (position, reported) = (position + data.len() as u64, received);
+                position += data.len() as u64;
+                reported = received;
             } else if self.has_ended {
                 writer.write_all(&frame(END)).await?;
                 // The peer closes the connection when it has read this.

@@ -107,9 +107,6 @@ impl MessageSocket {
     }
 
     /// Returns the next message, except for keepalives and unknown ones.
-    ///
-    /// # Errors
-    /// The socket has ended.
     pub async fn receive(&self) -> Result<Message, SocketError> {
         loop {
             match self.receive_frame().await? {
