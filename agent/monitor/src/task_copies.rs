@@ -30,7 +30,6 @@ use tokio::time::{sleep, timeout};
 const KEEPERS: usize = 3;
 const ASKED_KEEPERS: usize = 8;
 
-/// The number of actions in a copy.
 const ACTIONS_MAX: usize = 60;
 
 /// Maximum number of nodes whose copies one node stores.
@@ -87,11 +86,9 @@ impl TaskCopies {
         let asked =
             join_all(keepers.iter().map(|keeper| self.request(*keeper, &request, RECALL_TIMEOUT)));
         let (answers, own) = tokio::join!(asked, self.read(owner));
-        let copies = answers
-            .into_iter()
-            .flatten()
-            .chain([own])
-            .filter_map(|bytes| SignedCopy::verify(&bytes, &owner, membership.datacenter));
+        let encoded = answers.into_iter().flatten().chain([own]);
+        let copies =
+            encoded.filter_map(|bytes| SignedCopy::verify(&bytes, &owner, membership.datacenter));
         copies.max_by_key(|copy| copy.version).map(|copy| copy.tasks)
     }
 
@@ -111,13 +108,10 @@ impl TaskCopies {
         if keepers.is_empty() || tasks.is_empty() {
             return false;
         }
-        let request = CopyRequest::Keep(
-            SignedCopy { version, tasks }.sign(self.node.key(), membership.datacenter),
-        )
-        .encode();
-        let responses =
-            join_all(keepers.iter().map(|keeper| self.request(*keeper, &request, SEND_TIMEOUT)))
-                .await;
+        let copy = SignedCopy { version, tasks }.sign(self.node.key(), membership.datacenter);
+        let request = CopyRequest::Keep(copy).encode();
+        let requests = keepers.iter().map(|keeper| self.request(*keeper, &request, SEND_TIMEOUT));
+        let responses = join_all(requests).await;
         let mut attempts = self.attempts();
         for (keeper, response) in keepers.into_iter().zip(responses) {
             let (_, left) = attempts.entry(keeper).or_insert((digest, ATTEMPTS_MAX));
@@ -134,6 +128,7 @@ impl TaskCopies {
         let mut memberships = self.node.watch_membership();
         let mut changes = self.node.tasks().changes();
         let mut bucket = TokenBucket::full(SEND_RATE_LIMIT, self.node.now().mono);
+        // The count of task changes and the keepers at the last complete send.
         let mut sent = None;
         let changes_at_start = *changes.borrow();
         let _ = timeout(START_DELAY, changes.changed()).await;
@@ -155,7 +150,8 @@ impl TaskCopies {
                 && statuses.as_ref().is_some_and(|statuses| {
                     statuses.borrow().values().any(|status| status.state == State::Unknown)
                 });
-            if due.as_ref().is_some_and(|due| !due.1.is_empty()) && due != sent && !is_starting {
+            let has_keepers = due.as_ref().is_some_and(|(_, keepers)| !keepers.is_empty());
+            if has_keepers && due != sent && !is_starting {
                 bucket.refill(SEND_RATE_LIMIT, self.node.now().mono);
                 if bucket.take() && !self.send().await {
                     sent = due;
@@ -180,9 +176,10 @@ impl TaskCopies {
         let mut serving = JoinSet::new();
         while let Some(session) = sessions.recv().await {
             while serving.try_join_next().is_some() {}
-            match serving.len() < REQUESTS_MAX {
-                true => drop(serving.spawn(timeout(SEND_TIMEOUT, self.clone().answer(session)))),
-                false => session.refuse_as_busy(),
+            if serving.len() < REQUESTS_MAX {
+                serving.spawn(timeout(SEND_TIMEOUT, self.clone().answer(session)));
+            } else {
+                session.refuse_as_busy();
             }
         }
     }
@@ -204,7 +201,9 @@ impl TaskCopies {
         let bucket =
             senders.entry(owner).or_insert_with(|| TokenBucket::full(KEEP_RATE_LIMIT, now));
         bucket.refill(KEEP_RATE_LIMIT, now);
-        bucket.take().then_some(())?;
+        if !bucket.take() {
+            return None;
+        }
         SignedCopy::verify(&bytes, &owner, self.node.membership()?.datacenter)?;
         let path = self.path_of(owner);
         let saving = spawn_blocking(move || {
@@ -217,11 +216,9 @@ impl TaskCopies {
 
     async fn read(&self, owner: NodeId) -> Vec<u8> {
         let path = self.path_of(owner);
-        spawn_blocking(move || path.is_file().then(|| fs::read(path).ok())?)
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or_default()
+        let reading =
+            spawn_blocking(move || if path.is_file() { fs::read(path).ok() } else { None });
+        reading.await.ok().flatten().unwrap_or_default()
     }
 
     fn path_of(&self, owner: NodeId) -> PathBuf {

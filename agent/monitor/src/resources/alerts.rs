@@ -38,7 +38,10 @@ impl Resources {
         let path = file.clone();
         let read = spawn_blocking(move || Ok(serde_json::from_slice::<Alerts>(&fs::read(path)?)?));
         match read.await.unwrap_or_else(|error| Err(io::Error::from(error))) {
-            Ok(alerts) => (store.saved, store.alerts) = (alerts.clone(), alerts),
+            Ok(alerts) => {
+                store.saved = alerts.clone();
+                store.alerts = alerts;
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => warn!(
                 "earlier alerts and their acknowledgements are lost: {}: {error}",
@@ -125,13 +128,13 @@ impl Resources {
         let reported = Vec::from_iter(lower.flat_map(|(_, record)| &record.shared_storage));
 
         let mut elsewhere = BTreeSet::new();
-        for own in storages.iter().filter(|storage| storage.is_shared) {
-            let id_hash = SharedUsage::hash(&own.id);
+        for local in storages.iter().filter(|storage| storage.is_shared) {
+            let id_hash = SharedUsage::hash(&local.id);
             // A record that shows it much emptier is stale or false, and must not silence the alert.
             if reported.iter().any(|shared| {
-                shared.id_hash == id_hash && shared.used.abs_diff(own.used) <= own.total / 10
+                shared.id_hash == id_hash && shared.used.abs_diff(local.used) <= local.total / 10
             }) {
-                elsewhere.insert(own.id.clone());
+                elsewhere.insert(local.id.clone());
             }
         }
         elsewhere
@@ -140,12 +143,15 @@ impl Resources {
     fn publish_notice(&self, store: &mut AlertStore, announced: Vec<String>) {
         let notices = self.0.node.notices();
         let message = active_messages(&store.alerts).join("; ");
-        let was_active = std::mem::replace(&mut store.has_notice, !message.is_empty());
-        notices
-            .set(NoticeTopic::Resources, store.has_notice.then(|| NoticeText::new(message, HINT)));
+        let was_active = store.has_notice;
+        store.has_notice = !message.is_empty();
+        let notice = store.has_notice.then(|| NoticeText::new(message, HINT));
+        notices.set(NoticeTopic::Resources, notice);
         // A notice is only reported when it begins.
-        for message in announced.into_iter().filter(|_| was_active) {
-            notices.report_newly_affected(NoticeTopic::Resources, message);
+        if was_active {
+            for message in announced {
+                notices.report_newly_affected(NoticeTopic::Resources, message);
+            }
         }
         notices.share_current(NoticeTopic::Resources);
     }

@@ -101,22 +101,22 @@ impl Resources {
         members: usize,
     ) {
         let Some(sample) = self.sampled() else { return };
-        let has_changed = match published.as_ref().filter(|_| !gossip.table().is_own_outdated()) {
-            Some((last, _))
-                if sample.at < last.at + record_interval(members) - SAMPLE_INTERVAL / 2 =>
-            {
+        let mut has_changed = true;
+        if let Some((last, record)) = published
+            && !gossip.table().is_own_outdated()
+        {
+            if sample.at < last.at + record_interval(members) - SAMPLE_INTERVAL / 2 {
                 return;
             }
-            Some((_, record)) => {
-                has_record_changed(record, &self.record_with(&sample, sample.figures))
-            }
-            None => true,
-        };
+            has_changed = has_record_changed(record, &self.record_with(&sample, sample.figures));
+        }
         if has_changed || Instant::now() >= schedule.next_renewal {
-            let earlier = published
-                .as_ref()
-                .filter(|(last, _)| may_average(sample.at - last.at, has_changed, members));
-            let figures = earlier.map_or(sample.figures, |(last, _)| sample.figures_since(last));
+            let figures = match published {
+                Some((last, _)) if may_average(sample.at - last.at, has_changed, members) => {
+                    sample.figures_since(last)
+                }
+                _ => sample.figures,
+            };
             let record = self.record_with(&sample, figures);
             gossip.publish(self.0.node.key(), &record).await;
             schedule.on_published(has_changed);
@@ -136,10 +136,9 @@ impl Resources {
         first: Message,
         queue: &mut mpsc::Receiver<Message>,
     ) {
-        let queued = queue.len();
-        for Message { from, bytes, .. } in
-            std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()).take(queued))
-        {
+        let queued_count = queue.len();
+        let queued = std::iter::from_fn(|| queue.try_recv().ok()).take(queued_count);
+        for Message { from, bytes, .. } in std::iter::once(first).chain(queued) {
             if let Err(error) = gossip.receive(from, &bytes, self.0.node.now().mono).await {
                 debug!(from = %from.short(), "dropped a resource gossip message: {error}");
             }
@@ -166,13 +165,16 @@ impl Resources {
             let time_s = u64::from(record.time_s);
             let has_kept_running = time_s.abs_diff(before_s) <= GAP_S_MAX
                 && record.boot_s.abs_diff(known.record.boot_s) < 10;
-            let skipped = (before_s + 60..time_s).step_by(60).take_while(|_| has_kept_running);
-            for time_s in skipped {
-                known.last_hour.add(time_s, known.record.figures.values());
+            if has_kept_running {
+                // The previous record stands for the minutes in between.
+                for time_s in (before_s + 60..time_s).step_by(60) {
+                    known.last_hour.add(time_s, known.record.figures.values());
+                }
             }
             known.last_hour.add(time_s, record.figures.values());
             has_changed |= known.version > 0 && has_record_changed(&known.record, &record);
-            (known.version, known.record) = (signed.version, record.into());
+            known.version = signed.version;
+            known.record = record.into();
         }
         has_changed
     }

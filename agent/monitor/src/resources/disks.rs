@@ -59,9 +59,9 @@ impl Resources {
 
     /// Checks the disks, unless the last check is younger than `age_max`. Waits for one that runs.
     pub async fn check_disks(&self, age_max: Duration) {
-        let asked = Instant::now();
+        let asked_at = Instant::now();
         let mut checked = self.0.disks_checked.lock().await;
-        if checked.is_some_and(|at| asked.saturating_duration_since(at) <= age_max) {
+        if checked.is_some_and(|at| asked_at.saturating_duration_since(at) <= age_max) {
             return;
         }
         let result = match run_isolated("/sys/block", KERNEL_TIMEOUT, list_from_kernel).await {
@@ -99,8 +99,9 @@ impl Resources {
         disks.are_arrays_unknown = states.is_err();
         let Ok((arrays, pools)) = states else { return false };
         disks.arrays = arrays;
-        std::mem::replace(&mut disks.pool_states, pools) != disks.pool_states
-            && disks.outcome != CheckOutcome::Pending
+        let has_changed = pools != disks.pool_states;
+        disks.pool_states = pools;
+        has_changed && disks.outcome != CheckOutcome::Pending
     }
 
     pub(super) fn observed_devices(&self) -> (Vec<Device>, CheckOutcome) {
@@ -128,6 +129,7 @@ impl DiskState {
         self.identities = identities;
     }
 
+    /// Merges the result of a check into the listed disks, and replaces the pools.
     fn set_checked(&mut self, result: Result<DiskCheck, CheckOutcome>) {
         let (mut check, outcome) = match result {
             Ok(check) => {
@@ -142,30 +144,34 @@ impl DiskState {
             Err(outcome) => (DiskCheck::default(), outcome),
         };
         for disk in &mut self.report.disks {
-            let found = check.report.disks.iter().find(|checked| checked.device == disk.device);
-            match found {
-                Some(found) if found.health != Health::Unknown => {
-                    let model = if found.model.is_empty() { &disk.model } else { &found.model };
+            let checked = check.report.disks.iter().find(|checked| checked.device == disk.device);
+            match checked {
+                Some(checked) if checked.health != Health::Unknown => {
+                    let model = if checked.model.is_empty() { &disk.model } else { &checked.model };
                     let model = model.clone();
                     let kind = disk.kind.clone();
-                    *disk = Disk { model, kind, size: disk.size, ..found.clone() };
+                    *disk = Disk { model, kind, size: disk.size, ..checked.clone() };
                     self.silent.remove(&disk.device);
                 }
-                Some(found) => {
-                    disk.asleep = found.asleep;
-                    if !found.asleep && disk.health != Health::Unknown {
+                // The disk is asleep or has not answered, and keeps its earlier findings.
+                Some(checked) => {
+                    disk.asleep = checked.asleep;
+                    if !checked.asleep && disk.health != Health::Unknown {
                         self.silent.insert(disk.device.clone());
                     }
                     let counters = self.counters.remove(&disk.device).unwrap_or_default();
                     check.counters.insert(disk.device.clone(), counters);
                 }
                 None => {
-                    (disk.health, disk.temperature, disk.asleep) = (Health::Unknown, None, false);
+                    disk.health = Health::Unknown;
+                    disk.temperature = None;
+                    disk.asleep = false;
                     disk.problems.clear();
                     self.silent.remove(&disk.device);
                 }
             }
         }
+
         // After a failure, the pools are still listed, but nothing is known of them.
         let is_failure = outcome.failure().is_some() && !outcome.covers(AlertKind::Pool);
         if is_failure && check.report.pools.is_empty() {
@@ -173,7 +179,8 @@ impl DiskState {
                 check.report.pools.push(Pool { name, kind, ..Pool::default() });
             }
         }
-        (self.report.pools, self.counters) = (check.report.pools, check.counters);
+        self.report.pools = check.report.pools;
+        self.counters = check.counters;
         self.report.hidden_file_systems = check.report.hidden_file_systems;
         self.report.unchecked = match &outcome {
             CheckOutcome::NotAllowed => Some(NOT_ALLOWED.to_owned()),
@@ -185,7 +192,8 @@ impl DiskState {
     fn to_report(&self) -> DiskReport {
         let mut report = self.report.clone();
         for disk in report.disks.iter_mut().filter(|disk| self.silent.contains(&disk.device)) {
-            (disk.health, disk.temperature) = (disk.health.or_worse(Health::Warning), None);
+            disk.health = disk.health.or_worse(Health::Warning);
+            disk.temperature = None;
             disk.problems.push("it no longer answers its health check".to_owned());
         }
         report.pools.splice(0..0, self.arrays().map(|(array, _)| array));
@@ -310,10 +318,10 @@ mod tests {
     }
 
     /// Returns the health that is shown after a check with this result.
-    fn check(state: &mut DiskState, id: &str, found: Option<Disk>) -> Health {
+    fn check(state: &mut DiskState, id: &str, checked: Option<Disk>) -> Health {
         let identity = Identity { id: id.into(), is_removable: false };
         state.set_listed(vec![(sda(Health::Unknown, false), identity)]);
-        let report = found.map(|disk| DiskReport { disks: vec![disk], ..DiskReport::default() });
+        let report = checked.map(|disk| DiskReport { disks: vec![disk], ..DiskReport::default() });
         let check = report.map(|report| DiskCheck { report, ..DiskCheck::default() });
         state.set_checked(check.ok_or(CheckOutcome::Failed("it hangs".into())));
         state.to_report().disks[0].health

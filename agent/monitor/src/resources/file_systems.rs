@@ -23,7 +23,7 @@ pub(super) struct FileSystems {
 impl FileSystems {
     pub(super) async fn measure(disks: &DiskReport) -> Self {
         let mountinfo = read_mountinfo();
-        let mut found = Self::default();
+        let mut file_systems = Self::default();
         for mount in local_mounts(&mountinfo) {
             let path = mount.path.clone();
             let is_read_only = mount.is_read_only;
@@ -31,15 +31,15 @@ impl FileSystems {
             let datasets = pool.map(|pool| dataset_mounts(&mountinfo, pool)).unwrap_or_default();
             match with_mount(mount, move |mount| read_with_datasets(mount, datasets)).await {
                 Ok(usage) => {
-                    found.read_only.extend(is_read_only.then_some(path));
-                    found.measured.extend(usage);
+                    file_systems.read_only.extend(is_read_only.then_some(path));
+                    file_systems.measured.extend(usage);
                 }
-                Err(_) => found.unresponsive.push(path),
+                Err(_) => file_systems.unresponsive.push(path),
             }
         }
-        found.add_findings_of_helper(disks);
-        found.measured.sort_by(|a, b| a.mount.cmp(&b.mount));
-        found
+        file_systems.add_findings_of_helper(disks);
+        file_systems.measured.sort_by(|a, b| a.mount.cmp(&b.mount));
+        file_systems
     }
 
     /// Adds the file systems that only root can reach, and the size of each ZFS pool. The datasets
@@ -57,9 +57,9 @@ impl FileSystems {
             let usage =
                 disks.pools.iter().find(|pool| pool.name == name).and_then(|pool| pool.usage);
             file_system.total =
-                usage.map_or(0, |usage| usage.1).max(file_system.used + file_system.available);
-            (file_system.used, file_system.inodes) =
-                (file_system.total - file_system.available, None);
+                usage.map_or(0, |(_, total)| total).max(file_system.used + file_system.available);
+            file_system.used = file_system.total - file_system.available;
+            file_system.inodes = None;
         }
     }
 }
@@ -70,13 +70,16 @@ fn pool_name<'a>(type_name: &str, device: &'a str) -> Option<&'a str> {
 
 /// A ZFS dataset reports only its own contents as used, so those of its pool are added up.
 fn read_with_datasets(mount: Mount, datasets: Vec<Mount>) -> io::Result<Option<FileSystem>> {
-    let Some(own) = read_usage(mount)? else { return Ok(None) };
+    let Some(mounted) = read_usage(mount)? else { return Ok(None) };
     let datasets =
         datasets.into_iter().filter(|dataset| dataset.remote_parent.is_none()).take(DATASETS_MAX);
-    let (used, available) = datasets
-        .filter_map(file_system_usage)
-        .fold((0, own.available), |sum, usage| (sum.0 + usage.used, sum.1.max(usage.available)));
-    Ok(Some(FileSystem { used: used.max(own.used), available, ..own }))
+    let mut used = 0;
+    let mut available = mounted.available;
+    for usage in datasets.filter_map(file_system_usage) {
+        used += usage.used;
+        available = available.max(usage.available);
+    }
+    Ok(Some(FileSystem { used: used.max(mounted.used), available, ..mounted }))
 }
 
 fn pool_of(file_system: &FileSystem) -> Option<&str> {

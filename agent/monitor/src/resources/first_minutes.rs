@@ -1,5 +1,7 @@
 //! Every measurement of a cluster's first minutes, for graphs that would otherwise be almost empty.
 
+use std::collections::BTreeMap;
+
 use peerage_api::monitor::resources::UsageHistory;
 use peerage_monitor_proto::resources::{Figure, Figures};
 use peerage_types::id::DataCenterId;
@@ -46,12 +48,11 @@ impl FirstMinutes {
             let time_s = (start_s + step * STEP_S).min(*end_s);
             points.push(&self.samples[self.samples.partition_point(|sample| sample.0 < time_s)].1);
         }
-        let series = Figure::ALL
-            .iter()
-            .map(|figure| {
-                (figure.as_str().to_owned(), points.iter().map(|point| point[*figure]).collect())
-            })
-            .collect();
+        let mut series = BTreeMap::new();
+        for &figure in Figure::ALL {
+            let values = points.iter().map(|point| point[figure]).collect();
+            series.insert(figure.as_str().to_owned(), values);
+        }
         Some(UsageHistory { start_s: *start_s, step_s: STEP_S, series, partial: false })
     }
 }

@@ -73,9 +73,6 @@ impl Gossip {
     }
 
     /// Handles a peer's message.
-    ///
-    /// # Errors
-    /// The message was dropped.
     pub async fn receive(
         &mut self,
         from: NodeId,
@@ -115,10 +112,8 @@ impl Instance {
         };
         let transport = MeshTransport(Mutex::new(Some(MeshSocket { messages, send })));
         let handle = chitchat::spawn_chitchat(config, Vec::new(), &transport).await;
-        Self {
-            handle: handle.expect("the transport is opened once, and there are no seeds"),
-            inbox,
-        }
+        let handle = handle.expect("the transport is opened once, and there are no seeds");
+        Self { handle, inbox }
     }
 
     async fn store(&self, record: &SignedRecord) {
@@ -126,12 +121,8 @@ impl Instance {
         let value =
             VersionedValue { value: value_of(record), version, status: DeletionStatus::Set };
         let values = [(KEY.to_owned(), value)].into_iter();
-        self.handle.chitchat().lock().await.reset_node_state_if_update(
-            &chitchat_id(record.prefix),
-            values,
-            version,
-            0,
-        );
+        let id = chitchat_id(record.prefix);
+        self.handle.chitchat().lock().await.reset_node_state_if_update(&id, values, version, 0);
     }
 }
 

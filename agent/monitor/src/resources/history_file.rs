@@ -19,9 +19,6 @@ fn vm_file(path: &Path) -> PathBuf {
 }
 
 /// Loads the history at `path`, and that of the VMs' statistics.
-///
-/// # Errors
-/// As for [`load`].
 pub(super) fn load_all(path: &Path) -> io::Result<(History, History)> {
     Ok((load(path, FILE_BYTES)?, load(&vm_file(path), VM_FILE_BYTES_MAX)?))
 }

@@ -149,17 +149,9 @@ impl Resources {
     /// Creates the service. Until it is started, it only measures on request.
     pub fn new(node: Arc<Node>, programs: Programs, guests: Guests) -> Self {
         let (helper, file, sampled, disks_checked, alerts, state) = Default::default();
-        Self(Arc::new(Shared {
-            node,
-            programs,
-            guests,
-            helper,
-            file,
-            sampled,
-            disks_checked,
-            alerts,
-            state,
-        }))
+        let shared =
+            Shared { node, programs, guests, helper, file, sampled, disks_checked, alerts, state };
+        Self(Arc::new(shared))
     }
 
     /// Starts measuring and gossiping. Without a `file`, the history is only kept in memory.
@@ -174,10 +166,8 @@ impl Resources {
         self.check_arrays().await;
         if let Some(path) = file {
             let file = path.clone();
-            match spawn_blocking(move || history_file::load_all(&file))
-                .await
-                .unwrap_or_else(|error| Err(error.into()))
-            {
+            let loaded = spawn_blocking(move || history_file::load_all(&file)).await;
+            match loaded.unwrap_or_else(|error| Err(error.into())) {
                 Ok((history, vm_history)) => {
                     self.state().history = history;
                     self.state().vm_history = vm_history;
@@ -256,15 +246,13 @@ impl Resources {
         subject: Subject<'_>,
         range: Range,
     ) -> UsageHistory {
-        let history =
-            match self.state().members.get(node).filter(|_| matches!(subject, Subject::Node)) {
-                Some(member) => subject.history(
-                    Some(&member.last_hour),
-                    Range::Hour,
-                    self.now_s().min(member.record.time_s.into()),
-                ),
-                None => subject.history(None, range, self.now_s()),
-            };
+        let history = match (subject, self.state().members.get(node)) {
+            (Subject::Node, Some(member)) => {
+                let end_s = self.now_s().min(member.record.time_s.into());
+                subject.history(Some(&member.last_hour), Range::Hour, end_s)
+            }
+            _ => subject.history(None, range, self.now_s()),
+        };
         UsageHistory { partial: true, ..history }
     }
 
@@ -298,12 +286,10 @@ impl Resources {
 
     async fn measure(&self, earlier: Option<Arc<Measurement>>) -> Option<Arc<Measurement>> {
         let time_s = self.now_s();
-        let found = FileSystems::measure(&self.disks()).await;
-        let measurement = Arc::new(
-            spawn_blocking(move || Measurement::take(time_s, earlier.as_deref(), found))
-                .await
-                .ok()?,
-        );
+        let file_systems = FileSystems::measure(&self.disks()).await;
+        let taking =
+            spawn_blocking(move || Measurement::take(time_s, earlier.as_deref(), file_systems));
+        let measurement = Arc::new(taking.await.ok()?);
         self.state().latest = Some(measurement.clone());
         self.add_to_first_minutes(&measurement);
         Some(measurement)

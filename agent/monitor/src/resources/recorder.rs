@@ -61,12 +61,8 @@ impl Resources {
                 // The check that has failed may have been one that a user or a rollout asked for.
                 if has_changed || self.needs_early_disk_check() || Instant::now() >= due_at {
                     due_at = Instant::now() + DISK_CHECK_INTERVAL;
-                    self.check_disks(if has_changed {
-                        Duration::ZERO
-                    } else {
-                        FIRST_DISK_CHECK_DELAY
-                    })
-                    .await;
+                    let age_max = if has_changed { Duration::ZERO } else { FIRST_DISK_CHECK_DELAY };
+                    self.check_disks(age_max).await;
                 }
                 delay = DISK_RETRY_INTERVAL;
             }

@@ -29,7 +29,7 @@ pub struct Measurement {
 }
 
 impl Measurement {
-    pub(super) fn take(time_s: u64, earlier: Option<&Self>, found: FileSystems) -> Self {
+    pub(super) fn take(time_s: u64, earlier: Option<&Self>, file_systems: FileSystems) -> Self {
         let files = ProcFiles {
             stat: read("/proc/stat"),
             loadavg: read("/proc/loadavg"),
@@ -45,9 +45,9 @@ impl Measurement {
         let mut measurement = Self {
             time_s,
             figures: Figures::default(),
-            file_systems: found.measured,
-            read_only: found.read_only,
-            unresponsive: found.unresponsive,
+            file_systems: file_systems.measured,
+            read_only: file_systems.read_only,
+            unresponsive: file_systems.unresponsive,
             at,
             reading,
         };
@@ -77,18 +77,12 @@ fn physical_interfaces(net_dev: &str) -> Vec<String> {
 
 /// Reads the operating system, the kernel and the processor.
 pub(super) fn system() -> System {
+    let os_release = read("/etc/os-release") + &read("/usr/lib/os-release");
+    let cpuinfo = read("/proc/cpuinfo");
     System {
-        os: first_field(
-            &(read("/etc/os-release") + &read("/usr/lib/os-release")),
-            &["PRETTY_NAME", "NAME"],
-            '=',
-        ),
+        os: first_field(&os_release, &["PRETTY_NAME", "NAME"], '='),
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
-        processor: first_field(
-            &read("/proc/cpuinfo"),
-            &["model name", "Model", "Hardware", "cpu"],
-            ':',
-        ),
+        processor: first_field(&cpuinfo, &["model name", "Model", "Hardware", "cpu"], ':'),
         booted: None,
     }
 }

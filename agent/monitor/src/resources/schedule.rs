@@ -36,19 +36,20 @@ pub(super) struct Schedule {
 impl Schedule {
     pub(super) fn new() -> Self {
         let now = Instant::now();
-        let debounce = JoinDebounce::default();
+
         Self {
             members: 0,
             fast_left: 0,
             active_left: 0,
-            debounce,
+            debounce: JoinDebounce::default(),
             next_exchange: now,
             next_renewal: now,
         }
     }
 
     pub(super) fn on_members_changed(&mut self, members: usize) {
-        (self.members, self.fast_left) = (members, FAST_EXCHANGES);
+        self.members = members;
+        self.fast_left = FAST_EXCHANGES;
         self.debounce.set_members(members);
         self.next_exchange = self.next_exchange.min(Instant::now() + self.fast_interval());
     }
