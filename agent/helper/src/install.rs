@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use peerage_helper_proto::{CommandError, FilesOutcome, GeneratedFile};
+use peerage_helper_proto::{CommandError, FileError, FilesOutcome, GeneratedFile};
 use tracing::{info, warn};
 
 use super::allowlist::Allowlist;
@@ -39,8 +39,9 @@ pub(super) async fn install_files(
                 Err(RequestError::Invalid(format!("{} is given twice", file.file.path.display())))
             }
         };
-        let prepared =
-            prepared.map_err(|error| error.to_string()).inspect_err(|why| warn!("not done: {why}"));
+        let prepared = prepared
+            .map_err(|error| FileError(error.to_string()))
+            .inspect_err(|why| warn!("not done: {why}"));
         results.push(prepared.map(|file| file.map(|file| changed.push(file)).is_some()));
     }
     if is_dry_run || changed.is_empty() {

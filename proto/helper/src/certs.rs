@@ -76,9 +76,6 @@ pub struct CertFiles {
 
 impl CertFiles {
     /// Validates the serial number, the mode and the size.
-    ///
-    /// # Errors
-    /// One of them is invalid.
     pub fn check(&self) -> Result<(), CertRequestError> {
         if !is_bounded_and_consists_of(&self.serial, SERIAL_DIGITS_MAX, |c| c.is_ascii_hexdigit()) {
             return Err(CertRequestError::Serial);
@@ -121,9 +118,6 @@ pub struct DnsChange {
 impl DnsChange {
     /// Checks that no hook argument contains shell metacharacters, and that the variables are
     /// within their size limit.
-    ///
-    /// # Errors
-    /// One of them is invalid.
     pub fn check(&self) -> Result<(), CertRequestError> {
         for name in [&self.domain, &self.fqdn] {
             if name.len() > DOMAIN_BYTES_MAX || !name.split('.').all(is_label) {

@@ -38,12 +38,18 @@ pub struct FileAttributes {
     pub mode: bool,
 }
 
+/// Why one file cannot be written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(transparent)]
+#[error("{0}")]
+pub struct FileError(pub String);
+
 /// The response to a [`FilesRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesOutcome {
     /// For each file, whether it differed or why it cannot be written. Such a file does not keep the
     /// others from being installed.
-    pub files: Vec<Result<bool, String>>,
+    pub files: Vec<Result<bool, FileError>>,
     /// Why none of the files that differed was installed.
     pub rejection: Option<String>,
     /// The output of the check that has rejected them. A helper of 0.4 has it in `rejection`.

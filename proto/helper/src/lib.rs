@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 pub use certs::{CertFiles, CertRequestError, DnsChange, check_webroot_file};
 pub use command_error::CommandError;
-pub use files::{FileAttributes, FilesOutcome, FilesRequest, GeneratedFile};
+pub use files::{FileAttributes, FileError, FilesOutcome, FilesRequest, GeneratedFile};
 pub use host::{BackupUpload, HostRequest, HostResponse};
 use peerage_inventory::Source;
 use peerage_storage::Storage;

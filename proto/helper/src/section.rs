@@ -10,7 +10,6 @@ use serde_json::Value;
 
 use super::Text;
 
-/// The fields of a document.
 type Fields = BTreeMap<String, Value>;
 
 /// A kind of host configuration that can be managed from the settings.
@@ -171,23 +170,26 @@ fn render_known_hosts(fields: &Fields, roster: &Roster) -> String {
 
 /// Returns a member's host names, FQDN first, or `None` if its name is not a valid host name.
 fn host_names(member: &Member, fields: &Fields) -> Option<Vec<String>> {
-    let name = Some(&member.name).filter(|name| is_valid_host_name(name))?;
-    let domain = fields.get("domain").and_then(Value::as_str);
-    Some(
-        domain.map(|domain| format!("{name}.{domain}")).into_iter().chain([name.clone()]).collect(),
-    )
+    let name = &member.name;
+    if !is_valid_host_name(name) {
+        return None;
+    }
+    match fields.get("domain").and_then(Value::as_str) {
+        Some(domain) => Some(vec![format!("{name}.{domain}"), name.clone()]),
+        None => Some(vec![name.clone()]),
+    }
 }
 
 /// Renders a script that replaces two sets of a table in one transaction (nft(8)).
 fn render_nftables(table: &str, roster: &Roster) -> String {
-    let places = roster.current().flat_map(Member::all_addresses);
-    let ips: BTreeSet<IpAddr> = places.filter_map(|place| Some(place.ip()?.ip())).collect();
+    let addresses = roster.current().flat_map(Member::all_addresses);
+    let ips: BTreeSet<IpAddr> = addresses.filter_map(|place| Some(place.ip()?.ip())).collect();
     let mut script = format!("add table inet {table}\n");
     for version in [4, 6] {
         let set = format!("inet {table} peerage_members{version}");
         script += &format!("add set {set} {{ type ipv{version}_addr; }}\nflush set {set}\n");
-        let own = ips.iter().filter(|ip| ip.is_ipv4() == (version == 4));
-        script.extend(own.map(|ip| format!("add element {set} {{ {ip} }}\n")));
+        let of_version = ips.iter().filter(|ip| ip.is_ipv4() == (version == 4));
+        script.extend(of_version.map(|ip| format!("add element {set} {{ {ip} }}\n")));
     }
     script
 }
