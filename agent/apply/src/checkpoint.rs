@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use data_encoding::HEXLOWER;
 use peerage_base::atomic_file::Replacement;
@@ -15,6 +15,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
+
+use crate::lock;
 
 /// Returns the hex SHA-256 of these length-prefixed strings.
 pub(super) fn hash_strings<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
@@ -51,32 +53,31 @@ impl CheckpointStore {
         consumer: &Path,
     ) -> Option<T> {
         let file = self.checkpoint_path(consumer);
-        if let Some(text) = self.lock_unsaved().get(&file) {
+        if let Some(text) = lock(&self.unsaved).get(&file) {
             return serde_json::from_slice(text).ok();
         }
         spawn_blocking(move || serde_json::from_slice(&fs::read(file).ok()?).ok()).await.ok()?
     }
 
-    /// Saves a consumer's checkpoint.
     pub(super) async fn save(&self, consumer: &Path, checkpoint: &impl Serialize) {
         let file = self.checkpoint_path(consumer);
-        let records = self.clone();
+        let store = self.clone();
         let text = Arc::<[u8]>::from(serde_json::to_vec(checkpoint).unwrap_or_default());
-        self.lock_unsaved().insert(file.clone(), text.clone());
+        lock(&self.unsaved).insert(file.clone(), text.clone());
         self.run_blocking(move || {
             fs::create_dir_all(file.parent().unwrap_or(&file))?;
-            records.with_file_lock(&file, || records.write_if_latest(&file, &text))
+            store.with_file_lock(&file, || store.write_if_latest(&file, &text))
         })
         .await;
     }
 
     /// Writes a checkpoint, unless it has been superseded or removed. The caller holds the file's lock.
     fn write_if_latest(&self, file: &std::path::Path, text: &Arc<[u8]>) -> io::Result<()> {
-        if !self.lock_unsaved().get(file).is_some_and(|latest| Arc::ptr_eq(latest, text)) {
+        if !lock(&self.unsaved).get(file).is_some_and(|latest| Arc::ptr_eq(latest, text)) {
             return Ok(());
         }
         Replacement::new(file).mode(0o666).write(text)?;
-        let mut unsaved = self.lock_unsaved();
+        let mut unsaved = lock(&self.unsaved);
         match unsaved.get(file).map(|latest| Arc::ptr_eq(latest, text)) {
             Some(true) => drop(unsaved.remove(file)),
             // The successor's write is waiting for the lock.
@@ -90,37 +91,36 @@ impl CheckpointStore {
         Ok(())
     }
 
-    /// Removes a consumer's checkpoint.
     pub(super) async fn remove(&self, consumer: &Path) {
         let file = self.checkpoint_path(consumer);
-        let records = self.clone();
-        self.lock_unsaved().remove(&file);
-        self.run_blocking(move || records.with_file_lock(&file, || remove_if_exists(&file))).await;
+        let store = self.clone();
+        lock(&self.unsaved).remove(&file);
+        self.run_blocking(move || store.with_file_lock(&file, || remove_if_exists(&file))).await;
     }
 
     /// Returns whether the latest checkpoint of a consumer, if there is one, has reached its file.
     pub(super) fn is_saved(&self, consumer: &Path) -> bool {
-        !self.lock_unsaved().contains_key(&self.checkpoint_path(consumer))
+        !lock(&self.unsaved).contains_key(&self.checkpoint_path(consumer))
     }
 
     /// Removes the checkpoints of all consumers except these.
     pub(super) async fn retain(&self, consumers: impl IntoIterator<Item = &Path>) {
         let retained: BTreeSet<_> =
             consumers.into_iter().map(|consumer| self.checkpoint_path(consumer)).collect();
-        self.lock_unsaved().retain(|file, _| retained.contains(file));
-        let records = self.clone();
+        lock(&self.unsaved).retain(|file, _| retained.contains(file));
+        let store = self.clone();
         self.run_blocking(move || {
-            let entries = match fs::read_dir(&*records.folder) {
+            let entries = match fs::read_dir(&*store.folder) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 entries => entries?,
             };
             for entry in entries {
                 let file = entry?.path();
                 // Only remove `.json` files. A file with another extension is still being written.
-                if file.extension().is_some_and(|ending| ending == "json")
+                if file.extension().is_some_and(|extension| extension == "json")
                     && !retained.contains(&file)
                 {
-                    records.with_file_lock(&file, || remove_if_exists(&file))?;
+                    store.with_file_lock(&file, || remove_if_exists(&file))?;
                 }
             }
             Ok(())
@@ -139,16 +139,12 @@ impl CheckpointStore {
 
     /// Runs `change` once no other thread changes this file. It blocks.
     fn with_file_lock<T>(&self, file: &std::path::Path, change: impl FnOnce() -> T) -> T {
-        let mut locks = self.file_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = lock(&self.file_locks);
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-        let lock = locks.entry(file.to_owned()).or_default().clone();
+        let file_lock = locks.entry(file.to_owned()).or_default().clone();
         drop(locks);
-        let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = lock(&file_lock);
         change()
-    }
-
-    fn lock_unsaved(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<[u8]>>> {
-        self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a consumer's checkpoint path. `=` can replace `/` because hook and template ids
@@ -158,7 +154,7 @@ impl CheckpointStore {
     }
 }
 
-fn remove_if_exists(file: &std::path::Path) -> io::Result<()> {
+pub(super) fn remove_if_exists(file: &std::path::Path) -> io::Result<()> {
     match fs::remove_file(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -171,12 +167,12 @@ mod tests {
 
     #[tokio::test]
     async fn unwritable_checkpoint_is_kept_in_memory_until_removed() {
-        let records = CheckpointStore::new("/dev/null/none".into());
+        let store = CheckpointStore::new("/dev/null/none".into());
         let hook = "hooks/a".parse().unwrap();
-        records.save(&hook, &7).await;
-        assert_eq!(records.load(&hook).await, Some(7));
-        records.remove(&hook).await;
-        assert_eq!(records.load::<u8>(&hook).await, None);
+        store.save(&hook, &7).await;
+        assert_eq!(store.load(&hook).await, Some(7));
+        store.remove(&hook).await;
+        assert_eq!(store.load::<u8>(&hook).await, None);
     }
 
     #[tokio::test]
@@ -187,7 +183,7 @@ mod tests {
         let file = store.checkpoint_path(&consumer);
         let aborted = Arc::<[u8]>::from(&b"1"[..]);
 
-        store.lock_unsaved().insert(file.clone(), Arc::from(&b"2"[..]));
+        lock(&store.unsaved).insert(file.clone(), Arc::from(&b"2"[..]));
         store.write_if_latest(&file, &aborted).unwrap();
         assert!(!store.is_saved(&consumer), "the successor has not written yet");
 

@@ -1,9 +1,12 @@
-//! A consumer applies part of the settings to the host. Changes are debounced, and failures are
-//! retried with backoff.
+//! A consumer applies part of the settings to the host, in a task of its own.
+//!
+//! A change makes it *due*. It then waits for a quiet period (`Pending`), applies the settings
+//! (`Running`), and ends as `Done`, `Off` or `Failed`. A failure is retried with backoff. Some kinds
+//! also run periodically, or when the host drifts from the settings.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use peerage_crdt::{Path, Stamp};
@@ -20,10 +23,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::info;
 
 use super::context::ApplyContext;
 use super::error::ApplyError;
-use super::file_group::RenderPermit;
+use super::file_group::{FileGroup, RenderPermit};
 use super::hook::Hook;
 use super::network::{NETWORK, NetworkConsumer};
 use super::queue::DirtyPaths;
@@ -32,12 +36,11 @@ use super::snapshot::Fields;
 use super::status::{ConsumerDescription, ConsumerStatus};
 use super::storage::{self, PROBE_INTERVAL, STORAGES, SWEEP, StorageConsumer};
 use super::template::Template;
+use crate::lock;
 
-/// Path prefix of hook documents.
 pub(super) const HOOKS: &str = "hooks/";
 pub(super) const TEMPLATES: &str = "templates/";
 
-/// Backoff before a failed consumer is retried.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// The kinds of task that apply settings to the host.
@@ -55,12 +58,11 @@ enum ConsumerKind {
 }
 
 impl ConsumerKind {
-    /// Determines the kind of consumer from its path and fields.
     fn from_document(path: &Path, fields: &Fields) -> Result<Self, Arc<str>> {
-        if let Some(followed) =
-            HostConfigKind::ALL.into_iter().find(|one| section::consumer_path(*one) == *path)
+        if let Some(kind) =
+            HostConfigKind::ALL.into_iter().find(|kind| section::consumer_path(*kind) == *path)
         {
-            Ok(Self::Section(followed))
+            Ok(Self::Section(kind))
         } else if path.as_str() == SWEEP {
             Ok(Self::Sweep)
         } else if path.begins_with(STORAGES) {
@@ -82,6 +84,18 @@ impl ConsumerKind {
                 .map(Self::Template)
                 .map_err(invalid_document_error)
         }
+    }
+
+    /// Returns the group whose files are installed together, and registers a template's secrets.
+    /// Every other kind gets a group of its own.
+    fn join_file_group(&self, context: &ApplyContext) -> Arc<FileGroup> {
+        let Self::Template(template) = self else { return Arc::default() };
+        let group = context.file_groups.for_command(template.program());
+        if template.has_secrets() {
+            group.has_secrets.store(true, Relaxed);
+            context.secret_commands.add(template.commands());
+        }
+        group
     }
 
     /// Returns the interval at which the consumer runs even without a change.
@@ -118,9 +132,7 @@ impl ConsumerKind {
                     .await
                     .map(ConsumerStatus::Done);
             }
-            Self::Section(followed) => {
-                section::apply_section(*followed, consumer_path, context).await
-            }
+            Self::Section(kind) => section::apply_section(*kind, consumer_path, context).await,
             Self::Storage(storage) => storage.activate(consumer_path, context).await,
             Self::Network(network) => network.apply(context).await,
             Self::Sweep => storage::unmount_removed_storages(context).await,
@@ -133,7 +145,6 @@ impl ConsumerKind {
     }
 }
 
-/// The debounce settings of a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct DebounceConfig {
     /// Time without changes that must pass before a run.
@@ -175,14 +186,16 @@ impl Consumer {
             kind,
             Ok(ConsumerKind::Hook(_) | ConsumerKind::Template(_) | ConsumerKind::Section(_))
         );
-        let seconds =
-            |name: &str| fields.get(name).and_then(Value::as_u64).map(Duration::from_secs);
-        let quiet = seconds("wait").unwrap_or(Duration::from_secs(debounces.into()));
-        let pace = DebounceConfig {
-            quiet_period: quiet,
-            max_delay: seconds("wait-max").unwrap_or(Duration::from_secs(10)).max(quiet),
-            splay: seconds("splay").unwrap_or_default(),
+
+        let default_quiet_period = if debounces { Duration::from_secs(1) } else { Duration::ZERO };
+        let quiet_period = duration_field(fields, "wait").unwrap_or(default_quiet_period);
+        let max_delay = duration_field(fields, "wait-max").unwrap_or(Duration::from_secs(10));
+        let debounce = DebounceConfig {
+            quiet_period,
+            max_delay: max_delay.max(quiet_period),
+            splay: duration_field(fields, "splay").unwrap_or_default(),
         };
+
         let status = match (&kind, previous_status) {
             (Err(why), _) => ConsumerStatus::Failed(Arc::clone(why)),
             (Ok(ConsumerKind::Storage(_)), _) => ConsumerStatus::Pending,
@@ -194,27 +207,26 @@ impl Consumer {
             path,
             description,
             kind,
-            debounce: pace,
+            debounce,
             due,
             wakeup: Notify::new(),
             status: Mutex::new(status),
         }
     }
 
-    /// Notifies the consumer of changed documents.
     pub(super) fn on_change(&self, changed: &DirtyPaths) {
-        let concerns = changed.paths.iter().any(|path| self.watches(path));
+        let is_affected = changed.paths.iter().any(|path| self.watches(path));
         // Retry a failed consumer whenever its own document is touched. An approval, for example,
         // changes no field but can resolve the failure, or give a template more secrets.
-        let retries = changed.paths.contains(&self.path)
+        let should_retry = changed.paths.contains(&self.path)
             && (matches!(self.status(), ConsumerStatus::Failed(_))
                 || matches!(self.kind, Ok(ConsumerKind::Template(_))));
-        if !concerns && !retries && !changed.all {
+        if !is_affected && !should_retry && !changed.all {
             return;
         }
         self.due.store(true, Relaxed);
-        let mut status = self.lock_status();
-        if concerns && matches!(&*status, ConsumerStatus::Done(_)) {
+        let mut status = lock(&self.status);
+        if is_affected && matches!(&*status, ConsumerStatus::Done(_)) {
             *status = ConsumerStatus::Pending;
         }
         self.wakeup.notify_one();
@@ -226,7 +238,7 @@ impl Consumer {
             return;
         }
         self.due.store(true, Relaxed);
-        let mut status = self.lock_status();
+        let mut status = lock(&self.status);
         if matches!(&*status, ConsumerStatus::Done(_)) {
             *status = ConsumerStatus::Pending;
         }
@@ -245,12 +257,11 @@ impl Consumer {
         }
     }
 
-    /// Returns whether the consumer watches the document at `path`.
     pub(super) fn watches(&self, path: &Path) -> bool {
         match &self.kind {
             Ok(ConsumerKind::Hook(hook)) => hook.watches(path),
             Ok(ConsumerKind::Template(template)) => template.watches(path),
-            Ok(ConsumerKind::Section(followed)) => section::section_contains(*followed, path),
+            Ok(ConsumerKind::Section(kind)) => section::section_contains(*kind, path),
             Ok(ConsumerKind::Sweep) => path.begins_with(STORAGES),
             Ok(ConsumerKind::Network(_)) => path.begins_with(peerage_network::SECTION),
             Ok(ConsumerKind::Storage(_) | ConsumerKind::Metrics(_)) | Err(_) => false,
@@ -283,13 +294,11 @@ impl Consumer {
     /// Returns the stamp of the latest applied change to the document at `path`. `latest` is the
     /// stamp of the latest change that the consumer's last run covered.
     pub(super) fn applied_stamp(&self, path: &Path, latest: Option<Stamp>) -> Option<Stamp> {
-        let describes = *path == self.path && self.description.stamp.is_some();
-        if describes { self.description.stamp } else { latest }
+        if *path == self.path { self.description.stamp.or(latest) } else { latest }
     }
 
-    /// Returns the current status.
     pub(super) fn status(&self) -> ConsumerStatus {
-        self.lock_status().clone()
+        lock(&self.status).clone()
     }
 
     /// Returns the status of the document at `path`, whose latest change is `stamp`.
@@ -327,7 +336,6 @@ impl Consumer {
         }
     }
 
-    /// Returns whether this is a storage that all nodes share.
     pub(super) fn is_shared_storage(&self) -> bool {
         matches!(&self.kind, Ok(ConsumerKind::Storage(storage)) if storage.is_shared)
     }
@@ -335,34 +343,29 @@ impl Consumer {
     /// Applies changes in a loop until the task is aborted.
     pub(super) async fn run_apply_loop(&self, context: &ApplyContext) {
         let Ok(kind) = &self.kind else { return };
-        let template =
-            if let ConsumerKind::Template(template) = kind { Some(template) } else { None };
-        let group = context.file_groups.for_command(template.and_then(Template::program));
-        group.has_secrets.fetch_or(template.is_some_and(Template::has_secrets), Relaxed);
-        context.secret_commands.add(
-            template
-                .filter(|template| template.has_secrets())
-                .into_iter()
-                .flat_map(Template::commands),
-        );
+        let group = kind.join_file_group(context);
         let mut failures = 0;
         let mut is_woken_by_group = false;
         let mut last_error = None;
         loop {
-            let period = kind
-                .repeat_interval()
-                .filter(|_| !matches!(self.status(), ConsumerStatus::Off(_)))
-                .unwrap_or(Duration::MAX);
+            let period = match kind.repeat_interval() {
+                Some(interval) if !matches!(self.status(), ConsumerStatus::Off(_)) => interval,
+                _ => Duration::MAX,
+            };
             let is_due = tokio::select! {
                 biased;
                 waited = timeout(period, self.wait_until_due()) => waited.is_ok(),
                 () = kind.wait_for_drift(context) => false,
             };
+
+            // The permit comes before the quiet period, so that the group waits for this file.
             let permit = group.clone().acquire().await;
             let is_retry = failures > 0 || is_woken_by_group;
-            if !std::mem::take(&mut is_woken_by_group) {
+            // Templates that woke each other in turn would retry without backoff.
+            if !is_woken_by_group {
                 group.retry.notify_waiters();
             }
+            is_woken_by_group = false;
             if is_due {
                 // A retry has waited already, and must not delay the other files of its group.
                 if !is_retry {
@@ -371,14 +374,23 @@ impl Consumer {
                 self.due.store(false, Relaxed);
                 self.set_status(ConsumerStatus::Running, context);
             }
-            let task = self.begin_task(kind, is_due && failures == 0, context);
+
+            let is_listed = is_due && failures == 0;
+            let task = self.begin_task(kind, is_listed, context);
             let result = kind.apply_once(&self.path, permit, context).await;
             // It is created now, so that a wakeup during the masking is not lost.
             let group_retry = group.retry.notified();
             let result = mask_secrets(&context.membership, result).await;
+
             // Retries and periodic checks are only recorded if their result differs.
             let error = result.as_ref().err().map(ToString::to_string);
             let is_news = (is_due && error.is_none()) || error != last_error;
+            match (&last_error, &error) {
+                // The error is left out, because it can quote a command's output.
+                (None, Some(_)) => info!(path = %self.path, "applying the settings has failed"),
+                (Some(_), None) => info!(path = %self.path, "the settings no longer fail to apply"),
+                _ => {}
+            }
             last_error = error;
             match task {
                 Some(task) if is_news && !matches!(result, Ok(ConsumerStatus::Off(_))) => {
@@ -387,12 +399,14 @@ impl Consumer {
                 Some(task) => task.discard(),
                 None => {}
             }
+
             match result {
                 Ok(status) => {
                     failures = 0;
-                    let is_due =
+                    let is_due_again =
                         self.due.load(Relaxed) && !matches!(status, ConsumerStatus::Off(_));
-                    self.set_status(if is_due { ConsumerStatus::Pending } else { status }, context);
+                    let status = if is_due_again { ConsumerStatus::Pending } else { status };
+                    self.set_status(status, context);
                 }
                 Err(why) => {
                     self.due.store(true, Relaxed);
@@ -434,10 +448,10 @@ impl Consumer {
 
     /// Waits until no change has arrived for the quiet period. Then adds a random delay.
     async fn wait_for_quiet_period(&self) {
-        let latest = Instant::now() + self.debounce.max_delay;
-        while Instant::now() < latest {
-            let quiet = latest.min(Instant::now() + self.debounce.quiet_period);
-            if timeout_at(quiet, self.wakeup.notified()).await.is_err() {
+        let deadline = Instant::now() + self.debounce.max_delay;
+        while Instant::now() < deadline {
+            let quiet_until = deadline.min(Instant::now() + self.debounce.quiet_period);
+            if timeout_at(quiet_until, self.wakeup.notified()).await.is_err() {
                 break;
             }
         }
@@ -447,7 +461,7 @@ impl Consumer {
 
     /// Updates the status. A failed or disabled consumer keeps that status while it runs.
     fn set_status(&self, new: ConsumerStatus, context: &ApplyContext) {
-        let mut status = self.lock_status();
+        let mut status = lock(&self.status);
         let stays = matches!(
             (&*status, &new),
             (ConsumerStatus::Failed(_) | ConsumerStatus::Off(_), ConsumerStatus::Running)
@@ -457,10 +471,10 @@ impl Consumer {
             context.changed.notify_one();
         }
     }
+}
 
-    fn lock_status(&self) -> MutexGuard<'_, ConsumerStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn duration_field(fields: &Fields, name: &str) -> Option<Duration> {
+    fields.get(name)?.as_u64().map(Duration::from_secs)
 }
 
 fn invalid_document_error(error: serde_json::Error) -> Arc<str> {

@@ -1,11 +1,10 @@
 //! Supervises this node's consumers: the hooks, templates, storages and metrics targets that apply
 //! to it, and the sections that are applied to its host automatically.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path as File;
 use std::ptr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use peerage_base::task::spawn;
@@ -36,6 +35,7 @@ use super::queue::{DirtyPaths, query_replica};
 use super::status::{ConsumerDescription, ConsumerStatus};
 use super::storage::{self, STORAGES, STORAGES_MAX};
 use super::{network, section};
+use crate::lock;
 
 /// Time for which changes are coalesced into one batch.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
@@ -87,10 +87,10 @@ struct RunningConsumer {
 }
 
 impl RunningConsumer {
-    fn spawn_consumer(consumer: Consumer, context: Arc<ApplyContext>) -> Self {
+    fn spawn(consumer: Consumer, context: Arc<ApplyContext>) -> Self {
         let consumer = Arc::new(consumer);
-        let own = consumer.clone();
-        let task = spawn(async move { own.run_apply_loop(&context).await });
+        let task_consumer = consumer.clone();
+        let task = spawn(async move { task_consumer.run_apply_loop(&context).await });
         Self { consumer, _task: Arc::new(AbortOnDropHandle::new(task)) }
     }
 }
@@ -98,9 +98,8 @@ impl RunningConsumer {
 impl Consumers {
     /// Creates an empty set that stores its checkpoints in `folder`.
     pub(super) fn new(folder: &File, mirror: Option<Mirror>) -> Self {
-        let records = CheckpointStore::new(folder.to_owned());
         Self {
-            checkpoints: records,
+            checkpoints: CheckpointStore::new(folder.to_owned()),
             named_attributes: CheckpointStore::new(folder.join("files")),
             mirror,
             units: CredentialUnits::default(),
@@ -110,36 +109,39 @@ impl Consumers {
 
     /// Returns the consumers that watch the document at `path` or are defined by it.
     pub(super) fn for_document(&self, path: &Path) -> Vec<(Path, Arc<Consumer>)> {
-        let running = self.lock_running();
-        let concerned =
-            running.iter().filter(|(own, running)| *own == path || running.consumer.watches(path));
-        concerned.map(|(own, running)| (own.clone(), running.consumer.clone())).collect()
+        let running = lock(&self.running);
+        running
+            .iter()
+            .filter(|(key, running)| *key == path || running.consumer.watches(path))
+            .map(|(key, running)| (key.clone(), running.consumer.clone()))
+            .collect()
     }
 
     /// Returns the consumer that the document at `path` defines.
     pub(super) fn get(&self, path: &str) -> Option<Arc<Consumer>> {
-        self.lock_running().get(path).map(|running| running.consumer.clone())
+        lock(&self.running).get(path).map(|running| running.consumer.clone())
     }
 
     /// Returns the consumers of storages, or `None` until the settings have been read.
     pub(super) fn storages(&self) -> Option<Vec<(Path, Arc<Consumer>)>> {
-        let running = self.lock_running();
+        let running = lock(&self.running);
+        // Once the settings have been read, at least the built-in consumers exist.
+        if running.is_empty() {
+            return None;
+        }
         let storages = running.iter().filter(|(path, _)| path.begins_with(STORAGES));
-        // The built-in consumers always exist then.
-        (!running.is_empty()).then(|| {
-            storages.map(|(path, storage)| (path.clone(), storage.consumer.clone())).collect()
-        })
+        Some(storages.map(|(path, storage)| (path.clone(), storage.consumer.clone())).collect())
     }
 
     /// Returns all consumers. There are none until the settings have been read.
     pub(super) fn all(&self) -> Vec<Arc<Consumer>> {
-        self.lock_running().values().map(|running| running.consumer.clone()).collect()
+        lock(&self.running).values().map(|running| running.consumer.clone()).collect()
     }
 
     /// Returns the usage of the storages that are active and report a size.
     pub(super) fn storage_usage(&self) -> Vec<StorageUsage> {
         let mut usages = Vec::new();
-        for (path, RunningConsumer { consumer, .. }) in self.lock_running().iter() {
+        for (path, RunningConsumer { consumer, .. }) in lock(&self.running).iter() {
             if let Some(usage) = consumer.usage()
                 && !matches!(consumer.status(), ConsumerStatus::Failed(_))
                 && let Some(id) = path.as_str().strip_prefix(STORAGES)
@@ -154,31 +156,30 @@ impl Consumers {
 
     /// Returns whether a consumer might be waiting for root to allow it.
     fn has_blocked_consumer(&self) -> bool {
-        let is_blocked =
-            |status| matches!(status, ConsumerStatus::Failed(_) | ConsumerStatus::Off(Some(_)));
-        self.lock_running().values().any(|running| is_blocked(running.consumer.status()))
+        use ConsumerStatus::{Failed, Off};
+        let running = lock(&self.running);
+        running.values().any(|entry| matches!(entry.consumer.status(), Failed(_) | Off(Some(_))))
     }
 
-    /// Counts the consumers by status.
     pub(super) fn counts(&self) -> ConsumerCounts {
         let mut counts = ConsumerCounts {
             failed: self.units.awaited_secret_paths().len(),
             ..ConsumerCounts::default()
         };
-        for running in self.lock_running().values() {
-            *match running.consumer.status() {
-                ConsumerStatus::Off(_) => continue,
-                ConsumerStatus::Done(_) => &mut counts.current,
-                ConsumerStatus::Pending | ConsumerStatus::Running => &mut counts.due,
-                ConsumerStatus::Failed(_) => &mut counts.failed,
-            } += 1;
+        for running in lock(&self.running).values() {
+            match running.consumer.status() {
+                ConsumerStatus::Off(_) => {}
+                ConsumerStatus::Done(_) => counts.current += 1,
+                ConsumerStatus::Pending | ConsumerStatus::Running => counts.due += 1,
+                ConsumerStatus::Failed(_) => counts.failed += 1,
+            }
         }
         counts
     }
 
     /// Stops all consumers.
     pub(super) fn clear(&self) {
-        self.lock_running().clear();
+        lock(&self.running).clear();
     }
 
     /// Keeps the consumers in step with one cluster's settings until the membership ends. Signals
@@ -189,7 +190,7 @@ impl Consumers {
         let mut views = membership.replica.views();
         // Poll the feed's counter and read changes in batches. This runs on every node, so it
         // avoids the cost of a task that forwards them one by one.
-        let mut grown = feed.watch_count();
+        let mut feed_count = feed.watch_count();
         let mut position = feed.count();
         let context = Arc::new(ApplyContext {
             membership: membership.clone(),
@@ -204,55 +205,58 @@ impl Consumers {
             rendering: sync::Mutex::new(()),
             changed: Notify::new(),
         });
+
         let mut reconcile_timer = interval(RECONCILE_INTERVAL);
         reconcile_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         reconcile_timer.reset();
         let mut allowlist_timer = interval(ALLOWLIST_POLL_INTERVAL);
         allowlist_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut allowlist_times = modification_times(&context.helper);
-        let mut seen = views.borrow_and_update().clone();
+
+        let mut last_views = views.borrow_and_update().clone();
         let mut failing = BTreeSet::new();
         let mut units = self.units.subscribe();
-        let mut due = DirtyPaths { all: true, ..DirtyPaths::default() };
+        let mut dirty = DirtyPaths { all: true, ..DirtyPaths::default() };
         loop {
-            if due.touches_section(notify::SECTION) {
+            if dirty.touches_section(notify::SECTION) {
                 routes.notify_one();
             }
-            if CONSUMER_SECTIONS
-                .iter()
-                .chain([&STORAGES])
-                .any(|section| due.touches_section(section))
-                && self.reconcile_consumers(&context).await.is_none()
-            {
+            let has_new_definitions = dirty.touches_section(STORAGES)
+                || CONSUMER_SECTIONS.iter().any(|section| dirty.touches_section(section));
+            if has_new_definitions && self.reconcile_consumers(&context).await.is_none() {
                 return;
             }
-            if !due.is_empty() {
-                self.lock_running().values().for_each(|running| running.consumer.on_change(&due));
+            if !dirty.is_empty() {
+                for running in lock(&self.running).values() {
+                    running.consumer.on_change(&dirty);
+                }
             }
-            due = DirtyPaths::default();
+            dirty = DirtyPaths::default();
             failing = self.report_failures(node, &failing);
+
             let is_blocked = self.has_blocked_consumer();
             tokio::select! {
-                _ = grown.changed() => {}
+                _ = feed_count.changed() => {}
                 changed = views.changed() => {
-                    let now = views.borrow_and_update().clone();
-                    due.all = invalidates_consumers(&now, &seen);
-                    seen = now;
+                    let new_views = views.borrow_and_update().clone();
+                    dirty.all = invalidates_consumers(&new_views, &last_views);
+                    last_views = new_views;
                     if changed.is_err() {
                         return;
                     }
                 }
                 () = context.changed.notified() => {}
                 _ = units.changed() => {}
-                _ = reconcile_timer.tick() => due.all = true,
+                _ = reconcile_timer.tick() => dirty.all = true,
                 _ = allowlist_timer.tick(), if is_blocked => {
-                    let now = modification_times(&context.helper);
-                    due.all = now != std::mem::replace(&mut allowlist_times, now.clone());
+                    let new_times = modification_times(&context.helper);
+                    dirty.all = new_times != allowlist_times;
+                    allowlist_times = new_times;
                 }
             }
-            if due.all || position < feed.count() {
+            if dirty.all || position < feed.count() {
                 sleep(BATCH_DELAY).await;
-                due.add_changes_since(feed, &mut position);
+                dirty.add_changes_since(feed, &mut position);
             }
         }
     }
@@ -272,20 +276,18 @@ impl Consumers {
             .chain([storage::unmount_task_path(), network::consumer_path()]);
         definitions.extend(built_in.map(|path| (path, ConsumerDescription::default())));
         context.checkpoints.retain(definitions.keys()).await;
-        let mut running = self.lock_running();
+        let mut running = lock(&self.running);
         let before = std::mem::take(&mut *running);
         for (path, description) in definitions {
-            let one = match before.get(&path) {
-                Some(one) if one.consumer.description == description => one.clone(),
-                other => {
-                    let stood = other.map(|one| one.consumer.status());
-                    RunningConsumer::spawn_consumer(
-                        Consumer::new(path.clone(), description, stood),
-                        context.clone(),
-                    )
+            let entry = match before.get(&path) {
+                Some(old) if old.consumer.description == description => old.clone(),
+                old => {
+                    let previous_status = old.map(|old| old.consumer.status());
+                    let consumer = Consumer::new(path.clone(), description, previous_status);
+                    RunningConsumer::spawn(consumer, context.clone())
                 }
             };
-            running.insert(path, one);
+            running.insert(path, entry);
         }
         Some(())
     }
@@ -293,31 +295,31 @@ impl Consumers {
     /// Updates the notice about failed consumers, and emits an event for those not in `before`.
     /// Returns all failed consumers.
     fn report_failures(&self, node: &Node, before: &BTreeSet<String>) -> BTreeSet<String> {
-        let running = self.lock_running();
-        let failing = running.values().flat_map(|one| one.consumer.failed_paths());
+        let running = lock(&self.running);
+        let failing = running.values().flat_map(|entry| entry.consumer.failed_paths());
         let failing = BTreeSet::from_iter(failing.chain(self.units.awaited_secret_paths()));
-        let networks = running.values().filter_map(|one| one.consumer.as_network());
-        let detached =
-            networks.flat_map(|network| network.paths_with_detached_guests()).next().map(|path| {
-                let message = format!(
-                    "guests have no network, because {path} was removed while they were attached"
-                );
-                (message, format!("`peerage settings status {path}` shows what to do"))
-            });
+        let networks = running.values().filter_map(|entry| entry.consumer.as_network());
+        let removed_bridge =
+            networks.flat_map(|network| network.paths_with_detached_guests()).next();
+        let detached = removed_bridge.map(|path| {
+            let message = format!(
+                "guests have no network, because {path} was removed while they were attached"
+            );
+            (message, format!("`peerage settings status {path}` shows what to do"))
+        });
+
         let notices = failure_notice(&failing).into_iter().chain(detached);
         let state = notices.reduce(|(what, hint), (more, _)| (format!("{what}; {more}"), hint));
         let state = state.as_ref().map(|(what, hint)| (what.as_str(), hint.as_str()));
         node.notices().set_part(NoticeTopic::Consumers, "consumers", state);
-        if let Some((what, hint)) =
-            failure_notice(&(&failing - before)).filter(|_| !before.is_empty())
+
+        // The first failures are reported by the notice itself.
+        if !before.is_empty()
+            && let Some((what, hint)) = failure_notice(&(&failing - before))
         {
             node.notices().report_newly_affected(NoticeTopic::Consumers, format!("{what}; {hint}"));
         }
         failing
-    }
-
-    fn lock_running(&self) -> MutexGuard<'_, BTreeMap<Path, RunningConsumer>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -340,18 +342,16 @@ fn failure_notice(failing: &BTreeSet<String>) -> Option<(String, String)> {
 
 /// Marks as refused the consumers that conflict with another or exceed the limit.
 fn refuse_conflicts(definitions: &mut BTreeMap<Path, ConsumerDescription>) {
-    let mut files = BTreeMap::new();
+    let mut writer_by_file = BTreeMap::new();
     for (nth, (path, description)) in definitions.iter_mut().enumerate() {
-        let file = description.fields.get("file").and_then(Value::as_str).map(str::to_owned);
-        let file = file.filter(|_| path.begins_with(TEMPLATES));
-        let other = file.and_then(|file| match files.entry(file) {
-            Entry::Occupied(other) => Some(Path::clone(other.get())),
-            Entry::Vacant(free) => {
-                free.insert(path.clone());
-                None
-            }
-        });
-        if let Some(other) = other {
+        let mut first_writer = path;
+        if path.begins_with(TEMPLATES)
+            && let Some(file) = description.fields.get("file").and_then(Value::as_str)
+        {
+            first_writer = *writer_by_file.entry(file.to_owned()).or_insert(path);
+        }
+        if first_writer != path {
+            let other = first_writer;
             description.rejection = Some(format!("{other} writes the same file"));
         } else if nth >= CONSUMERS_MAX {
             description.rejection = Some(format!(
@@ -366,22 +366,25 @@ fn refuse_conflicts(definitions: &mut BTreeMap<Path, ConsumerDescription>) {
 fn invalidates_consumers(now: &Views, before: &Views) -> bool {
     // Detect a full resync, which replaces all views and can remove documents without emitting a
     // change.
-    let are_all_new =
+    let is_resync =
         !Arc::ptr_eq(&now.roster, &before.roster) && !Arc::ptr_eq(&now.access, &before.access);
-    let mut now = now.roster.current();
-    let mut before = before.roster.current();
-    let are_same =
-        now.all(|now| before.next().is_some_and(|before| has_same_rendered_fields(now, before)));
-    are_all_new || !are_same || before.next().is_some()
+    let mut old_members = before.roster.current();
+    let are_members_unchanged = now
+        .roster
+        .current()
+        .all(|member| old_members.next().is_some_and(|old| has_same_rendered_fields(member, old)));
+    is_resync || !are_members_unchanged || old_members.next().is_some()
 }
 
 /// Returns whether two versions of a member agree in the fields that generated files can contain:
 /// id, name, addresses and host key.
 fn has_same_rendered_fields(now: &Member, before: &Member) -> bool {
-    let rendered_fields =
-        |member: &Member| (member.id, member.name.clone(), member.all_addresses(), member.host_key);
     // Compare pointers first, because successive rosters share their unchanged members.
-    ptr::eq(now, before) || rendered_fields(now) == rendered_fields(before)
+    ptr::eq(now, before)
+        || (now.id == before.id
+            && now.name == before.name
+            && now.all_addresses() == before.all_addresses()
+            && now.host_key == before.host_key)
 }
 
 /// Returns the consumers that documents define for this node.
@@ -391,7 +394,8 @@ fn read_definitions(
     me: &NodeId,
 ) -> BTreeMap<Path, ConsumerDescription> {
     let mut definitions = BTreeMap::new();
-    for (path, document) in CONSUMER_SECTIONS.into_iter().flat_map(|below| replica.documents(below))
+    for (path, document) in
+        CONSUMER_SECTIONS.into_iter().flat_map(|section| replica.documents(section))
     {
         // Skip a document that does not match its section's schema, because it could be an older
         // custom document.

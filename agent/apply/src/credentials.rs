@@ -25,17 +25,16 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::checkpoint::remove_if_exists;
 use super::error::DocumentError;
 use super::queue::query_replica;
 use super::snapshot::DocumentSnapshot;
 
-/// Path prefix of credential documents.
 const CREDENTIALS: &str = "credentials/";
 
 /// Polling interval while a unit waits for its secret.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Delay after a failed `accept`.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum number of systemd units whose credential requests are tracked. It is capped because
@@ -114,7 +113,6 @@ impl CredentialUnits {
     }
 }
 
-/// A credential request from systemd.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct CredentialRequest {
     unit: String,
@@ -141,10 +139,7 @@ pub(super) async fn serve_credentials(socket: PathBuf, node: Arc<Node>, units: C
 }
 
 fn bind_private_socket(socket: &File) -> io::Result<UnixListener> {
-    match fs::remove_file(socket) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_if_exists(socket)?;
     let listener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, Permissions::from_mode(0o600))?;
     Ok(listener)
@@ -153,9 +148,9 @@ fn bind_private_socket(socket: &File) -> io::Result<UnixListener> {
 /// Sends a unit its secret as soon as this node has it. systemd would treat a closed connection as
 /// an empty secret, so the connection stays open until then, or until the unit's own start timeout.
 async fn handle_connection(mut stream: UnixStream, node: Arc<Node>, units: CredentialUnits) {
-    let own = rustix::process::geteuid().as_raw();
-    let is_root = stream.peer_cred().is_ok_and(|peer| [0, own].contains(&peer.uid()));
-    let Some(request) = CredentialRequest::from_peer(&stream).filter(|_| is_root) else {
+    let agent_uid = rustix::process::geteuid().as_raw();
+    let is_trusted = stream.peer_cred().is_ok_and(|peer| [0, agent_uid].contains(&peer.uid()));
+    let Some(request) = CredentialRequest::from_peer(&stream).filter(|_| is_trusted) else {
         warn!("somebody who is not systemd asked for the secret of a unit");
         return;
     };
@@ -198,8 +193,8 @@ impl CredentialRequest {
         let kind = parts.next()?;
         let unit = parts.next()?;
         let name = parts.next()?;
-        let is_whole = kind == "unit" && parts.next().is_none();
-        is_whole.then(|| Self { unit: unit.to_owned(), name: name.to_owned() })
+        let is_valid = kind == "unit" && parts.next().is_none();
+        is_valid.then(|| Self { unit: unit.to_owned(), name: name.to_owned() })
     }
 
     fn document_path(&self) -> String {

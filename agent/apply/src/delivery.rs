@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::slice;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -26,6 +26,7 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use super::queue::{query_replica, read_decrypted};
+use crate::lock;
 
 /// Name of the allowlisted command that sends mail for `sendmail` targets.
 const SENDMAIL: &str = "sendmail";
@@ -54,7 +55,6 @@ pub(super) struct TargetSender {
     pub(super) metrics_paused_until: Arc<Mutex<BTreeMap<Path, (Instant, String)>>>,
 }
 
-/// The result of delivering a batch of messages.
 #[derive(Default)]
 pub(super) struct DeliveryResult {
     /// The events that the target accepted.
@@ -93,13 +93,13 @@ impl DeliveryResult {
 impl TargetSender {
     /// Sends this node's current metrics, unless the server has asked for a pause.
     pub(super) async fn send_metrics(&self, to: &Path) -> Result<(), DeliveryError> {
-        self.lock_pauses().retain(|_, (until, _)| *until > Instant::now());
-        if let Some((_, why)) = self.lock_pauses().get(to) {
+        lock(&self.metrics_paused_until).retain(|_, (until, _)| *until > Instant::now());
+        if let Some((_, why)) = lock(&self.metrics_paused_until).get(to) {
             return Err(format!("{why}, and asked to retry later").into());
         }
         let target: metrics::Target = read_decrypted(&self.membership, to).await?;
-        let payload =
-            target.payload(&(self.metrics_source)().await.map_err(|error| error.message)?);
+        let report = (self.metrics_source)().await.map_err(|error| error.message)?;
+        let payload = target.payload(&report);
         let host = &target.server;
         with_timeout(target.timeout(), async {
             match &payload {
@@ -123,12 +123,8 @@ impl TargetSender {
             && let Some(pause) = Pause::after("", error.kind, 0)
         {
             let until = Instant::now() + pause.duration();
-            self.lock_pauses().insert(server.clone(), (until, error.why.clone()));
+            lock(&self.metrics_paused_until).insert(server.clone(), (until, error.why.clone()));
         }
-    }
-
-    fn lock_pauses(&self) -> MutexGuard<'_, BTreeMap<Path, (Instant, String)>> {
-        self.metrics_paused_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn test_message(&self, target: &Path, who: &str, at_ms: u64) -> NotificationMessage {
@@ -198,17 +194,19 @@ impl TargetSender {
         to: &Path,
         messages: &[NotificationMessage],
     ) -> DeliveryResult {
-        let begun = Instant::now();
+        let started = Instant::now();
         let attempt = self.deliver_notifications(to, messages, None).await;
         let [oldest, .., newest] = messages else { return attempt };
-        if !attempt.is_refused() || !attempt.sent.is_empty() || begun.elapsed() > BATCH_TIME_MAX {
+        if !attempt.is_refused() || !attempt.sent.is_empty() || started.elapsed() > BATCH_TIME_MAX {
             return attempt;
         }
         let mut result = self.deliver_notifications(to, slice::from_ref(newest), None).await;
         if result.error.is_none() {
-            let again = self.deliver_notifications(to, slice::from_ref(oldest), None).await;
-            result.rejected.extend(again.is_refused().then_some(oldest.notification.id));
-            result.sent.extend(again.sent);
+            let retry = self.deliver_notifications(to, slice::from_ref(oldest), None).await;
+            if retry.is_refused() {
+                result.rejected.push(oldest.notification.id);
+            }
+            result.sent.extend(retry.sent);
         }
         result
     }
@@ -232,27 +230,24 @@ impl TargetSender {
         let invalid =
             |_| format!("{to} is invalid for its section: see `peerage settings get {to}`");
         if fields[TYPE].as_str().is_some_and(|name| ChatTarget::TYPES.contains(&name)) {
-            let to = ChatTarget::deserialize(fields).map_err(invalid)?;
-            return self.send_as_http_requests(messages, |one| Ok(to.request(one)), result).await;
+            let chat = ChatTarget::deserialize(fields).map_err(invalid)?;
+            return self.send_each(messages, |message| Ok(chat.request(message)), result).await;
         }
         match Target::deserialize(fields).map_err(invalid)? {
-            Target::Gotify(to) => {
+            Target::Gotify(gotify) => {
                 return self
-                    .send_as_http_requests(messages, |one| Ok(to.request(one)), result)
+                    .send_each(messages, |message| Ok(gotify.request(message)), result)
                     .await;
             }
-            Target::Webhook(to) => {
-                return self
-                    .send_as_http_requests(
-                        messages,
-                        |one| to.request(one).map_err(|error| error.to_string()),
-                        result,
-                    )
-                    .await;
+            Target::Webhook(webhook) => {
+                let request = |message: &NotificationMessage| {
+                    Ok(webhook.request(message).map_err(|error| error.to_string())?)
+                };
+                return self.send_each(messages, request, result).await;
             }
-            Target::Smtp(to) => {
-                let mail = compose(&self.with_default_sender(to.mail.clone()).await, messages)?;
-                result.refused_recipients = self.egress.deliver_mail(&to, &mail).await?;
+            Target::Smtp(smtp) => {
+                let mail = compose(&self.with_default_sender(smtp.mail.clone()).await, messages)?;
+                result.refused_recipients = self.egress.deliver_mail(&smtp, &mail).await?;
             }
             Target::Sendmail(mail) => {
                 let mail = compose(&self.with_default_sender(mail).await, messages)?.formatted();
@@ -278,16 +273,16 @@ impl TargetSender {
 
     /// Sends one request per message, in order, and stops at the first failure. The exception is a
     /// message whose content the server rejects: it must not block the later ones.
-    async fn send_as_http_requests(
+    async fn send_each(
         &self,
         messages: &[NotificationMessage],
-        request: impl Fn(&NotificationMessage) -> Result<WebRequest, String>,
+        request: impl Fn(&NotificationMessage) -> Result<WebRequest, DeliveryError>,
         result: &mut DeliveryResult,
     ) -> Result<(), DeliveryError> {
         let mut outcome = Ok(());
         let mut rejected = Vec::new();
-        let begun = Instant::now();
-        for message in messages.iter().take_while(|_| begun.elapsed() < BATCH_TIME_MAX) {
+        let started = Instant::now();
+        for message in messages.iter().take_while(|_| started.elapsed() < BATCH_TIME_MAX) {
             outcome = self.egress.deliver_request(&request(message)?).await;
             match &outcome {
                 Ok(()) => {

@@ -9,15 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use peerage_base::task::spawn;
 use peerage_crdt::Path;
 use peerage_helper::HelperClient;
 use peerage_helper_proto::{CommandError, FilesRequest, GeneratedFile, REQUEST_BYTES_MAX, Request};
 use tokio::sync::{Notify, OwnedRwLockReadGuard, RwLock, oneshot};
+use tracing::info;
 
 use super::checkpoint::CheckpointStore;
+use crate::lock;
 
 /// Maximum size of the files in one request to the helper, in bytes of JSON.
 const BATCH_BYTES_MAX: usize = REQUEST_BYTES_MAX as usize - 1024;
@@ -30,7 +32,7 @@ impl FileGroups {
     /// Returns the group for a command, or a group of its own for a template without one.
     pub(super) fn for_command(&self, command: Option<&str>) -> Arc<FileGroup> {
         let Some(command) = command else { return Arc::default() };
-        let mut groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = lock(&self.0);
         groups.retain(|_, group| group.strong_count() > 0);
         let group = groups.get(command).and_then(Weak::upgrade).unwrap_or_default();
         groups.insert(command.to_owned(), Arc::downgrade(&group));
@@ -45,11 +47,11 @@ pub(super) struct SecretCommands(Mutex<BTreeSet<String>>);
 
 impl SecretCommands {
     pub(super) fn add<'c>(&self, commands: impl Iterator<Item = &'c String>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(commands.cloned());
+        lock(&self.0).extend(commands.cloned());
     }
 
     pub(super) fn contains(&self, command: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(command)
+        lock(&self.0).contains(command)
     }
 }
 
@@ -110,11 +112,11 @@ impl RenderPermit {
     ) -> Result<(), CommandError> {
         let Self { group, guard } = self;
         let (sender, result) = oneshot::channel();
-        group.staged.lock().unwrap_or_else(PoisonError::into_inner).push((file, sender));
+        lock(&group.staged).push((file, sender));
         drop(guard);
+
         let exclusive = group.rendering.clone().write_owned().await;
-        let mut staged =
-            mem::take(&mut *group.staged.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut staged = mem::take(&mut *lock(&group.staged));
         staged.retain(|(_, sender)| !sender.is_closed());
         let helper = helper.clone();
         let checkpoints = checkpoints.clone();
@@ -122,7 +124,10 @@ impl RenderPermit {
         spawn(async move {
             let (files, senders): (Vec<_>, Vec<_>) = staged.into_iter().unzip();
             let results = install_and_reload(&files, &helper, &checkpoints).await;
-            senders.into_iter().zip(results).for_each(|(sender, result)| drop(sender.send(result)));
+            for (sender, result) in senders.into_iter().zip(results) {
+                // A template that was edited meanwhile no longer listens.
+                let _ = sender.send(result);
+            }
             drop(exclusive);
         });
         result.await.map_err(|_| "the agent is stopping".to_owned())?
@@ -139,6 +144,8 @@ async fn install_and_reload(
     for batch in split_by_size(files) {
         results.extend(install_batch(batch, helper, checkpoints).await);
     }
+
+    // The files of a group have the same command, so it runs once.
     let mut reloaded = Ok(());
     if let Some((file, _)) =
         files.iter().zip(&results).find(|(file, result)| file.needs_reload(result))
@@ -150,7 +157,11 @@ async fn install_and_reload(
             loads: Some(file.file.file.path.clone()),
         };
         reloaded = helper.run(&run).await;
+        if reloaded.is_ok() {
+            info!(template = %file.template, command = file.reload, "reloaded the program");
+        }
     }
+
     let mut outcomes = Vec::new();
     for (file, result) in files.iter().zip(&results) {
         let outcome =
@@ -179,13 +190,14 @@ async fn install_batch(
     let request =
         FilesRequest::InstallFiles(files.iter().map(|staged| staged.file.clone()).collect());
     let written = match helper.request_files(&request).await {
-        Err(unknown) => return vec![Err(unknown.into()); files.len()],
+        // The files may have been written, so their checkpoints stay removed.
+        Err(error) => return vec![Err(error.into()); files.len()],
         Ok(Err(refused)) => vec![Err(refused.into()); files.len()],
         Ok(Ok(outcome)) => {
             let rejection = outcome.error();
             let results = outcome.files.into_iter().map(|result| match (result, &rejection) {
                 (Ok(true), Some(why)) => Err(why.clone()),
-                (result, _) => Ok(result?),
+                (result, _) => result.map_err(|error| error.0.into()),
             });
             results.collect()
         }
@@ -207,14 +219,17 @@ fn split_by_size(files: &[StagedFile]) -> Vec<&[StagedFile]> {
     let mut batches = Vec::new();
     let mut start = 0;
     let mut bytes = 0;
-    for (at, staged) in files.iter().enumerate() {
+    for (index, staged) in files.iter().enumerate() {
         let size = serde_json::to_vec(&staged.file).map_or(0, |json| json.len() + 1);
-        if bytes + size > BATCH_BYTES_MAX && at > start {
-            batches.push(&files[start..at]);
-            (start, bytes) = (at, 0);
+        if bytes + size > BATCH_BYTES_MAX && index > start {
+            batches.push(&files[start..index]);
+            start = index;
+            bytes = 0;
         }
         bytes += size;
     }
-    batches.extend((start < files.len()).then(|| &files[start..]));
+    if start < files.len() {
+        batches.push(&files[start..]);
+    }
     batches
 }

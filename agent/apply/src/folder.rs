@@ -32,7 +32,6 @@ const SECRETS: &str = "@secrets";
 /// The file formats, by extension.
 const FORMATS: [(&str, FieldsSerializer); 2] = [("json", to_json), ("toml", to_toml)];
 
-/// A serializer for one file format.
 type FieldsSerializer = fn(&Fields) -> Vec<u8>;
 
 /// Number of blocks, and of inodes, that the mirror leaves free, because it shares `/run` with the
@@ -66,11 +65,11 @@ impl MirrorDir {
         for folder in root.ancestors().collect::<Vec<_>>().into_iter().rev() {
             ensure_dir(folder, MODE_LISTABLE)?;
         }
-        let found = fs::symlink_metadata(root)?;
-        if !found.is_dir() {
+        let metadata = fs::symlink_metadata(root)?;
+        if !metadata.is_dir() {
             return Err(unusable_error(root, "is not a directory"));
         }
-        if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & 0o022 != 0 {
+        if metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & 0o022 != 0 {
             return Err(unusable_error(root, "belongs to another user, or is writable by others"));
         }
         for folder in root.ancestors().skip(1) {
@@ -82,6 +81,7 @@ impl MirrorDir {
                 ));
             }
         }
+
         if !root.join(MARKER).exists() {
             if fs::read_dir(root)?.next().is_some() {
                 return Err(unusable_error(
@@ -122,15 +122,15 @@ impl MirrorDir {
         readers: Readers,
     ) -> io::Result<()> {
         self.set_restricted(path, readers != Readers::All)?;
-        for (ending, _) in FORMATS {
-            let file = self.root.join(format!("{path}.{ending}"));
-            let Ok(found) = fs::symlink_metadata(&file) else { continue };
+        for (extension, _) in FORMATS {
+            let file = self.root.join(format!("{path}.{extension}"));
+            let Ok(metadata) = fs::symlink_metadata(&file) else { continue };
             let allowed = match readers {
-                Readers::Group(group) if found.gid() != group => Readers::Root.mode(),
+                Readers::Group(group) if metadata.gid() != group => Readers::Root.mode(),
                 readers => readers.mode(),
             };
-            if found.is_file() && found.mode() & 0o777 & !allowed != 0 {
-                fs::set_permissions(&file, Permissions::from_mode(found.mode() & allowed))?;
+            if metadata.is_file() && metadata.mode() & 0o777 & !allowed != 0 {
+                fs::set_permissions(&file, Permissions::from_mode(metadata.mode() & allowed))?;
             }
         }
         Ok(())
@@ -149,10 +149,10 @@ impl MirrorDir {
         readers: Readers,
     ) -> io::Result<()> {
         let secrets = self.root.join(SECRETS);
-        let whole = snapshot
+        let decrypted = snapshot
             .and_then(|snapshot| snapshot.decrypted_fields.as_ref())
             .filter(|_| self.with_secrets);
-        if whole.is_some() {
+        if decrypted.is_some() {
             ensure_dir(&secrets, MODE_PRIVATE)?;
         }
         if snapshot.is_none() {
@@ -160,14 +160,14 @@ impl MirrorDir {
         }
         let versions = [
             (&self.root, snapshot.map(|snapshot| &snapshot.public_fields), readers),
-            (&secrets, whole, Readers::Root),
+            (&secrets, decrypted, Readers::Root),
         ];
         for (base_dir, fields, readers) in versions {
-            for (ending, form) in FORMATS {
-                let file = base_dir.join(format!("{path}.{ending}"));
+            for (extension, serialize) in FORMATS {
+                let file = base_dir.join(format!("{path}.{extension}"));
                 match fields {
                     Some(fields) => {
-                        self.write_if_changed(base_dir, &file, &form(fields), readers)?
+                        self.write_if_changed(base_dir, &file, &serialize(fields), readers)?
                     }
                     None => remove_file_and_empty_parents(base_dir, &file)?,
                 }
@@ -177,15 +177,12 @@ impl MirrorDir {
     }
 
     /// Removes the files of all documents that are not in `existing`.
-    ///
-    /// # Errors
-    /// If a directory cannot be read, or a file cannot be removed.
     pub(super) fn remove_stale_files(
         &mut self,
         existing: &BTreeSet<replica::Path>,
     ) -> io::Result<()> {
-        let gone: Vec<_> = self.restricted.difference(existing).cloned().collect();
-        for path in gone {
+        let removed: Vec<_> = self.restricted.difference(existing).cloned().collect();
+        for path in removed {
             self.set_restricted(&path, false)?;
         }
         for base_dir in [self.root.clone(), self.root.join(SECRETS)] {
@@ -210,17 +207,7 @@ impl MirrorDir {
                         folders.push(file);
                         continue;
                     }
-                    // Leave files that the mirror did not write.
-                    if FORMATS
-                        .iter()
-                        .all(|(ending, _)| file.extension() != Some(OsStr::new(ending)))
-                    {
-                        continue;
-                    }
-                    let path =
-                        file.strip_prefix(&base_dir).ok().map(|file| file.with_extension(""));
-                    let path = path.and_then(|path| path.to_str()?.parse::<replica::Path>().ok());
-                    if path.is_none_or(|path| !existing.contains(&path)) {
+                    if is_stale(&base_dir, &file, existing) {
                         remove_file_and_empty_parents(&base_dir, &file)?;
                     }
                 }
@@ -232,14 +219,17 @@ impl MirrorDir {
     /// Records whether a document is restricted. The directories above a restricted document can be
     /// traversed by everyone, but listed only by the agent's user and root.
     fn set_restricted(&mut self, path: &replica::Path, is_restricted: bool) -> io::Result<()> {
-        let is_new = if is_restricted {
+        let has_changed = if is_restricted {
             self.restricted.insert(path.clone())
         } else {
             self.restricted.remove(path)
         };
+        if !has_changed {
+            return Ok(());
+        }
         let file = self.root.join(path.as_str());
         let above = file.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.root));
-        for folder in above.filter(|_| is_new) {
+        for folder in above {
             let count = self.restricted_below.entry(folder.to_owned()).or_default();
             *count = if is_restricted { *count + 1 } else { count.saturating_sub(1) };
             self.apply_dir_mode(folder)?;
@@ -259,7 +249,7 @@ impl MirrorDir {
         match fs::set_permissions(folder, Permissions::from_mode(self.dir_mode(folder))) {
             // A missing directory is fine: it gets the correct mode when it is created.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            done => done,
+            result => result,
         }
     }
 
@@ -274,12 +264,15 @@ impl MirrorDir {
             return Ok(());
         }
         let stats = rustix::fs::statvfs(&self.root)?;
-        if is_short(stats.f_bavail, stats.f_blocks) || is_short(stats.f_favail, stats.f_files) {
+        if is_only_reserve_left(stats.f_bavail, stats.f_blocks)
+            || is_only_reserve_left(stats.f_favail, stats.f_files)
+        {
             return Err(io::Error::other(
                 "its file system is nearly full, and the remaining space is reserved for other \
                  programs",
             ));
         }
+
         let parents = file.ancestors().skip(1).take_while(|folder| *folder != base_dir);
         for folder in parents.collect::<Vec<_>>().into_iter().rev() {
             ensure_dir(folder, self.dir_mode(folder))?;
@@ -306,6 +299,17 @@ impl MirrorDir {
     }
 }
 
+/// Returns whether a file has one of the mirror's formats, but belongs to no existing document.
+fn is_stale(base_dir: &Path, file: &Path, existing: &BTreeSet<replica::Path>) -> bool {
+    // Leave files that the mirror did not write.
+    if FORMATS.iter().all(|(extension, _)| file.extension() != Some(OsStr::new(extension))) {
+        return false;
+    }
+    let stem = file.strip_prefix(base_dir).ok().map(|file| file.with_extension(""));
+    let path = stem.and_then(|stem| stem.to_str()?.parse::<replica::Path>().ok());
+    path.is_none_or(|path| !existing.contains(&path))
+}
+
 /// Creates a directory with this mode if it is missing. Does not create parents, because that could
 /// recreate a deleted mirror root without its [`MARKER`], and the mirror would then refuse to use
 /// it.
@@ -316,7 +320,7 @@ fn ensure_dir(folder: &Path, mode: u32) -> io::Result<()> {
     match fs::create_dir(folder) {
         // Another process has just created the directory.
         Err(_) if folder.is_dir() => return Ok(()),
-        made => made?,
+        result => result?,
     }
     fs::set_permissions(folder, Permissions::from_mode(mode))
 }
@@ -346,7 +350,7 @@ fn remove_file_if_exists(file: &Path) -> io::Result<()> {
         {
             Ok(())
         }
-        done => done,
+        result => result,
     }
 }
 
@@ -355,20 +359,20 @@ fn unusable_error(root: &Path, why: &str) -> io::Error {
 }
 
 fn is_up_to_date(file: &Path, text: &[u8], readers: Readers) -> bool {
-    let Ok(found) = fs::symlink_metadata(file) else { return false };
+    let Ok(metadata) = fs::symlink_metadata(file) else { return false };
     let has_group = match readers {
-        Readers::Group(group) => found.gid() == group,
+        Readers::Group(group) => metadata.gid() == group,
         _ => true,
     };
-    found.is_file()
+    metadata.is_file()
         && has_group
-        && found.mode() & 0o7777 == readers.mode()
+        && metadata.mode() & 0o7777 == readers.mode()
         && fs::read(file).is_ok_and(|stored| stored == text)
 }
 
 /// Returns whether only the reserve of blocks or inodes is left.
-fn is_short(free: u64, all: u64) -> bool {
-    free < (all / 8).min(RESERVE)
+fn is_only_reserve_left(free: u64, total: u64) -> bool {
+    free < (total / 8).min(RESERVE)
 }
 
 #[cfg(test)]

@@ -1,17 +1,19 @@
 //! Hooks: commands that receive the paths of changed settings.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use peerage_crdt::{Path, Stamp};
 use peerage_helper_proto::Request;
 use peerage_monitor_proto::tasks::TaskRecord;
 use peerage_node::command_output::mask_secrets;
 use serde::{Deserialize, Serialize};
+use tracing::info;
 
 use super::context::ApplyContext;
 use super::error::{ApplyError, DocumentError};
 use super::queue::query_replica;
+use crate::lock;
 
 /// Maximum number of document paths passed to one run of a hook. It is capped so that they fit into
 /// one request to the privileged helper.
@@ -23,7 +25,6 @@ const READ_BATCH: usize = 256;
 /// The content tag (like an ETag) and the latest change stamp of each document, by path.
 type DocumentTags = BTreeMap<String, (String, Option<Stamp>)>;
 
-/// The fields of a hook document.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(super) struct HookSpec {
     run: String,
@@ -31,7 +32,6 @@ pub(super) struct HookSpec {
     paths: Vec<String>,
 }
 
-/// A configured hook.
 #[derive(Debug, Clone)]
 pub(super) struct Hook {
     /// The name of a command in the node's allowlist.
@@ -54,10 +54,10 @@ impl Hook {
         Self { run: spec.run, paths: paths.collect(), last_error: Arc::default() }
     }
 
-    /// Returns whether the hook watches the document at `path`.
     pub(super) fn watches(&self, path: &Path) -> bool {
         !path.is_reserved()
-            && (self.paths.is_empty() || self.paths.iter().any(|named| path.is_at_or_below(named)))
+            && (self.paths.is_empty()
+                || self.paths.iter().any(|watched_path| path.is_at_or_below(watched_path)))
     }
 
     /// Returns the name of the command.
@@ -86,10 +86,11 @@ impl Hook {
             .filter(|path| current.get(*path).map(|(tag, _)| tag) != checkpoint.tags.get(*path))
             .cloned()
             .collect();
-        for part in Vec::from_iter(changed).chunks(PATHS_PER_RUN_MAX) {
+
+        for batch in Vec::from_iter(changed).chunks(PATHS_PER_RUN_MAX) {
             if let Some(mirror) = &context.mirror {
                 // Wait for the mirror, so that the command finds the changes in its files.
-                let stamps = part.iter().filter_map(|path| {
+                let stamps = batch.iter().filter_map(|path| {
                     let stamp = current.get(path).and_then(|(_, stamp)| *stamp);
                     Some((Path::setting(path).ok()?, stamp))
                 });
@@ -97,42 +98,13 @@ impl Hook {
             }
             // Record new documents in the checkpoint before the run. Even a failed run could
             // process one, and the hook must then be notified when it is removed.
-            if part.iter().any(|path| !checkpoint.tags.contains_key(path)) {
-                checkpoint.tags.extend(part.iter().map(|path| (path.clone(), String::new())));
+            if batch.iter().any(|path| !checkpoint.tags.contains_key(path)) {
+                checkpoint.tags.extend(batch.iter().map(|path| (path.clone(), String::new())));
                 context.checkpoints.save(hook_path, &checkpoint).await;
             }
-            let input: String = part.iter().map(|path| format!("{path}\n")).collect();
-            let command = self.run.clone();
-            let has_secrets = context.secret_commands.contains(&self.run);
-            let task =
-                TaskRecord::new("hook.run", hook_path.as_str(), format!("settings/{hook_path}"));
-            let is_retry = self.last_error.lock().unwrap_or_else(PoisonError::into_inner).is_some();
-            let mut task = if is_retry {
-                context.tasks.begin_unlisted(task)
-            } else {
-                context.tasks.begin(task)
-            };
-            task.report(&format!("command: {command}; changed documents: {}", part.len()));
-            let result = context
-                .helper
-                .run(&Request::Run { command, input, has_secrets, loads: None })
-                .await;
-            let result = mask_secrets(&context.membership, result).await;
-            let error = result.as_ref().err().map(ToString::to_string);
-            // The retries of a failure are not recorded again.
-            let is_repeat = std::mem::replace(
-                &mut *self.last_error.lock().unwrap_or_else(PoisonError::into_inner),
-                error.clone(),
-            ) == error
-                && error.is_some();
-            if is_repeat {
-                task.discard()
-            } else {
-                task.end_with(&result)
-            }
-            result.map_err(ApplyError::Command)?;
+            self.run_command(hook_path, batch, context).await?;
 
-            for path in part {
+            for path in batch {
                 match current.get(path) {
                     Some((tag, _)) => drop(checkpoint.tags.insert(path.clone(), tag.clone())),
                     None => drop(checkpoint.tags.remove(path)),
@@ -143,6 +115,45 @@ impl Hook {
         Ok(latest)
     }
 
+    /// Runs the command once with these paths as its input, and records the run as a task.
+    async fn run_command(
+        &self,
+        hook_path: &Path,
+        paths: &[String],
+        context: &ApplyContext,
+    ) -> Result<(), ApplyError> {
+        let input: String = paths.iter().map(|path| format!("{path}\n")).collect();
+        let command = self.run.clone();
+        let has_secrets = context.secret_commands.contains(&self.run);
+        let record =
+            TaskRecord::new("hook.run", hook_path.as_str(), format!("settings/{hook_path}"));
+        let is_retry = lock(&self.last_error).is_some();
+        let mut task = if is_retry {
+            context.tasks.begin_unlisted(record)
+        } else {
+            info!(hook = %hook_path, command, documents = paths.len(), "running the hook");
+            context.tasks.begin(record)
+        };
+        task.report(&format!("command: {command}; changed documents: {}", paths.len()));
+
+        let request = Request::Run { command, input, has_secrets, loads: None };
+        let result = context.helper.run(&request).await;
+        let result = mask_secrets(&context.membership, result).await;
+
+        // The retries of a failure are not recorded again.
+        let error = result.as_ref().err().map(ToString::to_string);
+        let is_repeat = error.is_some() && error == *lock(&self.last_error);
+        *lock(&self.last_error) = error;
+        if is_repeat {
+            task.discard()
+        } else {
+            task.end_with(&result)
+        }
+        result.map_err(ApplyError::Command)?;
+        info!(hook = %hook_path, "the hook is done");
+        Ok(())
+    }
+
     /// Returns the watched documents with their tags and stamps, and the latest stamp including
     /// removed documents. Reads in batches, because the agent does nothing else during a query.
     async fn read_document_tags(
@@ -150,7 +161,7 @@ impl Hook {
         context: &ApplyContext,
     ) -> Result<(DocumentTags, Option<Stamp>), ApplyError> {
         let hook = self.clone();
-        let named = query_replica(&context.membership, move |replica| {
+        let paths = query_replica(&context.membership, move |replica| {
             let watched = replica.stored_documents("").filter(|(path, _)| hook.watches(path));
             watched.map(|(path, _)| path.clone()).collect::<Vec<_>>()
         })
@@ -158,7 +169,7 @@ impl Hook {
         .ok_or(DocumentError::Stopping)?;
         let mut current = DocumentTags::new();
         let mut latest = None;
-        for batch in named.chunks(READ_BATCH) {
+        for batch in paths.chunks(READ_BATCH) {
             let batch = batch.to_vec();
             let tagged = query_replica(&context.membership, move |replica| {
                 let documents =

@@ -4,6 +4,11 @@
 //! individual changes, so anything missed while the agent was down or a disk was full is caught up
 //! by the next pass. Failed work is retried, and the last good result stays in place until then.
 //! [`Programs::uses`] reports each document's apply status on this host.
+//!
+//! - `consumers` runs a `consumer` for each `hook`, `template`, `storage`, `section` and `network`.
+//! - `mirror` keeps every document as files in a `folder`.
+//! - `credentials` hands secrets to systemd units.
+//! - `notify` queues events for their targets, to which `delivery` sends them.
 
 mod checkpoint;
 mod consumer;
@@ -31,7 +36,7 @@ mod template;
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::path::{Path as File, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
 use peerage_access::Rights;
@@ -68,6 +73,11 @@ const CHECKPOINTS_DIR: &str = "consumers";
 
 /// Subdirectory of the data directory for queued notifications.
 const OUTBOXES_DIR: &str = "notifications";
+
+/// Locks a mutex, even if a panic has poisoned it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// All services that apply settings to this host's programs. Cheap to clone; clones share state.
 #[derive(Clone)]
@@ -132,7 +142,7 @@ impl Programs {
     ) {
         let mut memberships = node.watch_membership();
         let egress = Egress::default();
-        let mut from = None;
+        let mut events_after = None;
         loop {
             let sender = memberships.borrow_and_update().clone().map(|membership| TargetSender {
                 egress: egress.for_cluster(membership.replica.clone()),
@@ -145,12 +155,12 @@ impl Programs {
             let following = async {
                 if let Some(sender) = sender {
                     let outboxes = self.outboxes.clone();
-                    let shown = self.notifications.clone();
-                    let notifier = Notifier::new(node.clone(), sender.clone(), outboxes, shown);
+                    let status = self.notifications.clone();
+                    let notifier = Notifier::new(node.clone(), sender.clone(), outboxes, status);
                     let routes = Notify::new();
                     tokio::join!(
                         self.consumers.follow_settings(&node, sender, &routes),
-                        notifier.run(from, &routes, &mut dispatches),
+                        notifier.run(events_after, &routes, &mut dispatches),
                     );
                 }
                 pending().await
@@ -162,7 +172,7 @@ impl Programs {
             self.consumers.clear();
             // Skip all events so far, so that the next cluster's notification targets get none from
             // before this node joined it.
-            from = Some(node.events().latest());
+            events_after = Some(node.events().latest());
             if changed.is_err() {
                 return;
             }
@@ -171,9 +181,6 @@ impl Programs {
 
     /// Immediately sends the metrics, or a test notification on behalf of the user `who`, to a
     /// target.
-    ///
-    /// # Errors
-    /// A message that says why delivery failed.
     pub async fn test_target(
         &self,
         target: &Path,
@@ -185,8 +192,8 @@ impl Programs {
         if target.begins_with(metrics::SECTION) {
             return with_timeout(TestTarget::TIMEOUT, sender.send_metrics(target)).await;
         }
-        let letter = sender.test_message(target, who, at_ms);
-        match sender.deliver_notifications(target, &[letter], None).await.failure() {
+        let message = sender.test_message(target, who, at_ms);
+        match sender.deliver_notifications(target, &[message], None).await.failure() {
             Some(why) => Err(why.into()),
             None => Ok(()),
         }
@@ -211,17 +218,24 @@ impl Programs {
     /// Returns the apply status of a document for each service that uses it. `stamp` identifies the
     /// document's latest change on this node, and `exists` is false if it was removed.
     pub fn uses(&self, path: &Path, stamp: Option<Stamp>, exists: bool) -> Vec<Use> {
+        let mut uses = Vec::new();
+        let stamp_text = stamp.map(|stamp| stamp.to_string());
         // Omit the mirror entry if the document was removed and its files are gone too.
-        let shown = self.mirror.as_ref().map(|mirror| mirror.status_of(path));
-        let shown = shown.filter(|shown| exists || shown.stamp.is_some()).map(|shown| Use {
-            by: "mirror".to_owned(),
-            at: shown.file.display().to_string(),
-            stamp: shown.stamp.map(|stamp| stamp.to_string()),
-            why: shown.why,
-        });
-        let given = self.consumers.for_document(path).into_iter().filter_map(|(own, consumer)| {
+        if let Some(mirrored) = self.mirror.as_ref().map(|mirror| mirror.status_of(path))
+            && (exists || mirrored.stamp.is_some())
+        {
+            uses.push(Use {
+                by: "mirror".to_owned(),
+                at: mirrored.file.display().to_string(),
+                stamp: mirrored.stamp.map(|stamp| stamp.to_string()),
+                why: mirrored.why,
+            });
+        }
+
+        for (consumer_path, consumer) in self.consumers.for_document(path) {
             let why = match consumer.status_of(path, stamp) {
-                ConsumerStatus::Off(why) => Some(why.filter(|_| exists)?),
+                ConsumerStatus::Off(Some(why)) if exists => Some(why),
+                ConsumerStatus::Off(_) => continue,
                 ConsumerStatus::Done(latest) if stamp <= consumer.applied_stamp(path, latest) => {
                     None
                 }
@@ -229,23 +243,23 @@ impl Programs {
                 ConsumerStatus::Running => Some(Use::RUNNING.to_owned()),
                 ConsumerStatus::Failed(why) => Some(why.to_string()),
             };
-            let stamp = stamp.filter(|_| why.is_none()).map(|stamp| stamp.to_string());
-            Some(Use { by: own.to_string(), at: consumer.destination(), stamp, why })
-        });
-        let warning = self.network(|network| network.warning_of(path)).flatten().map(|at| Use {
-            by: Use::WARNING.to_owned(),
-            at,
-            stamp: stamp.map(|stamp| stamp.to_string()),
-            why: None,
-        });
-        let notified = self.notifications.borrow().uses.get(path).cloned();
-        shown
-            .into_iter()
-            .chain(given.filter(|one| exists || one.why.is_some()))
-            .chain(warning)
-            .chain(notified)
-            .chain(self.consumers.units.unit_statuses(path, stamp))
-            .collect()
+            if exists || why.is_some() {
+                let stamp = if why.is_none() { stamp_text.clone() } else { None };
+                uses.push(Use {
+                    by: consumer_path.to_string(),
+                    at: consumer.destination(),
+                    stamp,
+                    why,
+                });
+            }
+        }
+
+        if let Some(at) = self.network(|network| network.warning_of(path)).flatten() {
+            uses.push(Use { by: Use::WARNING.to_owned(), at, stamp: stamp_text, why: None });
+        }
+        uses.extend(self.notifications.borrow().uses.get(path).cloned());
+        uses.extend(self.consumers.units.unit_statuses(path, stamp));
+        uses
     }
 
     /// Returns the names of the devices that the network settings create or use on this host.
@@ -268,24 +282,18 @@ impl Programs {
 
     /// Returns the state of the storage at `path` on this node, whose name is `node`.
     pub fn storage_status(&self, path: &str, node: String) -> StorageOnNode {
-        let consumer = self.consumers.get(path);
-        let usage = consumer.as_ref().and_then(|consumer| consumer.usage()).unwrap_or_default();
-        let pending = StorageOnNode::new(node, StorageState::Pending, None);
-        match consumer.as_ref().map(|consumer| (consumer.status(), consumer.usage().is_some())) {
-            Some((ConsumerStatus::Failed(why), _)) => StorageOnNode {
-                state: StorageState::Failed,
-                reason: Some(why.to_string()),
-                ..pending
-            },
-            Some((_, true)) => StorageOnNode {
-                state: StorageState::Active,
-                total: usage.total,
-                used: usage.used,
-                reason: consumer.and_then(|consumer| consumer.limitation()),
-                ..pending
-            },
-            _ => pending,
+        let mut status = StorageOnNode::new(node, StorageState::Pending, None);
+        let Some(consumer) = self.consumers.get(path) else { return status };
+        if let ConsumerStatus::Failed(why) = consumer.status() {
+            status.state = StorageState::Failed;
+            status.reason = Some(why.to_string());
+        } else if let Some(usage) = consumer.usage() {
+            status.state = StorageState::Active;
+            status.total = usage.total;
+            status.used = usage.used;
+            status.reason = consumer.limitation();
         }
+        status
     }
 
     /// Returns the IDs of the storages that apply to this node, once the settings have been read.
@@ -296,14 +304,17 @@ impl Programs {
 
     /// Probes the storages and networks again.
     pub fn observe_again(&self) {
-        self.consumers.all().iter().for_each(|consumer| consumer.observe_again());
+        for consumer in self.consumers.all() {
+            consumer.observe_again();
+        }
     }
 
     /// Returns the paths of the storages and networks whose state is not known yet.
     pub fn pending_paths(&self) -> Vec<String> {
         match &self.consumers.all()[..] {
+            // The settings have not been read yet.
             [] => vec![storage::SWEEP.to_owned()],
-            all => all.iter().flat_map(|consumer| consumer.pending_paths()).collect(),
+            consumers => consumers.iter().flat_map(|consumer| consumer.pending_paths()).collect(),
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use peerage_access::Rights;
@@ -26,6 +26,7 @@ use super::folder::MirrorDir;
 use super::permissions::Readers;
 use super::queue::{BATCH_MAX, DirtyPaths, RETRY_INTERVAL, query_replica};
 use super::snapshot::DocumentSnapshot;
+use crate::lock;
 
 /// Time for which changes are coalesced, so that a file watcher sees a burst as one change.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
@@ -68,7 +69,6 @@ pub(super) struct Mirror {
     rounds: watch::Sender<()>,
 }
 
-/// The status of all mirrored files.
 #[derive(Debug, Default)]
 struct MirrorStatus {
     stamps: BTreeMap<Path, Stamp>,
@@ -83,7 +83,10 @@ impl MirrorStatus {
         min_stamps.iter().all(|(path, stamp)| {
             let mirrored = self.stamps.get(path);
             self.failed.contains_key(path)
-                || stamp.as_ref().map_or(mirrored.is_none(), |stamp| mirrored >= Some(stamp))
+                || match stamp {
+                    Some(stamp) => mirrored >= Some(stamp),
+                    None => mirrored.is_none(),
+                }
         })
     }
 
@@ -106,19 +109,13 @@ type MirrorResult = Result<Option<Stamp>, Arc<str>>;
 
 impl Mirror {
     /// Creates a mirror. It writes nothing until [`Self::keep_in_sync`] runs.
-    pub(super) fn new(mirror_config: MirrorConfig) -> Self {
+    pub(super) fn new(config: MirrorConfig) -> Self {
         let (rounds, _) = watch::channel(());
-        Self {
-            config: Arc::new(mirror_config),
-            folder: Arc::default(),
-            status: Arc::default(),
-            rounds,
-        }
+        Self { config: Arc::new(config), folder: Arc::default(), status: Arc::default(), rounds }
     }
 
-    /// Returns the status of one document.
     pub(super) fn status_of(&self, path: &Path) -> MirroredDocument {
-        let status = self.lock_status();
+        let status = lock(&self.status);
         let stamp = status.stamps.get(path);
         let why = status.failed.get(path);
         MirroredDocument {
@@ -133,15 +130,14 @@ impl Mirror {
     pub(super) async fn wait_for_files(&self, min_stamps: &BTreeMap<Path, Option<Stamp>>) {
         let mut rounds = self.rounds.subscribe();
 
-        let reaching = async {
-            while !self.lock_status().has_reached(min_stamps) && rounds.changed().await.is_ok() {}
+        let waiting = async {
+            while !lock(&self.status).has_reached(min_stamps) && rounds.changed().await.is_ok() {}
         };
-        let _ = timeout(WAIT_TIMEOUT, reaching).await;
+        let _ = timeout(WAIT_TIMEOUT, waiting).await;
     }
 
-    /// Counts the mirrored documents by status.
     pub(super) fn counts(&self) -> MirrorCounts {
-        let status = self.lock_status();
+        let status = lock(&self.status);
         let current =
             status.stamps.keys().filter(|path| !status.failed.contains_key(*path)).count();
         MirrorCounts { current, failed: status.failed.len() }
@@ -173,48 +169,39 @@ impl Mirror {
         let Ok(mut changes) = feed.follow(Some(&feed.latest()), true) else { return };
         let mut retry_timer = interval(RETRY_INTERVAL);
         retry_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut seen = current_policy(rights, membership);
-        let mut due = DirtyPaths { all: true, ..DirtyPaths::default() };
+        let mut last_policy = current_policy(rights, membership);
+        let mut dirty = DirtyPaths { all: true, ..DirtyPaths::default() };
         loop {
-            let catching_up =
-                self.write_changed_documents(std::mem::take(&mut due), rights, membership);
-            tokio::pin!(catching_up);
-            let done = match timeout(SLOW_DISK_THRESHOLD, &mut catching_up).await {
-                Ok(done) => done,
-                Err(_) => {
-                    let message = "the settings cannot be written to files for local programs, because a \
-                         disk does not respond";
-                    let hint =
-                        "check the disks of the directories that `mirror` and `data_dir` name";
-                    node.notices().set(NoticeTopic::Mirror, Some(NoticeText::new(message, hint)));
-                    catching_up.await
-                }
-            };
-            let Some(is_lost) = done else { return };
+            let writing =
+                self.write_changed_documents(std::mem::take(&mut dirty), rights, membership);
+            let result = report_slow_disk(node, writing).await;
+            let Some(needs_rewrite) = result else { return };
             self.rounds.send_replace(());
             node.notices().set(NoticeTopic::Mirror, self.failure_notice());
-            due.all = is_lost;
-            if !is_lost {
+
+            dirty.all = needs_rewrite;
+            if !needs_rewrite {
                 tokio::select! {
                     next = changes.next.recv() => match next {
-                        Some(next) => due.add_feed_message(next),
+                        Some(next) => dirty.add_feed_message(next),
                         None => return,
                     },
                     changed = views.changed() => if changed.is_err() { return },
                     _ = retry_timer.tick() => {
-                        let status = self.lock_status();
-                        due.all |= status.cleanup_error.is_some();
-                        due.paths.extend(status.failed.keys().cloned());
+                        let status = lock(&self.status);
+                        dirty.all |= status.cleanup_error.is_some();
+                        dirty.paths.extend(status.failed.keys().cloned());
                     }
                 }
             }
+
             let until = Instant::now() + BATCH_DELAY;
             while let Ok(Some(next)) = timeout_at(until, changes.next.recv()).await {
-                due.add_feed_message(next);
+                dirty.add_feed_message(next);
             }
-            let now = current_policy(rights, membership);
-            due.all |= invalidates_files(&now, &seen);
-            seen = now;
+            let policy = current_policy(rights, membership);
+            dirty.all |= invalidates_files(&policy, &last_policy);
+            last_policy = policy;
         }
     }
 
@@ -222,11 +209,11 @@ impl Mirror {
     /// because the directory was removed, or `None` if the replica has stopped.
     async fn write_changed_documents(
         &self,
-        due: DirtyPaths,
+        dirty: DirtyPaths,
         rights: &Rights,
         membership: &Membership,
     ) -> Option<bool> {
-        let DirtyPaths { all, mut paths } = due;
+        let DirtyPaths { all, mut paths } = dirty;
         let mut existing = None;
         if all {
             paths = query_replica(membership, |replica| {
@@ -237,12 +224,13 @@ impl Mirror {
         }
         let paths = Vec::from_iter(paths);
         let secrets = self.config.secrets;
-        let mut is_new = false;
+        let mut needs_rewrite = false;
+
         for (nth, batch) in paths.chunks(BATCH_MAX).enumerate() {
-            let owned = batch.to_vec();
+            let batch_paths = batch.to_vec();
             let roster = membership.roster();
             let snapshots = query_replica(membership, move |replica| {
-                Vec::from_iter(owned.iter().map(|path| {
+                Vec::from_iter(batch_paths.iter().map(|path| {
                     (path.clone(), DocumentSnapshot::from_replica(replica, path, &roster, secrets))
                 }))
             })
@@ -259,37 +247,39 @@ impl Mirror {
                 Ok(outcomes)
             });
             let outcomes = match written.await {
-                Ok((outcomes, was_made)) => {
+                Ok((outcomes, was_created)) => {
                     // A recreated directory needs a full rewrite, unless it was created for the
                     // first batch of a pass that writes everything anyway.
-                    is_new |= was_made && (nth > 0 || !all);
+                    needs_rewrite |= was_created && (nth > 0 || !all);
                     outcomes
                 }
                 Err(why) => batch.iter().map(|path| (path.clone(), Err(why.clone()))).collect(),
             };
-            let mut status = self.lock_status();
+            let mut status = lock(&self.status);
             for (path, outcome) in outcomes {
                 status.record_outcome(path, outcome);
             }
         }
+
         if paths.is_empty() && !all {
             // No file was written in this pass, so check separately that the directory still
             // exists.
-            is_new |= self.with_folder(|_| Ok(())).await.map_or(true, |((), was_made)| was_made);
+            needs_rewrite |= !matches!(self.with_folder(|_| Ok(())).await, Ok(((), false)));
         }
         if let Some(existing) = existing {
             {
-                let mut status = self.lock_status();
+                let mut status = lock(&self.status);
                 status.stamps.retain(|path, _| existing.contains(path));
                 status.failed.retain(|path, _| existing.contains(path));
             }
             // Remove stale files only after writing, so that a directory that must stay restricted
             // is never briefly listable.
-            let swept = self.with_folder(move |folder| folder.remove_stale_files(&existing)).await;
-            is_new |= matches!(swept, Ok((_, true)));
-            self.lock_status().cleanup_error = swept.err();
+            let cleanup =
+                self.with_folder(move |folder| folder.remove_stale_files(&existing)).await;
+            needs_rewrite |= matches!(cleanup, Ok((_, true)));
+            lock(&self.status).cleanup_error = cleanup.err();
         }
-        Some(is_new)
+        Some(needs_rewrite)
     }
 
     /// Runs `work` on the mirror directory on a blocking thread. Also returns whether the directory
@@ -298,19 +288,19 @@ impl Mirror {
         &self,
         work: impl FnOnce(&mut MirrorDir) -> io::Result<T> + Send + 'static,
     ) -> Result<(T, bool), Arc<str>> {
-        let mirror_config = self.config.clone();
+        let config = self.config.clone();
         let folder = self.folder.clone();
-        let done = spawn_blocking(move || {
-            let mut folder = folder.lock().unwrap_or_else(PoisonError::into_inner);
-            let is_new = !folder.as_ref().is_some_and(MirrorDir::exists);
+        let result = spawn_blocking(move || {
+            let mut folder = lock(&folder);
+            let was_created = !folder.as_ref().is_some_and(MirrorDir::exists);
             let claimed = match folder.take().filter(MirrorDir::exists) {
                 Some(claimed) => claimed,
-                None => MirrorDir::claim(&mirror_config.folder, mirror_config.secrets)?,
+                None => MirrorDir::claim(&config.folder, config.secrets)?,
             };
-            Ok((work(folder.insert(claimed))?, is_new))
+            Ok((work(folder.insert(claimed))?, was_created))
         });
-        match done.await {
-            Ok(done) => done.map_err(|error: io::Error| error.to_string().into()),
+        match result.await {
+            Ok(result) => result.map_err(|error: io::Error| error.to_string().into()),
             Err(_) => Err("the agent is stopping".into()),
         }
     }
@@ -318,7 +308,7 @@ impl Mirror {
     /// Returns a notice if any file could not be updated. The notice names no document, because its
     /// readers might not be allowed to see all of them.
     fn failure_notice(&self) -> Option<NoticeText> {
-        let status = self.lock_status();
+        let status = lock(&self.status);
         let why = status.failed.values().next().or(status.cleanup_error.as_ref())?;
         let message = match status.failed.len() {
             0 => format!("the settings mirror directory is out of date: {why}"),
@@ -329,10 +319,19 @@ impl Mirror {
              retrying; `peerage settings status PATH` shows the details";
         Some(NoticeText::new(message, hint))
     }
+}
 
-    fn lock_status(&self) -> MutexGuard<'_, MirrorStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+/// Awaits `writing`, and raises a notice if it takes longer than [`SLOW_DISK_THRESHOLD`].
+async fn report_slow_disk<T>(node: &Node, writing: impl Future<Output = T>) -> T {
+    tokio::pin!(writing);
+    if let Ok(result) = timeout(SLOW_DISK_THRESHOLD, &mut writing).await {
+        return result;
     }
+    let message = "the settings cannot be written to files for local programs, because a \
+         disk does not respond";
+    let hint = "check the disks of the directories that `mirror` and `data_dir` name";
+    node.notices().set(NoticeTopic::Mirror, Some(NoticeText::new(message, hint)));
+    writing.await
 }
 
 /// Updates the files of a document. Access is revoked first, so that it takes effect even if the
@@ -372,12 +371,16 @@ fn invalidates_files(now: &Policy, before: &Policy) -> bool {
 /// Returns the parts of the policy that determine local users' permissions.
 fn local_access_inputs(policy: &Policy) -> (Vec<Option<GrantId>>, Vec<Grantee>, Vec<&CustomRole>) {
     let access = &policy.access;
-    let holding = access
+    let local_grants = access
         .grants()
         .filter(|grant| matches!(grant.to, Grantee::Local(..)))
         .filter(|grant| grant.is_active_at(policy.now_ms));
     let defaults = access.defaults_of(policy.me).map(|grant| grant.to);
-    (holding.map(|grant| grant.id).collect(), defaults.collect(), access.custom_roles().collect())
+    (
+        local_grants.map(|grant| grant.id).collect(),
+        defaults.collect(),
+        access.custom_roles().collect(),
+    )
 }
 
 fn node_names(policy: &Policy) -> Vec<(NodeId, &str)> {

@@ -31,7 +31,6 @@ impl Readers {
         }
     }
 
-    /// Returns the file mode for these readers.
     pub(super) fn mode(self) -> u32 {
         match self {
             Self::Root => 0o600,

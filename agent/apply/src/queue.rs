@@ -46,7 +46,6 @@ impl DirtyPaths {
         self.all |= !feed.catch_up(at, |change| self.paths.extend([affected_document(change)]));
     }
 
-    /// Returns whether any document in `section` is marked as changed.
     pub(super) fn touches_section(&self, section: &str) -> bool {
         let mut from = self.paths.range::<str, _>((Bound::Included(section), Bound::Unbounded));
         self.all || from.next().is_some_and(|path| path.begins_with(section))
@@ -70,7 +69,7 @@ pub(super) async fn query_replica<T: Send + 'static>(
 ) -> Option<T> {
     loop {
         match membership.replica.read(query.clone()).await {
-            Ok(seen) => return Some(seen),
+            Ok(result) => return Some(result),
             Err(WriteFailure::Disk(_)) => sleep(RETRY_INTERVAL).await,
             Err(_) => return None,
         }

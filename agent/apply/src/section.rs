@@ -3,16 +3,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_cluster::roster::{HostKey, member_path};
-use peerage_crdt::{Actor, Path};
+use peerage_cluster::roster::{HostKey, Roster, member_path};
+use peerage_crdt::{Actor, Path, Replica, Stamp};
 use peerage_helper_proto::{HostConfigKind, Request};
 use peerage_node::membership::Membership;
 use peerage_settings::effective_fields_for_node;
+use peerage_types::id::NodeId;
+use tracing::info;
 
 use super::checkpoint::hash_strings;
 use super::context::ApplyContext;
 use super::error::{ApplyError, DocumentError};
 use super::queue::query_replica;
+use super::snapshot::Fields;
 use super::status::ConsumerStatus;
 
 /// Path of OpenSSH's public host key.
@@ -33,6 +36,36 @@ pub(super) fn section_contains(kind: HostConfigKind, path: &Path) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+/// What one section has for this node.
+#[derive(Default)]
+struct SectionDocuments {
+    /// The stamp of the latest change, including removals.
+    latest: Option<Stamp>,
+    /// The fields of each document, by path. An invalid document has none.
+    documents: BTreeMap<String, Fields>,
+    /// The paths of the documents that version 0.1 wrote.
+    legacy: BTreeSet<String>,
+}
+
+impl SectionDocuments {
+    fn read(replica: &Replica, kind: HostConfigKind, roster: &Roster, me: &NodeId) -> Self {
+        let mut section = Self::default();
+        let stored = replica.stored_documents(kind.section());
+        for (path, document) in stored.filter(|(path, _)| section_contains(kind, path)) {
+            section.latest = section.latest.max(document.stamp());
+            if document.stamp().is_some_and(|stamp| stamp.dot.writer.is_legacy()) {
+                section.legacy.insert(path.to_string());
+            }
+            if let Some(fields) = effective_fields_for_node(path, document, roster, me)
+                && document.exists()
+            {
+                section.documents.insert(path.to_string(), fields);
+            }
+        }
+        section
+    }
+}
+
 /// Applies the section's current settings to the host.
 pub(super) async fn apply_section(
     kind: HostConfigKind,
@@ -40,59 +73,47 @@ pub(super) async fn apply_section(
     context: &ApplyContext,
 ) -> Result<ConsumerStatus, ApplyError> {
     let roster = context.membership.roster();
-    let node = context.membership.me;
-    let members = roster.clone();
-    let read = query_replica(&context.membership, move |replica| {
-        let mut latest = None;
-        let mut fields = BTreeMap::new();
-        let mut legacy = BTreeSet::new();
-        let own = replica.stored_documents(kind.section());
-        for (path, document) in own.filter(|(path, _)| section_contains(kind, path)) {
-            latest = latest.max(document.stamp());
-            if document.stamp().is_some_and(|stamp| stamp.dot.writer.is_legacy()) {
-                legacy.insert(path.to_string());
-            }
-            let own = effective_fields_for_node(path, document, &roster, &node)
-                .filter(|_| document.exists());
-            fields.extend(own.map(|own| (path.to_string(), own)));
-        }
-        (latest, fields, legacy)
+    let me = context.membership.me;
+    let query_roster = roster.clone();
+    let section = query_replica(&context.membership, move |replica| {
+        SectionDocuments::read(replica, kind, &query_roster, &me)
     });
-    let (latest, documents, legacy) = read.await.ok_or(DocumentError::Stopping)?;
-    let last: Option<String> = context.checkpoints.load(checkpoint_key).await;
+    let SectionDocuments { latest, documents, legacy } =
+        section.await.ok_or(DocumentError::Stopping)?;
+
+    let last_digest: Option<String> = context.checkpoints.load(checkpoint_key).await;
     if documents.get(kind.section()).is_some_and(BTreeMap::is_empty) {
         let unfit = "the document is invalid for its section, so the host was not changed";
-        return if last.is_some() {
+        return if last_digest.is_some() {
             Err(ApplyError::Invalid(unfit.to_owned()))
         } else {
             Ok(ConsumerStatus::Off(None))
         };
     }
-    let texts = kind.render_files(&documents, &members, &legacy);
-    let Some(texts) = texts.filter(|texts| last.is_some() || !texts.is_empty()) else {
+    let texts = kind.render_files(&documents, &roster, &legacy);
+    let Some(texts) = texts.filter(|texts| last_digest.is_some() || !texts.is_empty()) else {
         return Ok(ConsumerStatus::Off(None));
     };
     if kind == HostConfigKind::KnownHosts && !texts.is_empty() {
         publish_host_key(&context.membership).await?;
     }
+
     let digest =
         hash_strings(texts.iter().flat_map(|text| [text.name.as_str(), text.text.as_str()]));
-    let is_known = last.as_ref() == Some(&digest);
-    if !is_known && last.is_some() {
+    let is_known = last_digest.as_ref() == Some(&digest);
+    if !is_known && last_digest.is_some() {
         // Invalidate the checkpoint by emptying it instead of deleting it. Its presence records
         // that the host could still have files to remove.
         context.checkpoints.save(checkpoint_key, &String::new()).await;
     }
     let section = kind.name().to_owned();
     let table = format!("follow.{}", kind.name());
-    match context
-        .helper
-        .request_if_enabled(&Request::Follow { section, texts, is_known }, &table)
-        .await
-    {
-        Ok(off @ Some(_)) => Ok(ConsumerStatus::Off(off)),
+    let request = Request::Follow { section, texts, is_known };
+    match context.helper.request_if_enabled(&request, &table).await {
+        Ok(Some(how_to_enable)) => Ok(ConsumerStatus::Off(Some(how_to_enable))),
         Ok(None) => {
             if !is_known {
+                info!(section = kind.name(), "applied the section to this host");
                 context.checkpoints.save(checkpoint_key, &digest).await;
             }
             match documents.iter().find(|(_, fields)| fields.is_empty()) {

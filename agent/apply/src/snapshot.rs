@@ -11,7 +11,6 @@ use serde_json::Value;
 
 use super::error::DocumentError;
 
-/// The fields of a document.
 pub(super) type Fields = BTreeMap<String, Value>;
 
 /// A document's effective contents on this node.
@@ -39,28 +38,28 @@ impl DocumentSnapshot {
             return Ok(None);
         };
         let Some(stamp) = document.stamp() else { return Ok(None) };
-        let mut whole = effective_fields(path, document, roster);
-        if whole.is_empty() {
+        let mut fields = effective_fields(path, document, roster);
+        if fields.is_empty() {
             return Err(DocumentError::Invalid);
         }
         if !validate_by_custom_schema(replica, path, document).is_empty() {
             return Err(DocumentError::SchemaMismatch);
         }
-        let mut open = whole.clone();
-        open.retain(|_, value| !is_sealed(value));
-        if !with_secrets || open.len() == whole.len() {
-            return Ok(Some(Self { stamp, public_fields: open, decrypted_fields: None }));
+
+        let mut public_fields = fields.clone();
+        public_fields.retain(|_, value| !is_sealed(value));
+        if !with_secrets || public_fields.len() == fields.len() {
+            return Ok(Some(Self { stamp, public_fields, decrypted_fields: None }));
         }
         approval::check(replica, path)?;
-        for (name, value) in whole.iter_mut().filter(|(_, value)| is_sealed(value)) {
+        for (name, value) in fields.iter_mut().filter(|(_, value)| is_sealed(value)) {
             let field = Field::named(name)?;
             *value = replica.open(path, &field, value).map_err(|_| DocumentError::KeyMissing)?;
         }
-        Ok(Some(Self { stamp, public_fields: open, decrypted_fields: Some(whole) }))
+        Ok(Some(Self { stamp, public_fields, decrypted_fields: Some(fields) }))
     }
 }
 
-/// Serializes the fields as JSON.
 pub(super) fn to_json(fields: &Fields) -> Vec<u8> {
     let mut text = serde_json::to_vec_pretty(fields).unwrap_or_default();
     text.push(b'\n');
@@ -77,10 +76,10 @@ pub(super) fn to_toml(fields: &Fields) -> Vec<u8> {
 fn to_toml_value(value: &Value) -> Option<toml::Value> {
     Some(match value {
         Value::Null => return None,
-        Value::Bool(is) => (*is).into(),
+        Value::Bool(flag) => (*flag).into(),
         Value::String(text) => text.clone().into(),
         Value::Number(number) => match (number.as_i64(), number.as_f64()) {
-            (Some(whole), _) => whole.into(),
+            (Some(integer), _) => integer.into(),
             // TOML integers are limited to `i64`; larger ones become strings.
             (None, Some(float)) if !number.is_u64() => float.into(),
             _ => number.to_string().into(),

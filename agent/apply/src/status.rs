@@ -6,7 +6,6 @@ use peerage_crdt::Stamp;
 
 use super::snapshot::Fields;
 
-/// The status of a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ConsumerStatus {
     /// A change is waiting to be applied.

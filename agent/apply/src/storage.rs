@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path as FilePath;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, Once, OnceLock};
 use std::time::Duration;
 
 use peerage_cluster::roster::Roster;
@@ -14,14 +14,15 @@ use peerage_storage::{MOUNT_SECONDS, Storage, Usage, Volume};
 use peerage_types::id::NodeId;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
+use tracing::info;
 
 use super::context::ApplyContext;
 use super::error::{ApplyError, DocumentError};
 use super::queue::{query_replica, read_decrypted};
 use super::snapshot::Fields;
 use super::status::{ConsumerDescription, ConsumerStatus};
+use crate::lock;
 
-/// Path prefix of storage documents.
 pub(super) const STORAGES: &str = "storage/";
 
 /// The storage types that are on a server.
@@ -50,7 +51,6 @@ const MONITOR_PORT: u16 = 3300;
 /// Interval at which the mount table is read for a local directory.
 const MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Maximum number of storages that a host sets up.
 pub(super) const STORAGES_MAX: usize = 256;
 
 /// Timeout for the helper to set up one storage.
@@ -82,6 +82,8 @@ pub(super) struct StorageConsumer {
     /// The error if the server has rejected the password. It is not tried again, because retries
     /// from all nodes would make the server lock the account.
     auth_error: OnceLock<String>,
+    /// Logs the first request to the helper. The later ones are retries and probes.
+    first_request: Once,
     /// The usage at the last successful probe.
     usage: Mutex<Option<Usage>>,
     /// What the last successful probe has found to be limited.
@@ -105,6 +107,7 @@ impl StorageConsumer {
                 || fields.get("shared").is_some_and(|value| value == true),
             libvirt: fields.get("libvirt").is_some_and(|value| value == true),
             auth_error: OnceLock::new(),
+            first_request: Once::new(),
             usage: Mutex::default(),
             limitation: Mutex::default(),
             data_pool: fields.get("data-pool").and_then(Value::as_str).map(str::to_owned),
@@ -115,11 +118,11 @@ impl StorageConsumer {
     }
 
     pub(super) fn usage(&self) -> Option<Usage> {
-        *self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.usage)
     }
 
     pub(super) fn limitation(&self) -> Option<String> {
-        self.limitation.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.limitation).clone()
     }
 
     /// Sets up the storage, and checks that it responds.
@@ -142,28 +145,10 @@ impl StorageConsumer {
         if context.checkpoints.load::<bool>(&sweep).await.is_none() {
             context.checkpoints.save(&sweep, &true).await;
         }
-        let id = storage_id(path);
-        let libvirt = self.libvirt;
-        let mut server = None;
-        let request = if Volume::TYPES.contains(&type_name.as_str()) {
-            let volume: Box<Volume> = read_decrypted(&context.membership, path).await?;
-            if let Volume::Rbd { monhost, .. } = &*volume {
-                server = monhost.first().map(|monitor| (monitor.clone(), MONITOR_PORT));
-                HostRequest::ActivateRbd { id, volume, data_pool: self.data_pool.clone() }
-            } else {
-                let is_active = self.usage().is_some();
-                HostRequest::ActivateVolume { id, volume, libvirt, is_active }
-            }
-        } else {
-            let storage: Box<Storage> = read_decrypted(&context.membership, path).await?;
-            server = storage.server().map(|(host, port)| (host.to_owned(), port));
-            if !SHARED_TYPES.contains(&type_name.as_str()) {
-                let mounts = related_mounts(&storage.path).await;
-                *self.mounts.lock().unwrap_or_else(PoisonError::into_inner) =
-                    Some((storage.path.clone(), mounts));
-            }
-            HostRequest::ActivateDirectory { id, storage, libvirt }
-        };
+
+        let (request, server) = self.activation_request(path, context).await?;
+        self.first_request
+            .call_once(|| info!(storage = %path, type_name, "setting up the storage"));
         let response = timeout(MOUNT_TIMEOUT, context.helper.request_host(&request)).await;
         let response =
             response.map_err(|_| ApplyError::Storage("the storage does not answer".to_owned()))?;
@@ -178,18 +163,54 @@ impl StorageConsumer {
             Err(why) => return Err(why.into()),
         };
 
-        *self.usage.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
-        *self.limitation.lock().unwrap_or_else(PoisonError::into_inner) = limitation;
+        if self.usage().is_none() {
+            info!(storage = %path, "the storage is active");
+        }
+        *lock(&self.usage) = Some(usage);
+        *lock(&self.limitation) = limitation;
         if let Some(server) = server {
             self.server.get_or_init(|| server);
         }
         Ok(ConsumerStatus::Done(None))
     }
 
+    /// Returns the request that activates the storage, and the host and port of its server. For a
+    /// local directory it also records the current mounts.
+    async fn activation_request(
+        &self,
+        path: &Path,
+        context: &ApplyContext,
+    ) -> Result<(HostRequest, Option<(String, u16)>), ApplyError> {
+        let id = storage_id(path);
+        let libvirt = self.libvirt;
+        let mut server = None;
+        let request = if Volume::TYPES.contains(&self.type_name.as_str()) {
+            let volume: Box<Volume> = read_decrypted(&context.membership, path).await?;
+            if let Volume::Rbd { monhost, .. } = &*volume {
+                server = monhost.first().map(|monitor| (monitor.clone(), MONITOR_PORT));
+                HostRequest::ActivateRbd { id, volume, data_pool: self.data_pool.clone() }
+            } else {
+                let is_active = self.usage().is_some();
+                HostRequest::ActivateVolume { id, volume, libvirt, is_active }
+            }
+        } else {
+            let storage: Box<Storage> = read_decrypted(&context.membership, path).await?;
+            server = storage.server().map(|(host, port)| (host.to_owned(), port));
+            if !SHARED_TYPES.contains(&self.type_name.as_str()) {
+                let mounts = related_mounts(&storage.path).await;
+                *lock(&self.mounts) = Some((storage.path.clone(), mounts));
+            }
+            HostRequest::ActivateDirectory { id, storage, libvirt }
+        };
+        Ok((request, server))
+    }
+
     /// Waits until a directory's disk is mounted or unmounted, or a share's server comes or goes.
     pub(super) async fn wait_for_drift(&self, context: &ApplyContext) {
-        let seen = self.mounts.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some((path, mounts)) = seen else { return self.wait_for_server_change(context).await };
+        let recorded = lock(&self.mounts).clone();
+        let Some((path, mounts)) = recorded else {
+            return self.wait_for_server_change(context).await;
+        };
         loop {
             sleep(MOUNT_CHECK_INTERVAL).await;
             if related_mounts(&path).await != mounts {
@@ -206,9 +227,8 @@ impl StorageConsumer {
             let connected =
                 timeout(SERVER_CHECK_TIMEOUT, context.sender.egress.connect_tcp(host, *port)).await;
             let is_up = connected.is_ok_and(|stream| stream.is_ok());
-            let before =
-                self.is_server_up.lock().unwrap_or_else(PoisonError::into_inner).replace(is_up);
-            if before.unwrap_or(true) != is_up {
+            let was_up = lock(&self.is_server_up).replace(is_up);
+            if was_up.unwrap_or(true) != is_up {
                 return;
             }
             sleep(SERVER_CHECK_INTERVAL).await;
@@ -253,13 +273,13 @@ pub(super) async fn unmount_removed_storages(
         }
         folders
     });
-    let but = folders.await.ok_or(DocumentError::Stopping)?;
-    if but.len() > STORAGES_MAX {
+    let retained = folders.await.ok_or(DocumentError::Stopping)?;
+    if retained.len() > STORAGES_MAX {
         return Err(ApplyError::Invalid(format!(
             "a node sets up only the first {STORAGES_MAX} storages"
         )));
     }
-    context.helper.request_if_enabled(&Request::Unmount { but }, TABLE).await?;
+    context.helper.request_if_enabled(&Request::Unmount { but: retained }, TABLE).await?;
     Ok(ConsumerStatus::Off(None))
 }
 

@@ -1,4 +1,8 @@
 //! Applies the `network/` settings to this host, watches them, and keeps the status of each document.
+//!
+//! The `reconciler` works in rounds. It plans from the documents and the `underlay`, and has the
+//! helper repair what differs. A change that could cut the host off gets a `rollback` unless the
+//! `witnesses`, this node's peers, still respond after it.
 
 mod reconciler;
 mod rollback;
@@ -6,7 +10,7 @@ mod underlay;
 mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
@@ -22,6 +26,7 @@ use super::context::ApplyContext;
 use super::error::{ApplyError, DocumentError};
 use super::queue::query_replica;
 use super::status::ConsumerStatus;
+use crate::lock;
 
 /// Path that identifies the task which applies the network. No document has this path.
 pub(super) const NETWORK: &str = "network";
@@ -77,6 +82,10 @@ pub(super) fn consumer_path() -> Path {
     NETWORK.parse().expect("a word is a path")
 }
 
+fn paths_of<'i>(ids: impl Iterator<Item = &'i String>) -> Vec<String> {
+    ids.map(|id| format!("{SECTION}{id}")).collect()
+}
+
 fn id_of(path: &Path) -> &str {
     path.as_str().strip_prefix(SECTION).unwrap_or_default()
 }
@@ -84,11 +93,17 @@ fn id_of(path: &Path) -> &str {
 impl NetworkConsumer {
     /// Returns the status of one document, given its `stamp`.
     pub(super) fn status_of(&self, path: &Path, stamp: Option<Stamp>) -> ConsumerStatus {
-        let round = self.lock();
+        let round = self.last_round();
         let id = id_of(path);
         let Observation { documents, pending, problems, detached, .. } = &round.observation;
-        match problems.get(id).cloned().or_else(|| Some(describe_detached(id, detached.get(id)?))) {
-            _ if stamp > round.latest => ConsumerStatus::Pending,
+        if stamp > round.latest {
+            return ConsumerStatus::Pending;
+        }
+        let problem = problems
+            .get(id)
+            .cloned()
+            .or_else(|| detached.get(id).map(|ports| describe_detached(id, ports)));
+        match problem {
             Some(why) => ConsumerStatus::Failed(why.into()),
             None if pending.contains(id) => ConsumerStatus::Running,
             None if documents.contains(id) => ConsumerStatus::Done(round.latest),
@@ -98,35 +113,37 @@ impl NetworkConsumer {
 
     /// Returns what users should know about a document that does take effect.
     pub(super) fn warning_of(&self, path: &Path) -> Option<String> {
-        self.lock().observation.warnings.get(id_of(path)).cloned()
+        self.last_round().observation.warnings.get(id_of(path)).cloned()
     }
 
     /// Returns the names of the devices that the plan creates or uses.
     pub(super) fn devices(&self) -> BTreeSet<String> {
-        self.lock().observation.devices.clone()
+        self.last_round().observation.devices.clone()
     }
 
     /// Returns the paths of the documents that are not in effect.
     pub(super) fn failed_paths(&self) -> Vec<String> {
-        self.lock().observation.problems.keys().map(|id| format!("{SECTION}{id}")).collect()
+        paths_of(self.last_round().observation.problems.keys())
     }
 
     /// Returns the paths of the documents that have not been seen to work or to fail yet.
     pub(super) fn pending_paths(&self) -> Vec<String> {
-        self.lock().observation.pending.iter().map(|id| format!("{SECTION}{id}")).collect()
+        paths_of(self.last_round().observation.pending.iter())
     }
 
     /// Returns the paths of the removed bridges whose guests have no network.
     pub(super) fn paths_with_detached_guests(&self) -> Vec<String> {
-        self.lock().observation.detached.keys().map(|id| format!("{SECTION}{id}")).collect()
+        paths_of(self.last_round().observation.detached.keys())
     }
 
     /// Waits until the next round is due, or something else has changed a device of the plan.
     pub(super) async fn wait_for_drift(&self) {
-        let Some(next_at) = self.lock().next_at else { return std::future::pending().await };
+        let Some(next_at) = self.last_round().next_at else {
+            return std::future::pending().await;
+        };
         loop {
             sleep_until(next_at.min(Instant::now() + DRIFT_INTERVAL)).await;
-            let round = self.lock();
+            let round = self.last_round();
             if Instant::now() >= next_at
                 || device_state(&round.observation.devices) != round.device_state
             {
@@ -146,7 +163,8 @@ impl NetworkConsumer {
         })
         .await
         .ok_or(DocumentError::Stopping)?;
-        let mark_pending = |ids: BTreeSet<String>| self.lock().observation.pending.extend(ids);
+        let mark_pending =
+            |ids: BTreeSet<String>| self.last_round().observation.pending.extend(ids);
         let (observation, next_at) =
             self.reconciler.lock().await.run_round(&documents, context, &mark_pending).await;
         let status = match observation.problems.first_key_value() {
@@ -155,7 +173,7 @@ impl NetworkConsumer {
             None => Ok(ConsumerStatus::Done(latest)),
         };
         let device_state = device_state(&observation.devices);
-        let mut round = self.lock();
+        let mut round = self.last_round();
         if round.observation != observation {
             for (id, text) in &observation.warnings {
                 if !round.observation.warnings.contains_key(id) {
@@ -168,8 +186,8 @@ impl NetworkConsumer {
         status
     }
 
-    fn lock(&self) -> MutexGuard<'_, LastRound> {
-        self.last_round.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_round(&self) -> MutexGuard<'_, LastRound> {
+        lock(&self.last_round)
     }
 }
 

@@ -61,11 +61,13 @@ struct FailedChange {
 /// The inputs of one round.
 pub(super) struct Round<'r> {
     pub(super) context: &'r ApplyContext,
-    /// The current documents, and the same without the changes that are held back.
+    /// The current documents.
     pub(super) documents: &'r Documents,
+    /// The same without the changes that are held back.
     pub(super) applied: Documents,
-    /// The plans of the applied and of the confirmed documents.
+    /// The plan of `applied`.
     pub(super) wanted: NodePlan,
+    /// The plan of the confirmed documents, to which a rollback returns.
     pub(super) before: NodePlan,
     members: BTreeSet<IpAddr>,
 }
@@ -119,15 +121,15 @@ impl Reconciler {
             return (Observation::default(), None);
         };
         self.checkpoint.track_peer_names(documents, &mut cluster);
+
+        // Plan for the documents to apply, for those that were written, and for the confirmed ones.
         let Checkpoint { confirmed, rejected, .. } = &self.checkpoint;
         let applied = self.checkpoint.documents_to_apply(documents);
         let wanted = plan_for_host(&applied, &cluster);
-        let plan_of = |other: &Documents| match *other == applied {
-            true => wanted.clone(),
-            false => plan_for_host(other, &cluster),
-        };
-        let written = plan_of(documents);
-        let before = plan_of(confirmed);
+        let written =
+            if *documents == applied { wanted.clone() } else { plan_for_host(documents, &cluster) };
+        let before =
+            if *confirmed == applied { wanted.clone() } else { plan_for_host(confirmed, &cluster) };
         if written.documents.is_empty()
             && before.plan.links.is_empty()
             && rejected.is_empty()
@@ -135,49 +137,55 @@ impl Reconciler {
         {
             return (Observation::default(), None);
         }
+
         let members = cluster.others.iter().flat_map(|host| host.addresses.iter().copied());
         let members = members.filter(|address| !cluster.own_addresses.contains(address)).collect();
         let round = Round { context, documents, applied, wanted, before, members };
         self.witnesses.observe(&context.membership);
         let outcome = self.converge(&round, mark_pending).await;
         let endpoints = self.monitor.endpoints();
-        let has_moved = outcome.is_ok()
-            && std::mem::replace(&mut self.checkpoint.endpoints, endpoints)
-                != self.checkpoint.endpoints;
+        let has_moved = outcome.is_ok() && endpoints != self.checkpoint.endpoints;
+        if has_moved {
+            self.checkpoint.endpoints = endpoints;
+        }
         self.save(context).await;
 
-        let mut seen = Observation {
+        let mut observation = Observation {
             documents: written.documents,
             warnings: written.warnings,
             ..Observation::default()
         };
-        let own = Vec::from_iter(seen.documents.union(&round.before.documents).cloned());
+        let affected =
+            Vec::from_iter(observation.documents.union(&round.before.documents).cloned());
         let interval = match outcome {
             Ok(Some(report)) => {
                 let has_claimed = claim_addresses(&cluster, &round, &report).await;
                 let is_urgent =
-                    self.add_findings(&mut seen, report, &round) || has_moved || has_claimed;
+                    self.add_findings(&mut observation, report, &round) || has_moved || has_claimed;
                 Some(if is_urgent { URGENT_INTERVAL } else { CHECK_INTERVAL })
             }
             Ok(None) => {
-                seen.pending.extend(own);
+                observation.pending.extend(affected);
                 Some(URGENT_INTERVAL)
             }
             Err(why) => {
-                seen.problems.extend(own.into_iter().map(|id| (id, why.to_string())));
+                observation.problems.extend(affected.into_iter().map(|id| (id, why.to_string())));
                 // A host that has never allowed networks is not polled. Its allowlist is watched.
                 (!round.before.plan.links.is_empty()).then_some(CHECK_INTERVAL)
             }
         };
-        self.add_held_back(&mut seen, &round);
-        seen.problems.extend(written.problems);
-        let retry_at = self.failed_change.as_ref().map(|failed| failed.retry_at);
-        (
-            seen,
-            interval
-                .map(|interval| Instant::now() + interval)
-                .map(|at| retry_at.map_or(at, |retry_at| retry_at.min(at))),
-        )
+        self.add_held_back(&mut observation, &round);
+        observation.problems.extend(written.problems);
+        (observation, interval.map(|interval| self.next_round_at(interval)))
+    }
+
+    /// Returns the time after `interval`, or that of a failed change's retry if it is earlier.
+    fn next_round_at(&self, interval: Duration) -> Instant {
+        let regular = Instant::now() + interval;
+        match &self.failed_change {
+            Some(failed) => failed.retry_at.min(regular),
+            None => regular,
+        }
     }
 
     /// Makes the host match the plan. Returns `None` if a change was rolled back.
@@ -189,16 +197,19 @@ impl Reconciler {
         self.undo_interrupted_change(round).await?;
         let mut report = self.check(round).await?;
         let plan = self.allowed_part(&round.wanted.plan);
+
+        // A change that has failed with the same plan and drift waits for its backoff.
         let failed = self
             .failed_change
             .take()
             .filter(|failed| failed.plan == plan && failed.report.drift == report.drift);
-        if let Some(failed) = failed.as_ref().filter(|failed| Instant::now() < failed.retry_at) {
-            report.problems.extend(failed.report.problems.clone());
-        }
         let retries = failed.as_ref().map_or(0, |failed| failed.retries + 1);
-        self.failed_change = failed.filter(|failed| Instant::now() < failed.retry_at);
-        if !report.drift.is_empty() && self.failed_change.is_none() {
+        if let Some(failed) = failed
+            && Instant::now() < failed.retry_at
+        {
+            report.problems.extend(failed.report.problems.clone());
+            self.failed_change = Some(failed);
+        } else if !report.drift.is_empty() {
             mark_pending(report.drift.keys().cloned().collect());
             for (id, commands) in &report.drift {
                 if commands.iter().any(|command| command.starts_with("ip link")) {
@@ -222,11 +233,16 @@ impl Reconciler {
                 retry_at,
             });
         }
+
+        let is_new = self.checkpoint.confirmed != round.applied;
         self.checkpoint.confirmed.clone_from(&round.applied);
         self.checkpoint.has_leftovers = !report.detached.is_empty() || !report.problems.is_empty();
         if !report.is_saved {
             self.save(round.context).await;
             round.send(self.allowed_part(&round.wanted.plan), NetworkAction::Confirm).await?;
+            if is_new {
+                info!(documents = ?round.wanted.documents, "saved the network for the next boot");
+            }
         }
         Ok(Some(report))
     }
@@ -262,58 +278,62 @@ impl Reconciler {
     /// Adds what the helper and the probes have found. Returns whether a result is outstanding.
     fn add_findings(
         &mut self,
-        seen: &mut Observation,
+        observation: &mut Observation,
         report: NetworkReport,
         round: &Round<'_>,
     ) -> bool {
         let links = round.wanted.plan.links.iter();
-        seen.devices = links
+        observation.devices = links
             .flat_map(|link| link.lower_devices().chain([&link.name]))
             .map(ToString::to_string)
             .collect();
-        seen.warnings.extend(report.warnings);
-        seen.detached = report.detached;
+        observation.warnings.extend(report.warnings);
+        observation.detached = report.detached;
         for (id, state) in self.monitor.states(&round.wanted.tunnels) {
             match state {
                 TunnelState::Working => {}
-                TunnelState::Pending => drop(seen.pending.insert(id)),
-                TunnelState::Unverified(text) => drop(seen.warnings.entry(id).or_insert(text)),
-                TunnelState::Failed(why) => drop(seen.problems.insert(id, why)),
+                TunnelState::Pending => drop(observation.pending.insert(id)),
+                TunnelState::Unverified(text) => {
+                    observation.warnings.entry(id).or_insert(text);
+                }
+                TunnelState::Failed(why) => drop(observation.problems.insert(id, why)),
             }
         }
+
         self.no_carrier_since.retain(|id, _| report.no_carrier.contains_key(id));
         let mut is_urgent = self.monitor.is_urgent(&round.wanted.tunnels);
         for (id, why) in report.no_carrier {
-            if self.no_carrier_since.entry(id.clone()).or_insert_with(Instant::now).elapsed()
-                < CARRIER_GRACE
-            {
+            let since = self.no_carrier_since.entry(id.clone()).or_insert_with(Instant::now);
+            if since.elapsed() < CARRIER_GRACE {
                 is_urgent = true;
-                seen.pending.insert(id);
+                observation.pending.insert(id);
             } else {
-                seen.problems.insert(id, why);
+                observation.problems.insert(id, why);
             }
         }
+
         // Something may have been deleted just after the first attempt.
         let has_retried = self.failed_change.as_ref().is_some_and(|failed| failed.retries > 0);
         for (id, commands) in report.drift.into_iter().filter(|(id, _)| !id.is_empty()) {
-            match commands.first().filter(|_| has_retried) {
-                Some(command) => drop(seen.problems.insert(
-                    id,
-                    format!(
-                        "the effect of `{command}` does not persist: check whether another program \
+            if has_retried && let Some(command) = commands.first() {
+                let why = format!(
+                    "the effect of `{command}` does not persist: check whether another program \
                      manages the device"
-                    ),
-                )),
-                None => drop(seen.pending.insert(id)),
+                );
+                observation.problems.insert(id, why);
+            } else {
+                observation.pending.insert(id);
             }
         }
-        seen.problems.extend(report.problems);
+        observation.problems.extend(report.problems);
         is_urgent
     }
 
     /// Adds the problems of the documents that were refused or rolled back.
-    fn add_held_back(&self, seen: &mut Observation, round: &Round<'_>) {
-        seen.problems.extend(self.checkpoint.refusal_problems(&round.wanted.plan.elements()));
+    fn add_held_back(&self, observation: &mut Observation, round: &Round<'_>) {
+        observation
+            .problems
+            .extend(self.checkpoint.refusal_problems(&round.wanted.plan.elements()));
         let rejected = Vec::from_iter(self.checkpoint.rejected.keys().cloned());
         if !rejected.is_empty() {
             let why = format!(
@@ -321,11 +341,11 @@ impl Reconciler {
                  tries again when one of these changes: {:.300}",
                 rejected.join(", ")
             );
-            let orphans = seen.documents.iter().filter(|id| {
+            let orphans = observation.documents.iter().filter(|id| {
                 !round.wanted.documents.contains(*id) || round.wanted.problems.contains_key(*id)
             });
             let held_back = rejected.iter().chain(orphans);
-            seen.problems.extend(held_back.map(|id| (id.clone(), why.clone())));
+            observation.problems.extend(held_back.map(|id| (id.clone(), why.clone())));
         }
     }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use peerage_helper::HelperError;
 use peerage_network::{Element, NetworkAction, NetworkReport};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::reconciler::{Reconciler, Round};
-use super::witnesses::{RETURN_TIMEOUT, ROLLBACK_AFTER, ask, reconnect};
+use super::witnesses::{RETURN_TIMEOUT, ROLLBACK_AFTER, ping_until, reconnect};
 
 /// The evidence against a change at which it is held back. Peers that vanish with a change and return
 /// with its rollback count once, since they may have had an outage of their own. The loss of all of
@@ -25,34 +25,51 @@ impl Reconciler {
         let membership = &round.context.membership;
         let plan = self.allowed_part(&round.wanted.plan);
         let confirmed = &self.checkpoint.confirmed;
-        let own = round.wanted.documents.union(&round.before.documents);
-        let edited = Vec::from_iter(own.filter(|id| round.applied.get(*id) != confirmed.get(*id)));
-        // The rest, such as the peers of a tunnel and the rules for guests, is not in the host's way.
+        let affected = round.wanted.documents.union(&round.before.documents);
+        let edited =
+            Vec::from_iter(affected.filter(|id| round.applied.get(*id) != confirmed.get(*id)));
+        // Other changes, such as to a tunnel's peers or the rules for guests, cannot cut the host off.
         if edited.is_empty() && missing.is_empty() {
             return round.send(plan, NetworkAction::Apply).await.map(Some);
         }
-        let repaired = match edited.is_empty() {
-            true => missing.clone(),
-            false => {
-                let before = self.allowed_part(&round.before.plan);
-                round.send(before, NetworkAction::Check(Vec::new())).await?.missing
-            }
+
+        // `repaired` has the confirmed elements that the host lacks, which a rollback must not add.
+        let is_edit = !edited.is_empty();
+        let repaired = if is_edit {
+            let before = self.allowed_part(&round.before.plan);
+            round.send(before, NetworkAction::Check(Vec::new())).await?.missing
+        } else {
+            missing.clone()
         };
-        let witnesses = self.witnesses.gather(membership, !edited.is_empty()).await;
-        (self.checkpoint.is_trying, self.checkpoint.trying) = (true, repaired.clone());
+        let witnesses = self.witnesses.gather(membership, is_edit).await;
+
+        // The attempt is stored before it is made, so that it is rolled back after a crash.
+        self.checkpoint.is_trying = true;
+        self.checkpoint.trying = repaired.clone();
         self.save(round.context).await;
+        if is_edit {
+            info!(documents = ?edited, witnesses = witnesses.len(), "applying a network change");
+        }
         let report = round.send(plan, NetworkAction::Apply).await?;
-        let lost = ask(membership, &witnesses, ROLLBACK_AFTER).await.silent;
+        let lost = ping_until(membership, &witnesses, ROLLBACK_AFTER).await.silent;
         if lost.is_empty() {
-            (self.checkpoint.is_trying, self.checkpoint.trying) = Default::default();
+            if is_edit {
+                info!(documents = ?edited, "the network change is kept, because no peer was lost");
+            }
+            self.checkpoint.is_trying = false;
+            self.checkpoint.trying.clear();
             self.strikes = 0;
             return Ok(Some(report));
         }
+
         let roster = membership.roster();
         let names = Vec::from_iter(lost.iter().map(|peer| roster.name_of(&peer.id))).join(", ");
         warn!("a network change is rolled back, because this node lost contact with {names:.300}");
         self.roll_back(round).await?;
-        let responses = ask(membership, &lost, RETURN_TIMEOUT).await;
+        info!(documents = ?edited, "rolled the network change back");
+
+        // If the peers return now, the change was probably the cause.
+        let responses = ping_until(membership, &lost, RETURN_TIMEOUT).await;
         self.witnesses.remember(&lost);
         self.witnesses.give_up(&responses.silent);
         self.strikes += match responses.steady {
@@ -64,7 +81,8 @@ impl Reconciler {
             self.strikes = 0;
             let versions = edited.iter().map(|id| ((*id).clone(), round.applied.get(*id).cloned()));
             self.checkpoint.rejected.extend(versions);
-            for element in repaired.into_iter().filter(|_| edited.is_empty()) {
+            let failed_repairs = if is_edit { BTreeSet::new() } else { repaired };
+            for element in failed_repairs {
                 let reason = format!(
                     "this node rolled a repair back, because it then lost contact with {names:.300}"
                 );
@@ -81,6 +99,7 @@ impl Reconciler {
     ) -> Result<(), HelperError> {
         if self.checkpoint.is_trying {
             self.roll_back(round).await?;
+            info!("rolled back a network change that was interrupted");
             reconnect(&round.context.membership).await;
         }
         Ok(())
@@ -90,7 +109,8 @@ impl Reconciler {
     async fn roll_back(&mut self, round: &Round<'_>) -> Result<(), HelperError> {
         let plan = self.allowed_part(&round.before.plan).without(&self.checkpoint.trying);
         round.send(plan, NetworkAction::Apply).await?;
-        (self.checkpoint.is_trying, self.checkpoint.trying) = Default::default();
+        self.checkpoint.is_trying = false;
+        self.checkpoint.trying.clear();
         self.save(round.context).await;
         Ok(())
     }

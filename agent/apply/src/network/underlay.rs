@@ -68,14 +68,14 @@ pub(super) async fn observe_cluster(
     let names = membership.mesh.names();
 
     let me = own_host(membership);
-    let (own, others): (Vec<_>, _) =
+    let (own_entry, others): (Vec<_>, _) =
         hosts(membership).into_iter().partition(|host| host.id == me.id);
     Some(Cluster {
         claims,
         storage_servers: storage_servers(&storages, |address| {
             names.resolve_cached(std::slice::from_ref(address))
         }),
-        me: own.into_iter().next().unwrap_or(me),
+        me: own_entry.into_iter().next().unwrap_or(me),
         others,
         own_addresses: own_addresses(),
         mac_seed: checkpoint.mac_seed.clone(),

@@ -53,13 +53,13 @@ pub(super) struct Witnesses {
 
 impl Witnesses {
     pub(super) fn observe(&mut self, membership: &Membership) {
-        self.recent.retain(|_, (_, seen)| seen.elapsed() < RETURN_TIMEOUT);
+        self.recent.retain(|_, (_, connected_at)| connected_at.elapsed() < RETURN_TIMEOUT);
         self.given_up.retain(|id| self.recent.contains_key(id));
         for peer in membership.mesh.peers() {
             let witness = Witness { id: peer.peer, direct: peer.path.address(), boot: peer.boot };
             // A direct path that has just been lost may return with a rollback, here or at the peer.
             let was_direct =
-                self.recent.get(&peer.peer).is_some_and(|recent| recent.0.direct.is_some());
+                self.recent.get(&peer.peer).is_some_and(|(known, _)| known.direct.is_some());
             if witness.direct.is_some() || !was_direct {
                 self.remember(&[witness]);
             }
@@ -73,20 +73,27 @@ impl Witnesses {
         awaits_silent: bool,
     ) -> Vec<Witness> {
         self.observe(membership);
-        let all = self.recent.values().map(|(witness, _)| *witness).take(WITNESSES_MAX);
-        let mut all = Vec::from_iter(all.filter(|witness| is_expected(membership, witness)));
-        let (doubtful, expected): (Vec<_>, Vec<_>) =
-            all.iter().partition(|witness| !awaits_silent || self.given_up.contains(&witness.id));
-        let (one, other) = tokio::join!(
-            ask(membership, &doubtful, Duration::ZERO),
-            ask(membership, &expected, RETURN_TIMEOUT)
+        let witnesses = self.recent.values().map(|(witness, _)| *witness).take(WITNESSES_MAX);
+        let mut witnesses =
+            Vec::from_iter(witnesses.filter(|witness| is_expected(membership, witness)));
+        let (doubtful, expected): (Vec<_>, Vec<_>) = witnesses
+            .iter()
+            .partition(|witness| !awaits_silent || self.given_up.contains(&witness.id));
+        let (doubtful_responses, expected_responses) = tokio::join!(
+            ping_until(membership, &doubtful, Duration::ZERO),
+            ping_until(membership, &expected, RETURN_TIMEOUT)
         );
-        let silent =
-            BTreeSet::from_iter(one.silent.iter().chain(&other.silent).map(|witness| witness.id));
+        let silent = BTreeSet::from_iter(
+            doubtful_responses
+                .silent
+                .iter()
+                .chain(&expected_responses.silent)
+                .map(|witness| witness.id),
+        );
         self.given_up.retain(|id| silent.contains(id));
-        self.give_up(&other.silent);
-        all.retain(|witness| !silent.contains(&witness.id));
-        all
+        self.give_up(&expected_responses.silent);
+        witnesses.retain(|witness| !silent.contains(&witness.id));
+        witnesses
     }
 
     /// Makes these peers witnesses of the next change, on the paths that they had.
@@ -106,13 +113,13 @@ fn is_expected(membership: &Membership, witness: &Witness) -> bool {
         && membership.members.status(&witness.id).is_none_or(|status| status.state != State::Left)
 }
 
-/// Asks the witnesses until each has responded, or the time is up.
-pub(super) async fn ask(
+/// Pings the witnesses until each has responded, or the time is up.
+pub(super) async fn ping_until(
     membership: &Membership,
     witnesses: &[Witness],
-    time: Duration,
+    limit: Duration,
 ) -> Responses {
-    let deadline = Instant::now() + time;
+    let deadline = Instant::now() + limit;
     let mut responses = Responses { steady: 0, silent: witnesses.to_vec() };
     loop {
         let boots =
@@ -150,5 +157,5 @@ pub(super) async fn reconnect(membership: &Membership) {
     let roster = membership.roster();
     let members = roster.others(membership.me).take(RECONNECTS_MAX);
     let witnesses = Vec::from_iter(members.map(|id| Witness { id, direct: None, boot: 0 }));
-    ask(membership, &witnesses, ROLLBACK_AFTER).await;
+    ping_until(membership, &witnesses, ROLLBACK_AFTER).await;
 }

@@ -45,10 +45,10 @@ impl DeferredMail {
             return backlog.messages.len();
         }
         backlog.due = now + RETRY.wait(backlog.retries);
-        if let Some(other) = self.0.remove(&recipient) {
+        if let Some(waiting) = self.0.remove(&recipient) {
             (backlog.retries, backlog.due) =
-                (backlog.retries, backlog.due).max((other.retries, other.due));
-            backlog.messages.extend(other.messages);
+                (backlog.retries, backlog.due).max((waiting.retries, waiting.due));
+            backlog.messages.extend(waiting.messages);
             backlog.messages.sort_by_key(|message| message.notification.at_ms);
         }
         let dropped = backlog.messages.len().saturating_sub(MESSAGES_MAX);
@@ -59,10 +59,8 @@ impl DeferredMail {
 
     /// Removes and returns the backlogs whose retry is due.
     pub(super) fn take_due(&mut self, now: Duration) -> Vec<(String, Backlog)> {
-        let due: BTreeMap<_, _>;
-        (due, self.0) =
-            std::mem::take(&mut self.0).into_iter().partition(|(_, mail)| mail.due <= now);
-        due.into_iter()
+        self.0
+            .extract_if(.., |_, backlog| backlog.due <= now)
             .map(|(to, backlog)| (to, Backlog { retries: backlog.retries + 1, ..backlog }))
             .collect()
     }

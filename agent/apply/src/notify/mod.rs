@@ -137,15 +137,15 @@ pub(super) struct Notifier {
 impl Notifier {
     pub(super) fn new(
         node: Arc<Node>,
-        target_sender: TargetSender,
-        records: CheckpointStore,
-        status_out: watch::Sender<NotifierStatus>,
+        delivery: TargetSender,
+        checkpoints: CheckpointStore,
+        status: watch::Sender<NotifierStatus>,
     ) -> Self {
         Self {
             node,
-            delivery: target_sender,
-            checkpoints: records,
-            status: status_out,
+            delivery,
+            checkpoints,
+            status,
             routes: Arc::default(),
             queues: BTreeMap::new(),
             events: None,
@@ -168,16 +168,17 @@ impl Notifier {
         self.reload_routes(from).await?;
         loop {
             self.send_due_notifications();
-            let saves = self.save_queues().await;
+            let save_at = self.save_queues().await;
             self.publish_status();
-            let offers = self
+            let deadlines = self
                 .queues
                 .values()
                 .flat_map(|queue| {
                     [queue.outbox.deadline().or(queue.failure_expiry()), queue.deferred.deadline()]
                 })
                 .flatten();
-            let wait = offers.chain(saves).min().map(|at| at.saturating_sub(self.node.now().mono));
+            let wait =
+                deadlines.chain(save_at).min().map(|at| at.saturating_sub(self.node.now().mono));
             tokio::select! {
                 () = changed.notified() => self.reload_routes(Some(self.node.events().latest())).await?,
                 Some(message) = inbox.recv() => self.on_message(&message),
@@ -214,16 +215,14 @@ impl Notifier {
             for notification in stored.into_iter().flat_map(|(_, waiting)| waiting) {
                 outbox.enqueue(notification, self.node.now());
             }
-            self.queues.insert(
-                path.clone(),
-                TargetQueue {
-                    saved: queued_ids(&outbox),
-                    outbox,
-                    failure: None,
-                    last_attempt: Duration::ZERO,
-                    deferred: DeferredMail::default(),
-                },
-            );
+            let queue = TargetQueue {
+                saved: queued_ids(&outbox),
+                outbox,
+                failure: None,
+                last_attempt: Duration::ZERO,
+                deferred: DeferredMail::default(),
+            };
+            self.queues.insert(path.clone(), queue);
         }
         self.checkpoints.retain(self.queues.keys()).await;
         if routes.matchers().next().is_none() {
@@ -248,39 +247,46 @@ impl Notifier {
         {
             return;
         }
-        let Some(seen) = self.deduplicator.observe(kind, node.as_deref(), message, data, at_ms)
+        let Some(notification) =
+            self.deduplicator.observe(kind, node.as_deref(), message, data, at_ms)
         else {
             return;
         };
-        if let ("alive", Some(Ok(back))) = (*kind, data["id"].as_str().map(str::parse)) {
-            // Inform a member that has come back of the notifications that were already sent. It
-            // would otherwise send them again as it catches up on what it missed.
-            for (target, queue) in &self.queues {
-                self.announce_sent([back], target, queue.outbox.sent_here());
-                // Likewise, it does not know of a pause that this node requested.
-                if let Some(pause) = queue
-                    .outbox
-                    .remaining_pause(self.node.now())
-                    .filter(|_| queue.failure.is_some())
-                {
-                    self.node.mesh().send_message(back, StreamKind::Notify, pause.encode().into());
-                }
-            }
+        if *kind == "alive"
+            && let Some(Ok(member)) = data["id"].as_str().map(str::parse)
+        {
+            self.update_returned_member(member);
         }
+
         // Match on a blocking thread, because the patterns come from the settings and can be slow.
         let routes = self.routes.clone();
-        let one = seen.clone();
-        let targets = spawn_blocking(move || routes.targets_for(&one)).await.unwrap_or_default();
+        let to_match = notification.clone();
+        let targets =
+            spawn_blocking(move || routes.targets_for(&to_match)).await.unwrap_or_default();
         for (target, queue) in &mut self.queues {
             // Skip the notice about failed notifications for a target that is itself failing. It
             // would otherwise get one from every node that tried it.
-            let is_own = *kind == NoticeTopic::Notify.as_str()
+            let is_about_own_failure = *kind == NoticeTopic::Notify.as_str()
                 && (queue.failure.is_some() || data["notice"] != "begins");
             // A member that comes back cancels a still queued "down" notification. That does not
             // apply if it restarted, because it then really was down.
-            let is_withdrawn = data["restarted"] != true && queue.outbox.withdraw(&seen);
-            if !is_withdrawn && targets.contains(target) && !is_own {
-                queue.outbox.enqueue(seen.clone(), self.node.now());
+            let is_withdrawn = data["restarted"] != true && queue.outbox.withdraw(&notification);
+            if !is_withdrawn && targets.contains(target) && !is_about_own_failure {
+                queue.outbox.enqueue(notification.clone(), self.node.now());
+            }
+        }
+    }
+
+    /// Informs a member that has come back of the notifications that were already sent. It would
+    /// otherwise send them again as it catches up on what it missed.
+    fn update_returned_member(&self, member: NodeId) {
+        for (target, queue) in &self.queues {
+            self.announce_sent([member], target, queue.outbox.sent_here());
+            // Likewise, it does not know of a pause that this node requested.
+            if let Some(pause) = queue.outbox.remaining_pause(self.node.now())
+                && queue.failure.is_some()
+            {
+                self.node.mesh().send_message(member, StreamKind::Notify, pause.encode().into());
             }
         }
     }
@@ -297,6 +303,7 @@ impl Notifier {
             return;
         }
         bucket.take_with_debt(bytes.len() / BYTES_PER_TOKEN);
+
         let Ok(Dispatch { target, offered, sent }) = Dispatch::decode(bytes) else { return };
         let Some((target, queue)) =
             self.queues.iter_mut().find(|(path, _)| target_name(path) == target)
@@ -330,10 +337,10 @@ impl Notifier {
         for (target, queue) in &mut self.queues {
             let Some(fields) = self.routes.target_fields(target) else { continue };
             let senders = || {
-                let living = membership.members.alive().into_iter().chain([membership.me]);
+                let alive = membership.members.alive().into_iter().chain([membership.me]);
                 rank_senders(
                     target_name(target),
-                    living.filter(|node| applies_to_node(fields, &roster, node)),
+                    alive.filter(|node| applies_to_node(fields, &roster, node)),
                 )
             };
             if queue.outbox.deadline().is_some_and(|at| at <= now.mono)
@@ -345,16 +352,9 @@ impl Notifier {
             while let Some(step) = queue.outbox.step(now, senders) {
                 match step {
                     Step::Offer(sender, offered) => {
-                        let offer = Dispatch {
-                            target: target_name(target).into(),
-                            offered,
-                            sent: Vec::new(),
-                        };
-                        membership.mesh.send_message(
-                            sender,
-                            StreamKind::Notify,
-                            offer.encode().into(),
-                        );
+                        let target = target_name(target).into();
+                        let offer = Dispatch { target, offered, sent: Vec::new() }.encode();
+                        membership.mesh.send_message(sender, StreamKind::Notify, offer.into());
                     }
                     Step::Send(batch) => {
                         let messages =
@@ -364,22 +364,22 @@ impl Notifier {
                                 notification,
                             });
                         let batch = Backlog::new(messages.collect());
-                        self.deliveries.spawn(Attempt::run_queue(
+                        let refusals = queue.outbox.refusals();
+                        let attempt = Attempt::run_queue(
                             self.delivery.clone(),
                             target.clone(),
                             batch,
-                            queue.outbox.refusals(),
-                        ));
+                            refusals,
+                        );
+                        self.deliveries.spawn(attempt);
                     }
                 }
             }
+
             for (to, backlog) in queue.deferred.take_due(now.mono) {
-                self.deliveries.spawn(Attempt::run(
-                    self.delivery.clone(),
-                    target.clone(),
-                    Some(to),
-                    backlog,
-                ));
+                let attempt =
+                    Attempt::run(self.delivery.clone(), target.clone(), Some(to), backlog);
+                self.deliveries.spawn(attempt);
             }
             if queue.failure_expiry().is_some_and(|at| at <= now.mono) {
                 queue.failure = None;
@@ -393,24 +393,29 @@ impl Notifier {
         let now = self.node.now();
         let failure = result.failure();
         let Some(queue) = self.queues.get_mut(&target) else { return };
-        if let Some(why) = failure.as_ref().filter(|_| queue.failure != failure) {
+        if let Some(why) = &failure
+            && queue.failure != failure
+        {
             warn!("{target}: {why}");
         }
-        (queue.failure, queue.last_attempt) = (failure, now.mono);
+        queue.failure = failure;
+        queue.last_attempt = now.mono;
+
         let DeliveryResult { sent, rejected, refused_recipients, error } = result;
         if let Some(recipient) = only_to {
-            let dropped = error.map_or(0, |_| queue.deferred.defer(recipient, batch, now.mono));
-            return self.record_dropped(dropped as u64);
+            if error.is_some() {
+                let dropped = queue.deferred.defer(recipient, batch, now.mono);
+                self.record_dropped(dropped as u64);
+            }
+            return;
         }
+
         let mut dropped = rejected.len();
         for refused in refused_recipients.into_iter().filter(|refusal| refusal.is_temporary) {
-            dropped += queue.deferred.defer(
-                refused.address,
-                Backlog::new(batch.messages.clone()),
-                now.mono,
-            );
+            let backlog = Backlog::new(batch.messages.clone());
+            dropped += queue.deferred.defer(refused.address, backlog, now.mono);
         }
-        self.status.send_modify(|status_out| status_out.counts.sent += sent.len() as u64);
+        self.status.send_modify(|status| status.counts.sent += sent.len() as u64);
         let finished = [sent, rejected].concat();
         queue.outbox.on_send_result(&finished, now);
         let pause = error.and_then(|error| {
@@ -419,6 +424,8 @@ impl Notifier {
         if let Some(pause) = &pause {
             queue.outbox.on_pause(self.node.id(), pause.clone(), now);
         }
+
+        // The other members must neither repeat these notifications nor ignore the pause.
         let members = Vec::from_iter(self.delivery.membership.members.reachable_members());
         self.announce_sent(members.iter().copied(), &target, finished);
         if let Some(pause) = pause.map(|pause| bytes::Bytes::from(pause.encode())) {
@@ -447,7 +454,7 @@ impl Notifier {
 
     fn record_dropped(&self, count: u64) {
         if count > 0 {
-            self.status.send_modify(|status_out| status_out.counts.given_up += count);
+            self.status.send_modify(|status| status.counts.given_up += count);
             if let Some(repeated) = self.drop_log.record(()) {
                 warn!(
                     "notifications were dropped because they were too many, too old or \
@@ -473,7 +480,8 @@ impl Notifier {
             self.checkpoints
                 .save(target, &(self.delivery.membership.datacenter, queue.outbox.waiting()))
                 .await;
-            (queue.saved, self.next_save) = (waiting, now + SAVE_INTERVAL);
+            queue.saved = waiting;
+            self.next_save = now + SAVE_INTERVAL;
         }
         None
     }
@@ -482,7 +490,7 @@ impl Notifier {
     fn publish_status(&self) {
         let mut uses = BTreeMap::new();
         let mut failing = None;
-        let mut all = 0;
+        let mut total_waiting = 0;
         for (path, (stamp, route)) in &self.routes.0 {
             let queue = self.queues.get(path);
             let waiting = queue.map_or(0, |queue| queue.outbox.waiting().len());
@@ -491,23 +499,27 @@ impl Notifier {
                 Route::Withheld(_, error) => Some(error.to_string()),
                 _ => queue.and_then(|queue| queue.failure.clone()),
             };
-            failing = failing.or(failure.as_ref().map(|_| path));
+            if failure.is_some() {
+                failing.get_or_insert(path);
+            }
             let is_unused =
-                queue.is_some() && !self.routes.matchers().any(|one| routes_to(one, path));
-            let why = failure
-                .or_else(|| {
-                    (waiting > 0).then(|| format!("notifications waiting to be sent: {waiting}"))
-                })
-                .or_else(|| is_unused.then(|| "no matcher uses this target".to_owned()));
+                queue.is_some() && !self.routes.matchers().any(|matcher| routes_to(matcher, path));
+            let why = match failure {
+                None if waiting > 0 => Some(format!("notifications waiting to be sent: {waiting}")),
+                None if is_unused => Some("no matcher uses this target".to_owned()),
+                failure => failure,
+            };
             let stamp = stamp.filter(|_| why.is_none()).map(|stamp| stamp.to_string());
             uses.insert(
                 path.clone(),
                 Use { by: path.to_string(), at: "notifications".into(), stamp, why },
             );
-            all += waiting;
+            total_waiting += waiting;
         }
-        self.status
-            .send_modify(|status_out| (status_out.uses, status_out.counts.waiting) = (uses, all));
+        self.status.send_modify(|status| {
+            status.uses = uses;
+            status.counts.waiting = total_waiting;
+        });
         let state = failing.map(|path| {
             let hint = format!("`peerage settings status {path}` shows why");
             NoticeText::new(format!("notifications cannot be delivered: {path} failed"), hint)
@@ -518,14 +530,15 @@ impl Notifier {
 
 impl Drop for Notifier {
     fn drop(&mut self) {
-        self.status.send_modify(|status_out| {
-            (status_out.uses, status_out.counts.waiting) = Default::default()
+        self.status.send_modify(|status| {
+            status.uses.clear();
+            status.counts.waiting = 0;
         });
     }
 }
 
 fn queued_ids(outbox: &Outbox) -> Vec<EventId> {
-    outbox.waiting().iter().map(|one| one.id).collect()
+    outbox.waiting().iter().map(|notification| notification.id).collect()
 }
 
 async fn recv_or_pend<T>(events: &mut Option<mpsc::Receiver<T>>) -> Option<T> {

@@ -32,10 +32,10 @@ pub(super) enum Route {
 
 impl Routes {
     pub(super) fn from_replica(replica: &Replica, roster: &Roster) -> Self {
-        let on = replica
+        let enabled = replica
             .documents(SECTION)
-            .filter(|(_, one)| one.value("disable") != Some(&true.into()));
-        let routes = on.take(DOCUMENTS_MAX + 1).enumerate().map(|(nth, (path, document))| {
+            .filter(|(_, document)| document.value("disable") != Some(&true.into()));
+        let routes = enabled.take(DOCUMENTS_MAX + 1).enumerate().map(|(nth, (path, document))| {
             let fields = effective_fields(path, document, roster);
             let route = match fields.get(TYPE) {
                 _ if nth == DOCUMENTS_MAX => Route::Refused(format!(
@@ -54,7 +54,6 @@ impl Routes {
         Self(routes.collect())
     }
 
-    /// Returns the fields of a target.
     pub(super) fn target_fields(&self, path: &Path) -> Option<&Fields> {
         match self.0.get(path)? {
             (_, Route::Target(fields) | Route::Withheld(fields, _)) => Some(fields),
@@ -74,18 +73,17 @@ impl Routes {
         })
     }
 
-    /// Returns the targets to which a notification is routed.
     pub(super) fn targets_for(&self, notification: &Notification) -> Vec<Path> {
-        let matching: Vec<_> = self.matchers().filter(|one| one.matches(notification)).collect();
+        let matching: Vec<_> =
+            self.matchers().filter(|matcher| matcher.matches(notification)).collect();
         self.0
             .keys()
-            .filter(|path| matching.iter().any(|one| routes_to(one, path)))
+            .filter(|path| matching.iter().any(|matcher| routes_to(matcher, path)))
             .cloned()
             .collect()
     }
 }
 
-/// Returns whether a matcher routes to this target.
 pub(super) fn routes_to(matcher: &Matcher, target: &Path) -> bool {
     matcher.targets.iter().any(|name| name == target_name(target))
 }

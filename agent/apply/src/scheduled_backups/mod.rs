@@ -22,6 +22,7 @@ use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
 use peerage_node::membership::Membership;
 use peerage_node::node::{Node, NodeError};
 use peerage_node::replica::WriteFailure;
+use peerage_node::tasks::RunningTask;
 use peerage_settings::applies_to_node;
 use peerage_types::id::NodeId;
 use peerage_types::notice::NoticeTopic;
@@ -166,6 +167,7 @@ impl Scheduler<'_> {
             self.node.notices().set_part(NoticeTopic::Backups, "cluster", None);
             return None;
         };
+
         let due_ms = schedule.due_ms(now_ms);
         let next_ms = schedule.next_ms(now_ms);
         let rank =
@@ -174,6 +176,7 @@ impl Scheduler<'_> {
             self.node.notices().set_part(NoticeTopic::Backups, "cluster", None);
             return Some(next_ms);
         };
+
         // The clock may have been set back.
         self.started_ms = self.started_ms.min(now_ms);
         self.failed.take_if(|(_, failed_ms)| *failed_ms > now_ms);
@@ -185,14 +188,12 @@ impl Scheduler<'_> {
         let state = self.programs.storage_status(&path, String::new()).state;
         let is_mounting =
             state == StorageState::Pending && now_ms < start_ms.saturating_add(RETRY_MS);
-        if now_ms < start_ms
-            || is_mounting
-                && storage
-                    .as_ref()
-                    .is_ok_and(|storage| self.has_storage(storage, &self.membership.me))
-        {
+        let awaits_mount = is_mounting
+            && storage.as_ref().is_ok_and(|storage| self.has_storage(storage, &self.membership.me));
+        if now_ms < start_ms || awaits_mount {
             return Some(start_ms.min(next_ms));
         }
+
         let task =
             self.node.tasks().begin(TaskRecord::new("cluster.backup", &path, "cluster".to_owned()));
         let result = match storage {
@@ -205,6 +206,12 @@ impl Scheduler<'_> {
             Err(why) => Err(why),
         };
         self.failed = result.is_err().then(|| (due_ms, self.node.now().wall_ms));
+        self.report_result(task, result);
+        Some(now_ms)
+    }
+
+    /// Ends the task of a backup, and raises or clears the notice about its failure.
+    fn report_result(&self, task: RunningTask, result: Result<LastBackup, BackupError>) {
         match &result {
             Ok(LastBackup { file, missing, .. }) if missing.is_empty() => {
                 task.end(TaskStatus::Ok, file)
@@ -218,12 +225,8 @@ impl Scheduler<'_> {
         }
         let hint = "fix the cause; the backup is retried every 15 minutes, and `peerage backup-schedule set` accepts the storage as it is and retries at once";
         let message = result.err().map(|why| format!("the scheduled backup failed: {why}"));
-        self.node.notices().set_part(
-            NoticeTopic::Backups,
-            "cluster",
-            message.as_deref().zip(Some(hint)),
-        );
-        Some(now_ms)
+        let notice = message.as_deref().map(|message| (message, hint));
+        self.node.notices().set_part(NoticeTopic::Backups, "cluster", notice);
     }
 
     fn has_storage(&self, storage: &BackupStorage, node: &NodeId) -> bool {
@@ -262,7 +265,8 @@ impl Scheduler<'_> {
         let made_ms = self.node.now().wall_ms;
         let (file, mut missing) =
             self.node.back_up_encrypted_with_report(&Actor::agent(), &passphrase).await?;
-        if let more @ 1.. = missing.len().saturating_sub(MISSING_LISTED_MAX) {
+        let more = missing.len().saturating_sub(MISSING_LISTED_MAX);
+        if more > 0 {
             missing.truncate(MISSING_LISTED_MAX);
             missing.push(format!("{more} more secrets"));
         }

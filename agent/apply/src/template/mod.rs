@@ -1,13 +1,16 @@
 //! Templates: local files that are generated from the settings.
+//!
+//! A run reads the documents that the template depends on and has `render` produce the text. If that
+//! differs from the installed file, it is staged in the `file_group` of its program.
 
 mod jinja;
 pub(crate) mod render;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerage_access_proto::approval;
@@ -19,6 +22,7 @@ use peerage_types::address::Address;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::sleep;
+use tracing::info;
 
 use self::render::{
     RenderJob, RenderOutcome, TemplateDependency, TemplateMember, render_in_subprocess,
@@ -29,6 +33,7 @@ use super::error::{ApplyError, DocumentError};
 use super::file_group::{RenderPermit, StagedFile};
 use super::queue::{BATCH_MAX, query_replica};
 use super::snapshot::{DocumentSnapshot, Fields, to_json};
+use crate::lock;
 
 /// Maximum number of individual dependencies of a template. A template that needs more can read all
 /// documents below a path.
@@ -45,7 +50,6 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(5);
 const MODE: &str = "0644";
 const MODE_WITH_SECRETS: &str = "0600";
 
-/// The fields of a template document.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(super) struct TemplateSpec {
     text: String,
@@ -104,13 +108,15 @@ impl TemplateSpec {
 /// The path, the stamp and the contents of a document that a template reads.
 type InputDocument = (String, Option<Stamp>, Result<Option<DocumentSnapshot>, DocumentError>);
 
-/// A configured template.
 #[derive(Debug)]
 pub(super) struct Template {
     spec: TemplateSpec,
     /// The dependencies of the last render.
     dependencies: Mutex<BTreeSet<TemplateDependency>>,
-    has_failed: AtomicBool,
+    /// Whether the last render has failed.
+    has_render_failed: AtomicBool,
+    /// Whether the last installation has failed. Its retries are not logged.
+    has_install_failed: AtomicBool,
 }
 
 /// The fields of the documents that a template depends on, by path.
@@ -118,12 +124,17 @@ type TemplateInputs = BTreeMap<String, Fields>;
 
 impl Template {
     pub(super) fn new(spec: TemplateSpec) -> Self {
-        Self { spec, dependencies: Mutex::default(), has_failed: false.into() }
+        Self {
+            spec,
+            dependencies: Mutex::default(),
+            has_render_failed: false.into(),
+            has_install_failed: false.into(),
+        }
     }
 
     /// Returns whether the template depends on the document at `path`.
     pub(super) fn watches(&self, path: &Path) -> bool {
-        self.lock_needs().iter().any(|need| need.covers(path))
+        lock(&self.dependencies).iter().any(|need| need.covers(path))
     }
 
     /// Returns the path of the generated file.
@@ -140,15 +151,16 @@ impl Template {
     ) -> Result<Option<Stamp>, CommandError> {
         // After a failure, start without the old dependencies, since they could be too large and no
         // longer needed.
-        let needs = if self.has_failed.swap(true, Relaxed) {
+        let needs = if self.has_render_failed.swap(true, Relaxed) {
             BTreeSet::new()
         } else {
-            self.lock_needs().clone()
+            lock(&self.dependencies).clone()
         };
         let (text, latest) = self.render_text(template_path, needs, context).await?;
-        self.has_failed.store(false, Relaxed);
+        self.has_render_failed.store(false, Relaxed);
+
         let spec = &self.spec;
-        let has_secrets = !self.spec.secrets.is_empty();
+        let has_secrets = self.has_secrets();
         let mode =
             spec.mode.as_deref().unwrap_or(if has_secrets { MODE_WITH_SECRETS } else { MODE });
         let file = NewFile {
@@ -161,22 +173,28 @@ impl Template {
             has_secrets,
             check: spec.check.clone(),
         };
-        let whole = serde_json::to_string(&file).map_err(|error| error.to_string())?;
-        let digest = hash_strings([whole.as_str(), spec.reload.as_deref().unwrap_or_default()]);
+        let json = serde_json::to_string(&file).map_err(|error| error.to_string())?;
+        let digest = hash_strings([json.as_str(), spec.reload.as_deref().unwrap_or_default()]);
         let file = GeneratedFile {
             file,
             inherited: self.inherited_attributes(context).await?,
             hides_output: permit.group_has_secrets()
                 || self.commands().any(|command| context.secret_commands.contains(command)),
         };
+
+        // If the same file was installed and loaded before, only a manual edit needs a repair.
         if context.checkpoints.load(template_path).await.as_ref() == Some(&digest) {
-            let compared = context
-                .helper
-                .request_files(&FilesRequest::CompareFiles(vec![file.clone()]))
-                .await??;
+            let request = FilesRequest::CompareFiles(vec![file.clone()]);
+            let compared = context.helper.request_files(&request).await??;
             if compared.files == [Ok(false)] {
+                self.has_install_failed.store(false, Relaxed);
                 return Ok(latest);
             }
+        }
+
+        let is_retry = self.has_install_failed.swap(true, Relaxed);
+        if !is_retry {
+            info!(template = %template_path, file = %spec.file.display(), "installing the file");
         }
         let staged = StagedFile {
             template: template_path.clone(),
@@ -185,6 +203,8 @@ impl Template {
             digest,
         };
         permit.install(staged, &context.helper, &context.checkpoints).await?;
+        self.has_install_failed.store(false, Relaxed);
+        info!(template = %template_path, file = %spec.file.display(), "the file is in effect");
         Ok(latest)
     }
 
@@ -249,7 +269,7 @@ impl Template {
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         loop {
             // Register the dependencies first, so that any later change triggers another run.
-            self.lock_needs().extend(needs.iter().cloned());
+            lock(&self.dependencies).extend(needs.iter().cloned());
             // Render one template at a time, because each can read a lot of data.
             let render_guard = context.rendering.lock().await;
             let (documents, latest) = self.read_inputs(template_path, &needs, context).await?;
@@ -260,15 +280,15 @@ impl Template {
                 documents,
                 members: members.clone(),
                 node: roster.member(&context.membership.me).map(template_member),
-                has_secrets: !self.spec.secrets.is_empty(),
+                has_secrets: self.has_secrets(),
             };
             let rendered = render_in_subprocess(&job).await;
             drop(render_guard);
-            match rendered
-                .map_err(|error| ApplyError::Render(format!("it cannot be rendered: {error}")))?
-            {
+            let outcome = rendered
+                .map_err(|error| ApplyError::Render(format!("it cannot be rendered: {error}")))?;
+            match outcome {
                 RenderOutcome::Text { text, needs } => {
-                    *self.lock_needs() = needs;
+                    *lock(&self.dependencies) = needs;
                     return Ok((text, latest));
                 }
                 RenderOutcome::Wrong(why) => return Err(ApplyError::Render(why)),
@@ -292,19 +312,20 @@ impl Template {
         context: &ApplyContext,
     ) -> Result<(TemplateInputs, Option<Stamp>), ApplyError> {
         let needs = needs.clone();
-        let named = query_replica(&context.membership, move |replica| {
-            let mut named = BTreeSet::new();
+        let paths = query_replica(&context.membership, move |replica| {
+            let mut paths = BTreeSet::new();
             for need in &needs {
                 let below = replica.stored_documents(&need.path).map(|(path, _)| path);
-                named.extend(below.filter(|path| need.covers(path)).cloned());
+                paths.extend(below.filter(|path| need.covers(path)).cloned());
             }
-            named
+            paths
         });
-        let named = named.await.ok_or(DocumentError::Stopping)?;
+        let paths = paths.await.ok_or(DocumentError::Stopping)?;
+
         let mut documents = TemplateInputs::new();
         let mut latest = None;
         let mut bytes = 0;
-        for batch in Vec::from_iter(named).chunks(BATCH_MAX) {
+        for batch in Vec::from_iter(paths).chunks(BATCH_MAX) {
             let batch = batch.to_vec();
             let roster = context.membership.roster();
             let spec = self.spec.clone();
@@ -323,25 +344,19 @@ impl Template {
             };
             for (path, stamp, snapshot) in snapshots {
                 latest = latest.max(stamp);
-                if let Some(snapshot) =
-                    snapshot.map_err(|why| ApplyError::Input { path: path.clone(), why })?
-                {
-                    bytes += to_json(&snapshot.public_fields).len();
-                    if bytes > INPUT_BYTES_MAX {
-                        return Err(ApplyError::Invalid(format!(
-                            "the template reads more than {INPUT_BYTES_MAX} bytes of settings"
-                        )));
-                    }
-                    documents
-                        .insert(path, snapshot.decrypted_fields.unwrap_or(snapshot.public_fields));
+                let snapshot =
+                    snapshot.map_err(|why| ApplyError::Input { path: path.clone(), why })?;
+                let Some(snapshot) = snapshot else { continue };
+                bytes += to_json(&snapshot.public_fields).len();
+                if bytes > INPUT_BYTES_MAX {
+                    return Err(ApplyError::Invalid(format!(
+                        "the template reads more than {INPUT_BYTES_MAX} bytes of settings"
+                    )));
                 }
+                documents.insert(path, snapshot.decrypted_fields.unwrap_or(snapshot.public_fields));
             }
         }
         Ok((documents, latest))
-    }
-
-    fn lock_needs(&self) -> MutexGuard<'_, BTreeSet<TemplateDependency>> {
-        self.dependencies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _, Write};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use minijinja::value::{Serde, Value};
@@ -25,6 +25,7 @@ use tokio::sync::Semaphore;
 use tracing::warn;
 
 use super::jinja;
+use crate::lock;
 use crate::snapshot::Fields;
 
 /// The first argument that selects the render subprocess.
@@ -153,18 +154,20 @@ async fn run_subprocess(job: &SubprocessJob<&RenderJob>) -> Result<RenderOutcome
     command.arg(RENDER).env_clear();
     let runner =
         Runner::new(command, RENDER_TIMEOUT).input(&request).redirect_stderr(Stdio::null());
-    let render_error = |why: &'static str| Err(SubprocessError::Limit(why));
+
     match runner.capture(OUTCOME_BYTES_MAX).await {
-        Ok(ended) if ended.is_input_cut && !ended.status.success() => {
-            render_error("the template's input is too large to render into one file")
+        Ok(captured) if captured.is_input_cut && !captured.status.success() => {
+            Err(SubprocessError::Limit("the template's input is too large to render into one file"))
         }
-        Ok(ended) if ended.status.success() => {
-            Ok(serde_json::from_slice(&ended.stdout).map_err(io::Error::from)?)
+        Ok(captured) if captured.status.success() => {
+            Ok(serde_json::from_slice(&captured.stdout).map_err(io::Error::from)?)
         }
-        Ok(_) | Err(RunError::OutputTooLarge(_)) => {
-            render_error("the template needs too much memory or time, or is nested too deeply")
+        Ok(_) | Err(RunError::OutputTooLarge(_)) => Err(SubprocessError::Limit(
+            "the template needs too much memory or time, or is nested too deeply",
+        )),
+        Err(RunError::TimedOut(_)) => {
+            Err(SubprocessError::Limit("the template takes too long to render"))
         }
-        Err(RunError::TimedOut(_)) => render_error("the template takes too long to render"),
         Err(error) => Err(io::Error::other(error).into()),
     }
 }
@@ -206,24 +209,24 @@ fn compile_in_process(templates: &[(String, String)]) -> RenderOutcome {
 
 fn render_in_process(job: RenderJob) -> RenderOutcome {
     let RenderJob { name, text, needs, documents, members, node, has_secrets } = job;
-    let value = |(path, fields): (String, Fields)| (path, Value::from(Serde(&fields)));
+    let values = documents.into_iter().map(|(path, fields)| (path, Value::from(Serde(&fields))));
     let settings = TemplateSettings {
         needs,
-        documents: documents.into_iter().map(value).collect(),
+        documents: values.collect(),
         used: Mutex::default(),
         missing: Mutex::default(),
     };
     let settings = Arc::new(settings);
-    let mut written = BoundedOutput(Vec::new());
+    let mut output = BoundedOutput(Vec::new());
     let context = context! { members => Serde(members), node => Serde(node) };
-    let done = template_environment(&settings).and_then(|environment| {
+    let rendered = template_environment(&settings).and_then(|environment| {
         let template = environment.template_from_named_str(&name, &text)?;
-        template.render_captured_to(context, &mut written).map(drop)
+        template.render_captured_to(context, &mut output).map(drop)
     });
-    if let Some(need) = lock_ignoring_poison(&settings.missing).take() {
+    if let Some(need) = lock(&settings.missing).take() {
         return RenderOutcome::Needs(need);
     }
-    match done {
+    match rendered {
         Err(error) if has_secrets => {
             let line = error.line().unwrap_or_default();
             RenderOutcome::Wrong(format!(
@@ -233,22 +236,21 @@ fn render_in_process(job: RenderJob) -> RenderOutcome {
         }
         Err(error) => RenderOutcome::Wrong(error_chain(&error)),
         Ok(()) => {
-            let needs = std::mem::take(&mut *lock_ignoring_poison(&settings.used));
-            RenderOutcome::Text { text: String::from_utf8_lossy(&written.0).into_owned(), needs }
+            let needs = std::mem::take(&mut *lock(&settings.used));
+            RenderOutcome::Text { text: String::from_utf8_lossy(&output.0).into_owned(), needs }
         }
     }
 }
 
 fn template_environment(settings: &Arc<TemplateSettings>) -> Result<Environment<'static>, Error> {
     let mut environment = jinja::environment()?;
-    let of_one = settings.clone();
-    environment.add_function("setting", move |path: &str| of_one.document(path));
-    let of_many = settings.clone();
-    environment.add_function("settings", move |path: &str| of_many.documents_below(path));
+    let for_setting = settings.clone();
+    environment.add_function("setting", move |path: &str| for_setting.document(path));
+    let for_settings = settings.clone();
+    environment.add_function("settings", move |path: &str| for_settings.documents_below(path));
     Ok(environment)
 }
 
-/// Formats an error with its chain of causes.
 fn error_chain(error: &Error) -> String {
     let mut message = error.to_string();
     let mut cause = std::error::Error::source(error);
@@ -293,16 +295,12 @@ impl TemplateSettings {
             Path::setting(path).map_err(|error| template_error(error.to_string()))?.to_string();
         let need = TemplateDependency { path: path.clone(), is_below };
         if self.needs.contains(&need) {
-            lock_ignoring_poison(&self.used).insert(need);
+            lock(&self.used).insert(need);
             return Ok(path);
         }
-        lock_ignoring_poison(&self.missing).get_or_insert(need);
+        lock(&self.missing).get_or_insert(need);
         Err(template_error(format!("{path} has not been loaded yet")))
     }
-}
-
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn template_error(message: String) -> Error {
