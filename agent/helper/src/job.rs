@@ -16,7 +16,7 @@ use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_base::process::RunError;
 use peerage_base::task::spawn;
 use peerage_base::transient_unit::installed_binary;
-use peerage_rollout_proto::updates::JobStatus;
+use peerage_rollout_proto::updates::{JobError, JobStatus};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -69,7 +69,7 @@ pub(super) fn last_job(state_dir: &Path) -> Option<JobStatus> {
     let mut status: JobStatus =
         serde_json::from_slice(&fs::read(state_dir.join(STATUS)).ok()?).ok()?;
     if !is_running {
-        status.result.get_or_insert(Err("the command was killed".to_owned()));
+        status.result.get_or_insert(Err(JobError("the command was killed".to_owned())));
     }
     Some(status)
 }
@@ -159,7 +159,7 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
             () = saving => unreachable!("the sender outlives the command"),
         }
     });
-    let result = result.map_err(|error| error.to_string());
+    let result = result.map_err(|error| JobError(error.to_string()));
     status.send_modify(|status| status.result = Some(result));
     save_status(&file, &status)
 }

@@ -139,6 +139,8 @@ impl RolloutRecords {
         if step.is_some_and(|step| self.holds_lease(step, now_ms)) {
             return Some(Progress { state: RolloutState::Running, ..progress });
         }
+
+        // The turn began when the last step ended, or when the rollout was started or continued.
         let ends =
             plan.nodes.iter().filter_map(|node| self.finished_step(node)).map(|step| step.since_ms);
         // A time from a clock that was ahead would postpone the turn, even after a continuation.
@@ -174,10 +176,9 @@ impl RolloutRecords {
         is_member: impl Fn(&NodeId) -> bool,
         now_ms: u64,
     ) -> bool {
-        let progress =
-            self.progress(&is_member, now_ms).filter(|progress| progress.current == Some(*node));
-        let since_ms = progress.and_then(|progress| progress.turn_since_ms);
-        since_ms.is_some_and(|since_ms| since_ms.abs_diff(now_ms) <= TURN_MS)
+        let Some(progress) = self.progress(&is_member, now_ms) else { return false };
+        progress.current == Some(*node)
+            && progress.turn_since_ms.is_some_and(|since_ms| since_ms.abs_diff(now_ms) <= TURN_MS)
             && !self.has_active_step(is_member, now_ms)
     }
 

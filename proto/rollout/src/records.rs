@@ -187,7 +187,7 @@ pub struct Step {
     pub had_peers: bool,
     /// The IDs of the host's problems before the command. `None` if they were not recorded.
     pub problems: Option<BTreeSet<String>>,
-    /// Whether the host was told to power off, and has not been back since.
+    /// Whether the host has begun to power off, and has not been back since.
     pub is_shut_down: bool,
     /// A copy of [`Plan::drain`], for a host that stays off until the plan has been replaced.
     pub drains: bool,
@@ -201,7 +201,7 @@ impl Step {
         !matches!(self.phase, StepPhase::Done | StepPhase::Failed) && now_ms <= self.lease_until_ms
     }
 
-    /// Returns whether the host was told to power off, and may not have done so yet.
+    /// Returns whether the host has begun to power off, and may not be off yet.
     pub fn is_powering_off(&self, now_ms: u64) -> bool {
         self.is_shut_down && self.since_ms.abs_diff(now_ms) < super::REBOOT_MS
     }

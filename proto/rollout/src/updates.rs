@@ -129,7 +129,7 @@ fn parse_removal(line: &str) -> Option<PackageRemoval> {
 /// Parses the output of `dnf --quiet check-update`. Older versions wrap a row after a long name.
 /// Under "Obsoleting Packages", each new package is followed by those that it replaces, indented.
 pub fn parse_dnf_check_update(output: &str) -> Transaction {
-    let mut found = Transaction::default();
+    let mut transaction = Transaction::default();
     let mut row = Vec::new();
     let mut is_obsoleting = false;
     let mut is_indented = false;
@@ -146,22 +146,37 @@ pub fn parse_dnf_check_update(output: &str) -> Transaction {
         let [name, available, origin] = [name, version, origin].map(str::to_owned);
         if !is_indented {
             last_new = Some(name.clone());
-            if !is_obsoleting || found.packages.iter().all(|package| package.name != name) {
-                found.packages.push(PackageUpdate { name, installed: None, available, origin });
+            if !is_obsoleting || transaction.packages.iter().all(|package| package.name != name) {
+                transaction.packages.push(PackageUpdate {
+                    name,
+                    installed: None,
+                    available,
+                    origin,
+                });
             }
         // A package may obsolete its own older versions.
         } else if is_obsoleting
             && last_new.as_ref() != Some(&name)
-            && found.removals.iter().all(|removal| removal.name != name)
+            && transaction.removals.iter().all(|removal| removal.name != name)
         {
             let replaced_by = last_new.clone();
-            found.removals.push(PackageRemoval { name, installed: Some(available), replaced_by });
+            transaction.removals.push(PackageRemoval {
+                name,
+                installed: Some(available),
+                replaced_by,
+            });
         }
     }
-    found.packages.truncate(PACKAGES_MAX);
-    found.removals.truncate(PACKAGES_MAX);
-    found
+    transaction.packages.truncate(PACKAGES_MAX);
+    transaction.removals.truncate(PACKAGES_MAX);
+    transaction
 }
+
+/// Why a job has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(transparent)]
+#[error("{0}")]
+pub struct JobError(pub String);
 
 /// The state of a job: a command that runs independently of the helper and the agent.
 ///
@@ -172,7 +187,7 @@ pub struct JobStatus {
     /// The ID that the agent gave it.
     pub id: String,
     /// How it ended, or `None` while it runs.
-    pub result: Option<Result<(), String>>,
+    pub result: Option<Result<(), JobError>>,
     /// Whether it has failed before it changed any package.
     pub is_host_unchanged: bool,
     lines: VecDeque<String>,
@@ -197,7 +212,8 @@ impl JobStatus {
 
     /// Returns the output after the first `seen` lines, and advances `seen`.
     pub fn output_after(&self, seen: &mut usize) -> String {
-        let new = self.line_count.saturating_sub(std::mem::replace(seen, self.line_count));
+        let new = self.line_count.saturating_sub(*seen);
+        *seen = self.line_count;
         let lines = self.lines.iter().skip(self.lines.len().saturating_sub(new));
         Vec::from_iter(lines.map(String::as_str)).join("\n")
     }
@@ -212,7 +228,7 @@ impl JobStatus {
 mod tests {
     use super::*;
 
-    fn rows(found: &Transaction) -> Vec<String> {
+    fn rows(transaction: &Transaction) -> Vec<String> {
         let text = |value: &Option<String>| value.clone().unwrap_or("-".to_owned());
         let row = |update: &PackageUpdate| {
             format!(
@@ -231,7 +247,12 @@ mod tests {
                 text(&removal.replaced_by)
             )
         };
-        found.packages.iter().map(row).chain(found.removals.iter().map(removal)).collect()
+        transaction
+            .packages
+            .iter()
+            .map(row)
+            .chain(transaction.removals.iter().map(removal))
+            .collect()
     }
 
     #[test]
