@@ -58,7 +58,8 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
         let HostCondition { problems, pending } = loop {
             let condition = self.host.condition().await;
             let is_booting = self.jobs.host_report().await?.is_booting;
-            if condition.pending.is_empty() && !is_booting || started.elapsed() > TIMEOUT {
+            let has_settled = condition.pending.is_empty() && !is_booting;
+            if has_settled || started.elapsed() > TIMEOUT {
                 break condition;
             }
             if started.elapsed() > HEALTHY_FOR {
@@ -79,11 +80,13 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
             self.guests.drains.plan_drain(self.membership),
             self.host.probe(Duration::ZERO)
         );
-        let [started, mut healthy_since, mut probed] = [Instant::now(); 3];
+        let started = Instant::now();
+        let mut healthy_since = started;
+        let mut probed_at = started;
         loop {
-            if probed.elapsed() > PROBE_INTERVAL {
+            if probed_at.elapsed() > PROBE_INTERVAL {
                 self.host.probe(PROBE_INTERVAL).await;
-                probed = Instant::now();
+                probed_at = Instant::now();
             }
             let is_late = started.elapsed() > TIMEOUT;
             let obstacle = match self.new_problem(step).await {

@@ -1,4 +1,7 @@
 //! Takes this node's turns in rollouts. [`peerage_rollout_proto`] describes the protocol.
+//!
+//! When the records show that it is this node's turn, the `recorder` claims it and keeps its `lease`,
+//! while `step` performs the phases: `maintenance`, the helper's `jobs`, and the `health` check.
 
 mod error;
 mod health;
@@ -14,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_base::task::spawn;
+use peerage_cluster::roster::Roster;
 use peerage_guests::Guests;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
@@ -79,20 +83,19 @@ impl Rollouts {
     }
 }
 
-/// Publishes the records whenever they change.
 async fn publish_records(membership: &Membership, records: watch::Sender<Arc<RolloutRecords>>) {
     let mut commits = membership.replica.progress();
-    let mut known = Arc::new(Vec::new());
+    let mut known_tags = Arc::new(Vec::new());
     loop {
         commits.mark_unchanged();
-        let before = known.clone();
+        let before = known_tags.clone();
         // Most commits are about something else, and parsing the steps of all nodes is not free.
         let changed = membership.replica.read(move |replica| {
             let tags = Vec::from_iter(replica.documents(ROOT).map(|(_, document)| document.tag()));
             (tags != *before).then(|| (tags, RolloutRecords::of(replica)))
         });
         if let Ok(Some((tags, current))) = changed.await {
-            known = Arc::new(tags);
+            known_tags = Arc::new(tags);
             records.send_replace(Arc::new(current));
         }
         if commits.changed().await.is_err() {
@@ -125,28 +128,28 @@ async fn take_turns(
         let current = records.borrow_and_update().clone();
         let roster = membership.roster();
         let now_ms = node.now().wall_ms;
-        let mut taken = None;
-        if current.last_step(&me).is_some_and(|step| step.is_shut_down) {
+        let last_step = current.last_step(&me);
+        if last_step.is_some_and(|step| step.is_shut_down) {
             end_shutdown(node, membership, guests, host).await;
-        } else if current.last_step(&me).is_some_and(|step| step.is_active(now_ms)) {
-            taken = StepRecorder::recover(node, membership)
-                .await
-                .map(|(recorder, rollout)| (recorder, rollout, false));
-        } else if current.is_turn_of(&me, |node| roster.is_current(node), now_ms) {
-            taken = StepRecorder::claim(node, membership)
-                .await
-                .map(|(recorder, rollout)| (recorder, Some(rollout), true));
+        } else if last_step.is_some_and(|step| step.is_active(now_ms)) {
+            if let Some((recorder, rollout)) = &StepRecorder::recover(node, membership).await {
+                let work = async {
+                    let rollout = rollout.as_ref().ok_or(StepError::Replaced)?;
+                    let jobs = Jobs::of(&recorder.step().await, host);
+                    let runner =
+                        StepRunner { node, membership, guests, host, rollout, recorder, jobs };
+                    runner.resume().await
+                };
+                recorder.hold_lease_during(work).await;
+            }
+        } else if current.is_turn_of(&me, |node| roster.is_current(node), now_ms)
+            && let Some((recorder, rollout)) = &StepRecorder::claim(node, membership).await
+        {
+            let jobs = Jobs::of(&recorder.step().await, host);
+            let runner = StepRunner { node, membership, guests, host, rollout, recorder, jobs };
+            recorder.hold_lease_during(runner.perform()).await;
         }
-        if let Some((recorder, rollout, is_new)) = &taken {
-            let work = async {
-                let rollout = rollout.as_ref().ok_or(StepError::Replaced)?;
-                let jobs = Jobs::of(&recorder.step().await, host);
-                StepRunner { node, membership, guests, host, rollout, recorder, jobs }
-                    .perform(*is_new)
-                    .await
-            };
-            recorder.hold_lease_during(work).await;
-        }
+
         // The removal of a member, or a correction of the clock, can also change whose turn it is.
         let progress = current.progress(|node| roster.is_current(node), now_ms);
         wait_for_change(&mut records, is_unfinished(progress.as_ref())).await;
@@ -192,22 +195,27 @@ async fn report_failure(node: &Node, membership: &Membership, mut records: Recor
         let roster = membership.roster();
         let progress = current.progress(|node| roster.is_current(node), node.now().wall_ms);
         let polls = is_unfinished(progress.as_ref());
-        let failure = progress.filter(|progress| progress.state == RolloutState::Failed).and_then(
-            |progress| {
-                let failed = progress.current?;
-                let marks = membership.marks();
-                let candidates = membership.members.alive().into_iter().chain([membership.me]);
-                let reporter = candidates
-                    .min_by_key(|node| (marks.maintenance(node).is_some(), *node == failed, *node));
-                (reporter == Some(membership.me)).then(|| {
-                    NoticeText::new(
-                        format!("the rollout has stopped at {}", roster.name_of(&failed)),
-                        "`peerage rollout status` shows why; then continue or cancel it",
-                    )
-                })
-            },
-        );
+        let failure = progress.and_then(|progress| failure_notice(membership, &roster, &progress));
         node.notices().set(NoticeTopic::Rollout, failure);
         wait_for_change(&mut records, polls).await;
     }
+}
+
+/// Returns the notice about a failed rollout, if this node is the one to report it.
+fn failure_notice(
+    membership: &Membership,
+    roster: &Roster,
+    progress: &Progress,
+) -> Option<NoticeText> {
+    if progress.state != RolloutState::Failed {
+        return None;
+    }
+    let failed = progress.current?;
+    let marks = membership.marks();
+    let candidates = membership.members.alive().into_iter().chain([membership.me]);
+    let reporter = candidates
+        .min_by_key(|node| (marks.maintenance(node).is_some(), *node == failed, *node))?;
+    let message = format!("the rollout has stopped at {}", roster.name_of(&failed));
+    let hint = "`peerage rollout status` shows why; then continue or cancel it";
+    (reporter == membership.me).then(|| NoticeText::new(message, hint))
 }

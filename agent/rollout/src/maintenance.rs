@@ -10,6 +10,7 @@ use peerage_node::membership::Membership;
 use peerage_rollout_proto::Plan;
 use peerage_rollout_proto::updates::SHUTDOWN;
 use tokio::time::{Instant, sleep};
+use tracing::info;
 
 use super::error::StepError;
 use super::recorder::StepRecorder;
@@ -77,20 +78,14 @@ impl RolloutMaintenance<'_> {
     pub(super) async fn end(&self) -> Result<(), StepError> {
         let marks = self.membership.marks();
         let me = &self.membership.me;
-        if marks.maintenance(me).is_none_or(|mark| !is_of_rollout(mark))
-            || !self.plan.drain && !marks.stopped(me).is_empty()
-        {
+        let is_own_mark = marks.maintenance(me).is_some_and(is_of_rollout);
+        if !is_own_mark || (!self.plan.drain && !marks.stopped(me).is_empty()) {
             return Ok(());
         }
-        let report = self
-            .guests
-            .drains
-            .resume_with(&self.request(), self.plan.drain.then_some(self.guests))
-            .await?;
-        match report.is_complete() {
-            true => Ok(()),
-            false => Err(StepError::GuestsNotStarted),
-        }
+        info!(starts_guests = self.plan.drain, "ending this node's maintenance");
+        let guests_to_start = self.plan.drain.then_some(self.guests);
+        let report = self.guests.drains.resume_with(&self.request(), guests_to_start).await?;
+        if report.is_complete() { Ok(()) } else { Err(StepError::GuestsNotStarted) }
     }
 
     fn reason(&self) -> &'static str {

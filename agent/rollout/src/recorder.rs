@@ -18,7 +18,6 @@ use tracing::{info, warn};
 use super::error::StepError;
 use super::lease::{LEASE_MS, Lease};
 
-/// How often the lease is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a write waits for the other members.
@@ -85,6 +84,8 @@ impl<'a> StepRecorder<'a> {
             Ok(((rollout, step, records.last_step(&me).cloned()), vec![edit]))
         });
         let ((rollout, step, earlier), write) = claim.await.ok()?;
+
+        // A rival claim or a cancellation may arrive while the members store this one.
         let recorder = Self { earlier, ..Self::of(node, membership, step) };
         let is_witnessed = recorder.wait_for_members(write, REPLICATION_TIMEOUT).await;
         let roster = membership.roster();
@@ -92,6 +93,7 @@ impl<'a> StepRecorder<'a> {
         if (is_witnessed || !needs_witness(&rollout, &roster, me))
             && records.upholds_claim(&rollout, &me, |node| roster.is_current(node), now_ms)
         {
+            info!(rollout = %rollout.id, command = rollout.plan.command, "the step begins");
             return Some((recorder, rollout));
         }
         recorder.write_or_warn(Step::edit(recorder.earlier.as_ref(), &me)).await;
@@ -109,6 +111,7 @@ impl<'a> StepRecorder<'a> {
             .last_step(&membership.me)
             .filter(|step| step.is_active(node.now().wall_ms))?
             .clone();
+        info!(rollout = %step.rollout, phase = ?step.phase, "resuming the interrupted step");
         let rollout = records.latest.filter(|rollout| rollout.id == step.rollout);
         Some((Self::of(node, membership, step), rollout))
     }
@@ -140,8 +143,11 @@ impl<'a> StepRecorder<'a> {
                 }
             }
         };
-        match tokio::select! { result = work => result, result = renewing => result } {
+        let result = tokio::select! { result = work => result, result = renewing => result };
+        match result {
             Ok(StepOutcome::Withdrawn) => {
+                let rollout = self.step().await.rollout;
+                info!(%rollout, "the rollout was paused or called off, so the step is withdrawn");
                 self.write_or_warn(Step::edit(self.earlier.as_ref(), &self.membership.me)).await
             }
             result => self.finish(result.map(drop)).await,
@@ -151,11 +157,15 @@ impl<'a> StepRecorder<'a> {
     /// Records the result of the step.
     pub(super) async fn finish(&self, result: Result<(), StepError>) {
         let mut step = self.step.lock().await;
-        (step.phase, step.since_ms) = (StepPhase::Done, self.node.now().wall_ms);
+        step.since_ms = self.node.now().wall_ms;
         if let Err(why) = result {
             warn!("the rollout failed on this node: {why}");
-            (step.phase, step.message, step.is_shut_down) =
-                (StepPhase::Failed, why.to_string(), false);
+            step.phase = StepPhase::Failed;
+            step.message = why.to_string();
+            step.is_shut_down = false;
+        } else {
+            info!(rollout = %step.rollout, "the step is done");
+            step.phase = StepPhase::Done;
         }
         self.write_or_warn(Step::edit(Some(&step), &self.membership.me)).await;
     }
@@ -173,7 +183,8 @@ impl<'a> StepRecorder<'a> {
     pub(super) async fn set_baseline(&self, notices: Vec<String>, problems: BTreeSet<String>) {
         let mut step = self.step.lock().await;
         if step.problems.is_none() {
-            (step.notices, step.problems) = (notices, Some(problems));
+            step.notices = notices;
+            step.problems = Some(problems);
         }
     }
 
@@ -209,19 +220,21 @@ impl<'a> StepRecorder<'a> {
         boot_id: String,
     ) -> Result<(), StepError> {
         let now_ms = self.node.now().wall_ms;
-        let is_witnessed = self.update(|step| {
-            (step.phase, step.since_ms, step.boot_id) = (StepPhase::Rebooting, now_ms, boot_id);
+        let update = self.update(|step| {
+            step.phase = StepPhase::Rebooting;
+            step.since_ms = now_ms;
+            step.boot_id = boot_id;
             step.waiting_for = None;
         });
-        match is_witnessed.await?
-            || !needs_witness(rollout, &self.membership.roster(), self.membership.me)
-        {
-            true => Ok(()),
-            false => Err(StepError::Isolated),
+        let is_witnessed = update.await?;
+        if !is_witnessed && needs_witness(rollout, &self.membership.roster(), self.membership.me) {
+            return Err(StepError::Isolated);
         }
+        Ok(())
     }
 
-    /// Changes the step, renews its lease and records it. Fails if the lease has ended.
+    /// Changes the step, renews its lease and records it. Returns whether another member has stored
+    /// it, and fails if the lease has ended.
     async fn update(&self, change: impl FnOnce(&mut Step)) -> Result<bool, StepError> {
         let mut step = self.step.lock().await;
         if !self.holds_lease(&step).await {

@@ -17,6 +17,7 @@ use peerage_rollout_proto::updates::{REBOOT, SHUTDOWN, UPGRADE, removals_error};
 use peerage_rollout_proto::{Rollout, RolloutRecords, StepPhase};
 use peerage_types::text::list_names;
 use tokio::time::{Instant, sleep};
+use tracing::info;
 
 use super::error::StepError;
 use super::health::HealthCheck;
@@ -50,22 +51,34 @@ enum Clearance {
 }
 
 impl<H: RolloutHost> StepRunner<'_, H> {
-    /// Performs the step, or the rest of it if an earlier agent began it.
-    pub(super) async fn perform(&self, is_new: bool) -> Result<StepOutcome, StepError> {
-        if is_new && !self.prepare().await? {
+    /// Performs a step that has just been claimed.
+    pub(super) async fn perform(&self) -> Result<StepOutcome, StepError> {
+        if !self.prepare().await? {
             return Ok(StepOutcome::Withdrawn);
         }
-        let begun = if is_new { self.begin().await } else { Ok(()) };
-        let result = async {
-            begun?;
-            self.complete().await
+        if let Err(why) = self.begin().await {
+            self.clear_mark().await;
+            return Err(why);
         }
-        .await;
-        // A drained node stays so for its administrator. A mere mark would only silence its alerts.
-        if result.is_err() && !self.rollout.plan.drain {
-            let _ = self.maintenance().end().await;
+        self.resume().await
+    }
+
+    /// Performs the rest of a step that this agent or an earlier one has begun.
+    pub(super) async fn resume(&self) -> Result<StepOutcome, StepError> {
+        let result = self.complete().await;
+        if result.is_err() {
+            self.clear_mark().await;
         }
         result.map(|()| StepOutcome::Done)
+    }
+
+    /// Ends the maintenance after a failure, since a mere mark would only silence the node's alerts. A
+    /// drained node stays so for its administrator.
+    async fn clear_mark(&self) {
+        if !self.rollout.plan.drain {
+            // The step reports the failure that came first.
+            let _ = self.maintenance().end().await;
+        }
     }
 
     /// Checks the host and the members, and changes nothing. Returns `false` if the rollout was paused
@@ -104,7 +117,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
             self.wait_for_members(MEMBERS_TIMEOUT).await
         };
         let stopped = async {
-            while self.latest().await.is_some_and(|rollout| !rollout.control.paused) {
+            while self.current_rollout().await.is_some_and(|rollout| !rollout.control.paused) {
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -133,14 +146,16 @@ impl<H: RolloutHost> StepRunner<'_, H> {
             return self.begin_power_cycle().await;
         }
         self.recorder.enter(StepPhase::Running).await?;
-        if self.latest().await.is_none() {
+        if self.current_rollout().await.is_none() {
             return self.undo_drain(StepError::CancelledBeforeCommand).await;
         }
+        info!(rollout = %self.rollout.id, command = plan.command, "starting the command");
         let Err(why) = self.jobs.start(&plan.command, plan.allow_removals).await else {
             return Ok(());
         };
         self.begin_job("rollout.run").end(TaskStatus::Failed, &why.to_string());
         match self.jobs.status(&plan.command).await {
+            // The command has not started, so the host is unchanged.
             Ok(None) => self.undo_drain(why.into()).await,
             _ => Err(why.into()),
         }
@@ -233,7 +248,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
     }
 
     /// Returns the rollout as it is now, unless it has called this step off.
-    async fn latest(&self) -> Option<Rollout> {
+    async fn current_rollout(&self) -> Option<Rollout> {
         Some(self.read_records().await?.0)
     }
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use peerage_inventory::{Engine, Kind, State};
-use peerage_rollout_proto::updates::{JobStatus, REBOOT, SHUTDOWN, UpdateReport};
+use peerage_rollout_proto::updates::{JobError, JobStatus, REBOOT, SHUTDOWN, UpdateReport};
 use peerage_rollout_proto::{REBOOT_MS, Step};
 use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::{Clearance, POLL_INTERVAL, StepRunner};
 use crate::error::StepError;
@@ -49,6 +49,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         let command = self.power_command();
         let why = match self.announce_power_cycle().await {
             Ok(Clearance::Clear) => {
+                info!(rollout = %self.rollout.id, command, "taking the host down");
                 // The command can end the helper before it answers, so only its job shows a failure.
                 if let Err(why) = self.jobs.try_start(command).await {
                     warn!("{why}");
@@ -70,12 +71,10 @@ impl<H: RolloutHost> StepRunner<'_, H> {
     /// Notifies the members. Their confirmations take time, so the clearance is checked again afterwards.
     async fn announce_power_cycle(&self) -> Result<Clearance, StepError> {
         let clearance = self.wait_for_members(MEMBERS_TIMEOUT).await?;
-        let (Clearance::Clear, Some(rollout)) = (&clearance, self.latest().await) else {
-            return Ok(if matches!(clearance, Clearance::Clear) {
-                Clearance::CalledOff
-            } else {
-                clearance
-            });
+        let rollout = match (clearance, self.current_rollout().await) {
+            (Clearance::Clear, Some(rollout)) => rollout,
+            (Clearance::Clear, None) => return Ok(Clearance::CalledOff),
+            (clearance, _) => return Ok(clearance),
         };
         // A VM may have been frozen during the drain or the command.
         let report = self.jobs.host_report().await?;
@@ -97,7 +96,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         Ok(self.clearance().await)
     }
 
-    /// Waits until the host has booted since `step` told it to reboot or to power off.
+    /// Waits until the host has booted since `step` began its reboot or shutdown.
     pub(super) async fn wait_for_boot(&self, step: &Step) -> Result<String, StepError> {
         let waited = Duration::from_millis(self.node.now().wall_ms.saturating_sub(step.since_ms));
         // The wall clock may be set during the wait.
@@ -106,8 +105,8 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         while self.host.boot_id() == step.boot_id {
             let status = self.jobs.status(command).await?;
             let elapsed = waited + started.elapsed();
-            match status {
-                Some(ref job @ JobStatus { result: Some(Err(ref why)), .. })
+            match &status {
+                Some(job @ JobStatus { result: Some(Err(JobError(why))), .. })
                     if elapsed > REBOOT_GRACE =>
                 {
                     let last_line = job.last_line().filter(|line| line != why).map(str::to_owned);
@@ -141,8 +140,8 @@ impl<H: RolloutHost> StepRunner<'_, H> {
             self.maintenance().end().await
         };
         let resumed = resumed.await;
-        if resumed.is_err() && !self.rollout.plan.drain {
-            let _ = self.maintenance().end().await;
+        if resumed.is_err() {
+            self.clear_mark().await;
         }
         self.recorder.set_shut_down(false).await;
         self.recorder.set_message("the host is back").await;

@@ -4,6 +4,7 @@
 use peerage_access_proto::Privilege;
 use peerage_jobs::{Job, JobSpec};
 use peerage_monitor_proto::tasks::{TaskRecord, TaskStatus};
+use peerage_rollout_proto::updates::JobError;
 use tokio::time::sleep;
 
 use super::{POLL_INTERVAL, StepRunner};
@@ -52,22 +53,23 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         result
     }
 
-    /// The job's position counts the heading and then the command's lines.
+    /// Copies the command's output into the job until the command ends. The job's position counts
+    /// the heading and then the command's lines.
     async fn copy_output(&self, job: &Job) -> Result<(), StepError> {
         let command = &self.rollout.plan.command;
         if job.position() == 0 {
             job.report_up_to(&format!("command: {command}"), 1);
         }
-        let mut seen = job.position() as usize - 1;
+        let mut copied_lines = job.position() as usize - 1;
         loop {
             let status = self.jobs.status(command).await?;
             let status = status.ok_or(StepError::HostRestarted)?;
-            let output = status.output_after(&mut seen);
+            let output = status.output_after(&mut copied_lines);
             if !output.is_empty() {
-                job.report_up_to(&output, seen as u64 + 1);
+                job.report_up_to(&output, copied_lines as u64 + 1);
             }
             if let Some(result) = status.result.clone() {
-                return result.map_err(|why| StepError::CommandFailed {
+                return result.map_err(|JobError(why)| StepError::CommandFailed {
                     last_line: status.last_line().filter(|line| *line != why).map(str::to_owned),
                     is_host_unchanged: status.is_host_unchanged,
                     why,
