@@ -29,6 +29,15 @@ const VERSION: &str = env!("PEERAGE_BUILD_VERSION");
 /// How long a command that has ended waits for its blocking calls.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The subprocesses that change the host, and have no logger of their own.
+const LOGGING_SUBPROCESSES: [&str; 5] = [
+    peerage_helper::JOB,
+    peerage_helper::RESTORE_NETWORK,
+    peerage_helper::RESTORE_STORAGE,
+    peerage_helper::units::watchdog::CHOOSE,
+    peerage_uplink::GUARD,
+];
+
 fn main() -> ExitCode {
     if let Some(exit) = run_subprocess() {
         return exit;
@@ -48,7 +57,11 @@ fn run_subprocess() -> Option<ExitCode> {
         result.inspect_err(|error| eprintln!("{error}")).is_ok()
     }
     let mut arguments = std::env::args_os().skip(1);
-    let has_succeeded = match arguments.next()?.to_str()? {
+    let name = arguments.next()?.into_string().ok()?;
+    if LOGGING_SUBPROCESSES.contains(&name.as_str()) {
+        log::begin("info").expect("the filter is valid");
+    }
+    let has_succeeded = match name.as_str() {
         transient_unit::LAUNCHER => return Some(transient_unit::launcher_main(arguments)),
         transient_unit::ATTACHER => return Some(transient_unit::attacher_main(arguments)),
         peerage_apply::RENDER => peerage_apply::render_main().is_ok(),
@@ -208,6 +221,9 @@ fn run_command(line: CommandLine) -> Exit {
         }
         Command::Logout(args) => args.run(&client_environment(), &mut console),
         command => {
+            if rustix::process::geteuid().is_root() {
+                peerage_helper::change_log::begin_for_command();
+            }
             let flags = Flags { socket: line.socket.clone(), ..Flags::default() };
             let client_environment = client_environment().with_socket_flag(line.socket);
             let client = match client_environment.client() {

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use peerage_helper_proto::Text;
 use serde::Deserialize;
+use tracing::info;
 
 use super::exec::Command;
 use crate::files::write::FileDraft;
@@ -109,6 +110,7 @@ pub(super) fn install_if_changed(draft: FileDraft) -> io::Result<bool> {
     if differs {
         draft.write_temp_file()?;
         draft.rename_into_place()?;
+        info!("wrote {}", draft.path().display());
     }
     Ok(differs)
 }
@@ -116,7 +118,10 @@ pub(super) fn install_if_changed(draft: FileDraft) -> io::Result<bool> {
 /// Removes a file. Returns whether it existed.
 pub(super) fn remove_if_exists(file: &Path) -> io::Result<bool> {
     match fs::remove_file(file) {
-        Ok(()) => Ok(true),
+        Ok(()) => {
+            info!("removed {}", file.display());
+            Ok(true)
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }

@@ -86,6 +86,7 @@ pub(super) fn is_running(config: &Path) -> bool {
 pub(super) async fn start(
     state_dir: &Path,
     id: &str,
+    name: &str,
     command: Command,
     is_unconfined: bool,
     packages: Option<PackageJob>,
@@ -114,7 +115,7 @@ pub(super) async fn start(
     }
     process.arg(JOB).arg(state_dir).stdin(Stdio::null()).process_group(0);
     let mut child = process.spawn()?;
-    info!("starting the job {id:?} of a rollout");
+    info!(command = name, "starting the job {id:?} of a rollout");
     let started = async {
         while last_job(state_dir).is_none_or(|last| last.id != id) {
             if let Some(status) = child.try_wait()?.filter(|status| !status.success()) {
@@ -160,6 +161,7 @@ pub fn job_main(state_dir: &Path) -> io::Result<()> {
         }
     });
     let result = result.map_err(|error| JobError(error.to_string()));
+    info!(has_succeeded = result.is_ok(), "the job {:?} has ended", spec.id);
     status.send_modify(|status| status.result = Some(result));
     save_status(&file, &status)
 }

@@ -11,6 +11,7 @@
 mod allowlist;
 mod allowlist_error;
 mod certs;
+pub mod change_log;
 mod client;
 mod console;
 mod editor;

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use peerage_base::process::Runner;
+use tracing::info;
 
 use super::program::{ProgramError, capture, clean_command, run_within};
 use super::updates::{PackageJob, PackageManager, RunFailure};
@@ -230,6 +231,7 @@ pub async fn start_container_engine() -> Result<(), InstallError> {
 
 async fn enable_and_start(units: &[&str]) -> Result<(), ProgramError> {
     let argv = [&["systemctl", "--quiet", "enable", "--now"], units].concat();
+    info!("enabling and starting {}", units.join(" "));
     run_within(&argv, START_TIMEOUT).await.map(drop)
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use peerage_base::process::{Output, RunError, Runner};
 use tokio::process::Command;
+use tracing::info;
 
 use super::exec::PATH;
 
@@ -78,6 +79,19 @@ pub(super) fn capture(command: Command, input: &str) -> Result<Output, RunError>
 /// validated to be one word.
 pub(super) fn run(line: &str) -> Result<String, ProgramError> {
     run_with(&Vec::from_iter(line.split_whitespace()), "", &[])
+}
+
+/// Like [`run`], for a command that changes the host. See [`change_with`].
+pub(super) fn change(line: &str) -> Result<(), ProgramError> {
+    change_with(&Vec::from_iter(line.split_whitespace()), "")
+}
+
+/// Runs a program that changes the host, and logs it if it succeeds. A failure is the caller's to
+/// report, since it may repeat. Only `input` may hold a secret.
+pub(super) fn change_with(argv: &[&str], input: &str) -> Result<(), ProgramError> {
+    run_with(argv, input, &[])?;
+    info!("ran `{}`", argv.join(" "));
+    Ok(())
 }
 
 /// Runs a program with standard input and environment variables. Returns its standard output.

@@ -22,7 +22,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
 use super::allowlist::Allowlist;
-use super::network;
+use super::{change_log, network};
 use crate::FILE;
 use crate::error::RequestError;
 use crate::storage::libvirt_pool::Pool;
@@ -162,6 +162,7 @@ fn subprocess_command() -> io::Result<Command> {
 
 /// Runs the task on standard input, and prints the response.
 pub fn host_task_main() {
+    change_log::begin_for_host_task();
     let outcome = match serde_json::from_reader::<_, HostTask>(io::stdin().lock()) {
         Ok(task) => task.execute(),
         Err(error) => Err(RequestError::Invalid(error.to_string())),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use peerage_base::atomic_file::{Replacement, sync_parent_dir};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tracing::info;
 
 use crate::UplinkError;
 
@@ -51,6 +52,7 @@ impl FileChange {
     }
 
     pub(crate) fn write(&self) -> Result<(), UplinkError> {
+        info!("applying the change: {}", self.describe());
         match &self.after {
             Some(text) => write(&self.path, text, self.mode),
             None => remove(&self.path),

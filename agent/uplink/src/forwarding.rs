@@ -6,6 +6,8 @@
 
 use std::path::Path;
 
+use tracing::info;
+
 use crate::UplinkError;
 use crate::command::{has_systemd, run};
 use crate::devices::is_plain_name;
@@ -54,6 +56,7 @@ pub fn plan_forwarding(bridge: &str) -> Result<Option<ForwardingPlan>, UplinkErr
 /// If that fails, or a rule is missing afterwards.
 pub fn apply_forwarding(plan: &ForwardingPlan) -> Result<(), UplinkError> {
     let name = unit_name(&plan.bridge);
+    info!("installing and starting {name}");
     files::write(Path::new(UNIT_DIR).join(&name), &unit(&plan.bridge), PUBLIC)?;
     run(&["systemctl", "enable", "--now", "--quiet", &name])?;
     match program_without_rule(&plan.bridge) {
@@ -75,6 +78,7 @@ pub(crate) fn bridges() -> Vec<String> {
 
 pub(crate) fn remove(bridge: &str) -> Result<(), UplinkError> {
     let name = unit_name(bridge);
+    info!("removing {name} and its firewall rules");
     run(&["systemctl", "disable", "--quiet", "--no-reload", &name])?;
     let rule = rule(bridge);
     for program in PROGRAMS.into_iter().filter(|program| has_rule(program, bridge) == Some(true)) {

@@ -19,6 +19,7 @@ use std::{env, thread};
 
 use peerage_base::atomic_file::sync_parent_dir;
 use serde::{Deserialize, Serialize};
+use tracing::info;
 
 use crate::UplinkError;
 use crate::change::{Change, Transaction};
@@ -117,6 +118,7 @@ fn run_request() -> Result<(), UplinkError> {
 
 fn attempt(transaction: &Transaction) -> Result<(), AbortError> {
     let Transaction { change, expected, peers, .. } = transaction;
+    info!("moving the addresses from {} to {}", change.old.interface, change.new.interface);
     run_all(&change.old.stop);
     for file in &change.files {
         file.write()?;
@@ -137,6 +139,7 @@ fn attempt(transaction: &Transaction) -> Result<(), AbortError> {
         return Err(AbortError::Differs(differences));
     }
 
+    info!("{} works, and awaits confirmation", change.new.interface);
     files::write_json(STATUS, &Status::AwaitingConfirmation)?;
     wait_for_confirmation()
 }
@@ -316,6 +319,7 @@ fn install_recovery_unit() -> Result<(), UplinkError> {
          ExecStart={program} {GUARD} {AT_BOOT}\n\
          TimeoutStartSec=120\n"
     );
+    info!("installing {RECOVERY_UNIT}");
     files::write(RECOVERY_UNIT, &unit, PUBLIC)?;
 
     let link = Path::new(RECOVERY_LINK);
@@ -325,6 +329,9 @@ fn install_recovery_unit() -> Result<(), UplinkError> {
 }
 
 fn remove_recovery_unit() -> Result<(), UplinkError> {
+    if Path::new(RECOVERY_UNIT).exists() {
+        info!("removing {RECOVERY_UNIT}");
+    }
     files::remove(RECOVERY_LINK)?;
     files::remove(RECOVERY_UNIT)
 }

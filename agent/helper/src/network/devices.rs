@@ -6,7 +6,7 @@ use super::error::NetworkError;
 use super::observe::{self, Device, Host};
 use super::pass::{NO_DOCUMENT, Pass};
 use super::{addresses, guest_ports, ports, sysctls, tunnels};
-use crate::program::run_with;
+use crate::program::change_with;
 
 /// Deletes peerage's devices that the plan lacks, or that cannot be changed to match it.
 pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
@@ -29,9 +29,9 @@ pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), Netwo
     for device in &stale {
         let document = device.link_in(plan).map_or(NO_DOCUMENT, |link| &link.document);
         if pass.needs(document, &format!("ip link delete dev {}", device.ifname)) {
-            let deleted = run_with(&["ip", "link", "delete", "dev", &device.ifname], "", &[]);
+            let deleted = change_with(&["ip", "link", "delete", "dev", &device.ifname], "");
             if document != NO_DOCUMENT {
-                pass.report(document, deleted.map(drop));
+                pass.report(document, deleted);
             }
         }
     }
@@ -122,7 +122,7 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
     outcome = outcome.and(set_mtu(link, is_new, pass));
     sysctls::reconcile(link, pass);
     if is_new && pass.needs(document, &format!("ip link set dev {name} alias")) {
-        run_with(&["ip", "link", "set", "dev", name.as_str(), "alias", &alias], "", &[])?;
+        change_with(&["ip", "link", "set", "dev", name.as_str(), "alias", &alias], "")?;
     }
     if link.autostart
         && !device.is_up()

@@ -7,6 +7,7 @@ use std::{env, fs, io, thread};
 
 use peerage_network::{Leases, Link, Plan, dnsmasq_options, parse_leases};
 use rustix::process::{Pid, Signal, kill_process};
+use tracing::info;
 
 use super::error::NetworkError;
 use super::pass::{NO_DOCUMENT, Pass};
@@ -90,7 +91,9 @@ fn start(
     let scope = ["systemd-run", "--scope", "--collect", "--quiet", &description];
     let scope = if env::var_os("INVOCATION_ID").is_some() { &scope[..] } else { &[] };
     let started = run_with(&[scope, &["dnsmasq", &config_argument(config)]].concat(), "", &[]);
-    started.map(drop).map_err(explain_port_conflict)
+    started.map_err(explain_port_conflict)?;
+    info!("started the DHCP server of {}", link.name);
+    Ok(())
 }
 
 /// Names the port in dnsmasq's errors, which do not (`dhcp.c`, `dhcp6.c` and `network.c`).
@@ -108,6 +111,7 @@ fn explain_port_conflict(error: ProgramError) -> NetworkError {
 
 fn stop(config: &Path) {
     if let Some(pid) = running(config) {
+        info!("stopping the DHCP server of {}", config.display());
         let _ = kill_process(pid, Signal::TERM);
         // Its successor needs its ports.
         for _ in (0..100).take_while(|_| running(config).is_some()) {

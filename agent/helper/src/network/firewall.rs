@@ -5,10 +5,11 @@ use std::net::IpAddr;
 
 use peerage_network::{LinkKind, NftTable, Plan, forward_rules, nft_tables};
 use sha2::{Digest, Sha256};
+use tracing::info;
 
 use super::observe;
 use super::pass::{NO_DOCUMENT, Pass};
-use crate::program::{ProgramError, is_installed, run, run_with};
+use crate::program::{ProgramError, change, is_installed, run, run_with};
 
 const CHAIN: &str = "PEERAGE-FORWARD";
 
@@ -40,6 +41,9 @@ pub(super) fn load_table(table: &NftTable<'_>, pass: &mut Pass<'_>) -> Result<bo
     }
     let loaded = run_with(&["nft", "-f", "-"], &table.script, &[]).map(drop);
     pass.report_all(&table.documents, &loaded);
+    if loaded.is_ok() {
+        info!("updated the nftables table {name}");
+    }
     match (&loaded, table.documents.is_empty()) {
         (_, true) => pass.state.rules.remove(name),
         (Ok(()), false) => pass.state.rules.insert(name.to_owned(), observe_table(table)),
@@ -80,7 +84,7 @@ fn forget_untranslated_flows(plan: &Plan) {
 
         for guest in BTreeSet::from_iter(flows.lines().filter_map(untranslated_source)) {
             // It fails if the flows have ended meanwhile.
-            let _ = run(&format!("conntrack --delete --orig-src {guest} --reply-dst {guest}"));
+            let _ = change(&format!("conntrack --delete --orig-src {guest} --reply-dst {guest}"));
         }
     }
 }
@@ -176,6 +180,7 @@ fn allow_forwarding(
         (false, true) => {}
     }
     run_with(&[&format!("{program}-restore"), "--wait", "--noflush"], &(script + "COMMIT\n"), &[])?;
+    info!("updated the chain {CHAIN} of {program}");
 
     let listing = run(&format!("{program} --wait --list-rules"))?;
     pass.state.rules.insert(program.to_owned(), chain_digest(rules, &listing));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::observe::{Device, access_vlan};
 use super::pass::{Mode, Pass};
 use super::state::write_json;
-use crate::program::{ProgramError, run_with};
+use crate::program::{ProgramError, change_with};
 
 const FILE: &str = "detached.json";
 
@@ -80,18 +80,18 @@ pub(super) fn reattach(pass: &mut Pass<'_>) -> io::Result<()> {
 }
 
 /// An access port is down meanwhile, so that it is never in the default VLAN.
-fn attach(name: &str, bridge: &str, vlan: Option<u64>) -> Result<String, ProgramError> {
+fn attach(name: &str, bridge: &str, vlan: Option<u64>) -> Result<(), ProgramError> {
     let Some(vlan) = vlan.map(|vlan| vlan.to_string()) else {
         return set_link(name, &["master", bridge]);
     };
     set_link(name, &["down", "master", bridge])?;
-    run_with(&["bridge", "vlan", "del", "dev", name, "vid", "1"], "", &[])?;
-    run_with(&["bridge", "vlan", "add", "dev", name, "vid", &vlan, "pvid", "untagged"], "", &[])?;
+    change_with(&["bridge", "vlan", "del", "dev", name, "vid", "1"], "")?;
+    change_with(&["bridge", "vlan", "add", "dev", name, "vid", &vlan, "pvid", "untagged"], "")?;
     set_link(name, &["up"])
 }
 
-fn set_link(name: &str, words: &[&str]) -> Result<String, ProgramError> {
-    run_with(&[&["ip", "link", "set", "dev", name], words].concat(), "", &[])
+fn set_link(name: &str, words: &[&str]) -> Result<(), ProgramError> {
+    change_with(&[&["ip", "link", "set", "dev", name], words].concat(), "")
 }
 
 fn load(state_dir: &Path) -> Vec<Detached> {

@@ -27,6 +27,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use peerage_network::{NetworkAction, NetworkReport, NetworkRequest, Plan};
+use tracing::info;
 
 pub(crate) use self::error::NetworkError;
 use self::pass::{Mode, Pass};
@@ -70,6 +71,7 @@ pub(super) fn reconcile(
         }
         NetworkAction::Confirm if !pass.report.is_saved => {
             state::save_plan(&restorable, state_dir)?;
+            info!("saved the networks for the next boot in {}", state_dir.display());
             pass.report.is_saved = true;
         }
         _ => {}

@@ -8,11 +8,12 @@ use std::io::Write;
 use std::path::Path;
 
 use peerage_network::{LinkName, NetworkReport, Plan};
+use tracing::info;
 
 use super::error::NetworkError;
 use super::observe::{self, Host};
 use super::state::{self, State};
-use crate::program::{ProgramError, run};
+use crate::program::{self, ProgramError};
 
 /// The document under which removals are listed, since theirs may be gone.
 pub(super) const NO_DOCUMENT: &str = "";
@@ -78,7 +79,7 @@ impl<'d> Pass<'d> {
         if !self.needs(document, line) {
             return Ok(());
         }
-        run(line).map(drop)
+        program::change(line)
     }
 
     /// Like [`change`](Self::change), but a failure becomes the document's problem.
@@ -117,6 +118,7 @@ impl<'d> Pass<'d> {
         let written = file.and_then(|mut file| {
             if self.needs(document, &format!("sysctl net/{key}={value}")) {
                 file.write_all(value.as_bytes())?;
+                info!("set the kernel parameter net/{key} to {value}");
             }
             Ok(())
         });

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use peerage_base::route::route_to;
 use peerage_network::{ETHERNET_MTU, Link, LinkKind, vxlan_overhead};
+use tracing::info;
 
 use super::error::NetworkError;
 use super::observe::{self, Host};
@@ -75,6 +76,7 @@ pub(super) fn reconcile_peers(
     commands.extend(missing.map(|peer| format!("fdb append {FLOOD_MAC} dev {name} dst {peer}\n")));
     // A learned entry may have aged out meanwhile. The next comparison shows a real failure.
     let _ = run_with(&["bridge", "-force", "-batch", "-"], &commands, &[]);
+    info!("set the peers of the tunnel {name} to {peers:?}");
     Ok(())
 }
 

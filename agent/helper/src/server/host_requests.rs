@@ -227,7 +227,7 @@ impl HelperServer {
             refresh_record: refresh_record_path(&self.allowlist_path, &state_dir),
         });
         let _lock = self.lock_resource("job".to_owned()).await;
-        let started = job::start(&state_dir, id, command, is_unconfined, packages).await;
+        let started = job::start(&state_dir, id, name, command, is_unconfined, packages).await;
         started.map_err(|error| {
             RequestError::Process(format!("the command {name} cannot be started: {error}"))
         })?;

@@ -12,6 +12,7 @@ use peerage_helper_proto::BackupUpload;
 use peerage_storage::Layout;
 use rustix::fs::Dir;
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tracing::info;
 
 use super::StorageError;
 use super::probe::{StorageProbe, probe_storage, resolve_storage_dir};
@@ -131,6 +132,7 @@ fn prune(directory: &OwnedFd, new: &str, keep: u32, age_min_s: u64) -> io::Resul
     }
 
     for name in expired_files(&older, new, keep, age_min_s) {
+        info!("deleting the expired backup {name}");
         unlink_if_exists(directory, name)?;
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::program::{ProgramError, run};
+use crate::program::{ProgramError, change, run};
 
 const VIRSH: &str = "virsh --quiet --connect qemu:///system";
 
@@ -20,11 +20,11 @@ pub(crate) fn define(id: &str, pool: &Pool) -> Result<(), ProgramError> {
             Pool::Directory(path) => format!("dir --target {path}"),
             Pool::VolumeGroup(name) => format!("logical --source-name {name} --target /dev/{name}"),
         };
-        run(&format!("{VIRSH} pool-define-as peerage-{id} {source}"))?;
-        run(&format!("{VIRSH} pool-autostart peerage-{id}"))?;
+        change(&format!("{VIRSH} pool-define-as peerage-{id} {source}"))?;
+        change(&format!("{VIRSH} pool-autostart peerage-{id}"))?;
     }
     if !is_listed(id, "")? {
-        run(&format!("{VIRSH} pool-start peerage-{id}"))?;
+        change(&format!("{VIRSH} pool-start peerage-{id}"))?;
     }
     Ok(())
 }
@@ -33,10 +33,10 @@ pub(crate) fn define(id: &str, pool: &Pool) -> Result<(), ProgramError> {
 pub(crate) fn undefine(id: &str, pool: &Pool) -> Result<(), ProgramError> {
     // Stopping the pool of a volume group would deactivate its volumes.
     if matches!(pool, Pool::Directory(_)) && is_listed(id, "")? {
-        run(&format!("{VIRSH} pool-destroy peerage-{id}"))?;
+        change(&format!("{VIRSH} pool-destroy peerage-{id}"))?;
     }
     if is_listed(id, "--all --persistent")? {
-        run(&format!("{VIRSH} pool-undefine peerage-{id}"))?;
+        change(&format!("{VIRSH} pool-undefine peerage-{id}"))?;
     }
     Ok(())
 }

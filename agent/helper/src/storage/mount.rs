@@ -207,12 +207,13 @@ fn judge(report: ProbeReport, path: &str, storage: &Storage) -> Result<HostRespo
 /// Unmounts a share whose handle is stale, unless it is in use. Nothing is forced or stopped.
 async fn unmount_stale_share(path: &str, unit: &str) -> Result<(), StorageError> {
     let _ = run_systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
-    match is_mounted(path)? {
-        true => Err(StorageError::StaleHandle(format!(
+    if is_mounted(path)? {
+        return Err(StorageError::StaleHandle(format!(
             "{path} has a stale file handle, because the server has replaced the export; it is mounted again once the programs that use it have stopped (`fuser -vm {path}` lists them)"
-        ))),
-        false => Ok(()),
+        )));
     }
+    info!("unmounted {path}, because its file handle is stale");
+    Ok(())
 }
 
 /// Installs the unit and mounts the storage. Returns how the active mount matches the unit. A
@@ -267,6 +268,7 @@ async fn install_and_start_mount_unit(
         && unit_property(name, "UnitFileState").await? == "enabled";
     if !is_known {
         run_systemctl(&["enable", "--quiet", "--no-reload", name]).await?;
+        info!("enabled {name} for storage/{id}");
         reload_systemd().await?;
     }
     if !is_up {

@@ -14,7 +14,7 @@ use super::pool_status::{
     zfs_status,
 };
 use super::{StorageError, ceph};
-use crate::program::{require_installed, run, run_with};
+use crate::program::{change, require_installed, run, run_with};
 
 const LVM_REPORT: &str = "--noheadings --units b --nosuffix -o";
 
@@ -36,7 +36,7 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
             // A volume of a shared group must be active only on the node that uses it. Autoactivation
             // respects what the administrator has excluded.
             if !is_active && !shared {
-                run(&format!("vgchange --activate ay {vgname}"))?;
+                change(&format!("vgchange --activate ay {vgname}"))?;
             }
             Usage::from_vgs(&report).map(PoolStatus::of)
         }
@@ -52,7 +52,7 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
             let report_line = format!("lvs --separator | {LVM_REPORT} {THIN_COLUMNS} {vgname}");
             let mut status = thin_pool_status(&run(&report_line)?, thinpool);
             if status.is_none() {
-                run(&format!("lvchange --activate y {pool}"))?;
+                change(&format!("lvchange --activate y {pool}"))?;
                 status = thin_pool_status(&run(&report_line)?, thinpool);
             }
             status
@@ -105,7 +105,7 @@ fn import_and_probe_dataset(dataset: &str) -> Result<Option<PoolStatus>, Storage
         // Without `-f`, a pool that another host uses is refused. Without `-N`, the pool would
         // choose where root mounts it.
         let line = format!("zpool import -N -d /dev/disk/by-id -o cachefile=none {pool}");
-        run(&line).map_err(|why| {
+        change(&line).map_err(|why| {
             StorageError::Unreachable(format!(
                 "{why}; attach its disks, or leave this node out of `nodes`"
             ))
@@ -132,8 +132,10 @@ fn log_in(portal: &str, target: &str) -> Result<Usage, StorageError> {
         })?;
         let node = format!("iscsiadm --mode node --targetname {target} --portal {portal}");
         // An existing record is kept, because it may hold CHAP credentials.
-        run(&node).or_else(|_| run(&format!("{node} --op new")))?;
-        run(&format!("{node} --login")).map_err(|why| {
+        if run(&node).is_err() {
+            change(&format!("{node} --op new"))?;
+        }
+        change(&format!("{node} --login")).map_err(|why| {
             StorageError::Unreachable(format!(
                 "{why}; check that {portal} is up, exports this target and accepts this initiator"
             ))

@@ -12,6 +12,7 @@ use std::{fs, thread};
 use peerage_base::transient_unit::installed_binary;
 use peerage_storage::{GUEST_UNITS, Volume};
 use tokio::sync::Mutex;
+use tracing::info;
 
 use crate::FILE;
 use crate::allowlist::Allowlist;
@@ -62,6 +63,7 @@ async fn reconcile_unit() -> Result<(), StorageError> {
     if recorded_ids(EXTENSION).is_empty() {
         if link.is_symlink() {
             run_systemctl(&["disable", "--quiet", "--no-reload", UNIT]).await?;
+            info!("disabled {UNIT}");
         }
         write_or_remove(file, None, 0o644).await?;
         return Ok(());
@@ -80,6 +82,7 @@ async fn reconcile_unit() -> Result<(), StorageError> {
     write_or_remove(file, Some(text), 0o644).await?;
     if !link.is_symlink() {
         run_systemctl(&["enable", "--quiet", "--no-reload", UNIT]).await?;
+        info!("enabled {UNIT}");
     }
     Ok(())
 }

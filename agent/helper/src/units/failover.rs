@@ -6,9 +6,10 @@ use std::{fs, io, thread};
 
 use peerage_base::atomic_file::Replacement;
 use peerage_base::transient_unit::installed_binary;
+use tracing::info;
 
 use super::boot_volumes::is_supported;
-use super::shutdown::{systemctl, write_and_enable};
+use super::shutdown::{check_unit, systemctl, write_and_enable};
 use super::{shutdown, watchdog};
 use crate::FILE;
 use crate::program::{require_installed, run_with};
@@ -85,7 +86,8 @@ pub fn write_drop_ins() -> io::Result<()> {
         let file = directory.join("peerage.conf");
         if fs::read_to_string(&file).ok().as_ref() != Some(&text) {
             fs::create_dir_all(&directory)?;
-            Replacement::new(file).mode(0o644).write(text.as_bytes())?;
+            Replacement::new(&file).mode(0o644).write(text.as_bytes())?;
+            info!("wrote {}", file.display());
             is_changed = true;
         }
     }
@@ -143,7 +145,7 @@ pub fn find_problem(state: &Path) -> Option<String> {
     if state != state_dir(Path::new(FILE)) {
         return Some(format!("failover needs the allowlist {FILE}"));
     }
-    if systemctl(&["is-active", GUARD]).is_err() {
+    if !check_unit("is-active", GUARD) {
         return Some(format!("the unit {GUARD} is not active"));
     }
     shutdown::find_problem(state)

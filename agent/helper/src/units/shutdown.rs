@@ -10,12 +10,15 @@ use std::{fs, io};
 
 use peerage_base::atomic_file::Replacement;
 use peerage_base::transient_unit::installed_binary;
+use tracing::info;
 
 use super::boot_volumes::is_supported;
 use crate::FILE;
-use crate::program::run_with;
+use crate::program::{change_with, run_with};
 use crate::storage::mount::UNIT_DIR;
 use crate::vms::{CONTAINER_EXTENSION, RECORD_EXTENSION, state_dir};
+
+const SYSTEMCTL: [&str; 3] = ["systemctl", "--quiet", "--no-ask-password"];
 
 const UNIT: &str = "peerage-vms.service";
 const START_UNIT: &str = "peerage-vms-start.service";
@@ -51,6 +54,7 @@ pub(crate) fn write_and_enable(unit: &str, template: &str) -> io::Result<bool> {
     let previous = fs::read_to_string(&file).ok();
     if previous.as_ref() != Some(&text) {
         Replacement::new(&file).mode(0o644).write(text.as_bytes())?;
+        info!("wrote {}", file.display());
         if previous.is_some() {
             systemctl(&["daemon-reload"])?;
         }
@@ -72,7 +76,8 @@ pub fn remove_if_unused(allowlist_path: &Path) -> io::Result<()> {
         let file = Path::new(UNIT_DIR).join(unit);
         if file.is_file() {
             systemctl(&["disable", "--no-reload", "--now", unit])?;
-            fs::remove_file(file)?;
+            fs::remove_file(&file)?;
+            info!("removed {}", file.display());
         }
     }
     systemctl(&["daemon-reload"])
@@ -84,11 +89,11 @@ pub fn find_problem(state: &Path) -> Option<String> {
     if state != state_dir(allowlist_path) || !is_supported(allowlist_path) {
         return Some(format!("{UNIT} needs systemd, and the allowlist {FILE}"));
     }
-    if systemctl(&["is-enabled", UNIT]).is_err() {
+    if !check_unit("is-enabled", UNIT) {
         return Some(format!("{UNIT} is not installed or not enabled"));
     }
     let mut units = [UNIT, GUEST_TARGET].into_iter();
-    let unit = units.find(|unit| systemctl(&["is-active", unit]).is_err())?;
+    let unit = units.find(|unit| !check_unit("is-active", unit))?;
     Some(format!("the unit {unit} is not active"))
 }
 
@@ -97,7 +102,7 @@ pub fn find_order_problem(state: &Path) -> Option<String> {
     if let Some(problem) = find_problem(state) {
         return Some(problem);
     }
-    let is_enabled = systemctl(&["is-enabled", START_UNIT]).is_ok();
+    let is_enabled = check_unit("is-enabled", START_UNIT);
     (!is_enabled).then(|| format!("{START_UNIT} is not installed or not enabled"))
 }
 
@@ -111,7 +116,12 @@ fn has_guests(allowlist_path: &Path) -> io::Result<bool> {
     Ok(paths.any(|path| path.extension().is_some_and(|extension| records.contains(&extension))))
 }
 
-pub(crate) fn systemctl(arguments: &[&str]) -> io::Result<()> {
-    let argv = [&["systemctl", "--quiet", "--no-ask-password"], arguments].concat();
-    run_with(&argv, "", &[]).map(drop).map_err(io::Error::other)
+/// Returns the answer to a `query` of systemctl, such as `is-active`.
+pub(super) fn check_unit(query: &str, unit: &str) -> bool {
+    run_with(&[&SYSTEMCTL[..], &[query, unit]].concat(), "", &[]).is_ok()
+}
+
+/// Runs and logs a command of systemctl that changes units.
+pub(super) fn systemctl(arguments: &[&str]) -> io::Result<()> {
+    change_with(&[&SYSTEMCTL, arguments].concat(), "").map_err(io::Error::other)
 }

@@ -8,7 +8,9 @@
 use std::path::Path;
 use std::{env, fs, io};
 
-use crate::program::run_with;
+use tracing::info;
+
+use crate::program::{change_with, run_with};
 
 /// The first argument that selects the choice of a device.
 pub const CHOOSE: &str = "@choose-watchdog";
@@ -113,10 +115,12 @@ pub fn choose_main() -> io::Result<()> {
     let root = Path::new("/");
     let mut path = find_usable(root, probe);
     if path.is_none() {
-        run_with(&["modprobe", "softdog", "nowayout=0"], "", &[]).map_err(io::Error::other)?;
+        change_with(&["modprobe", "softdog", "nowayout=0"], "").map_err(io::Error::other)?;
         path = find_usable(root, probe);
     }
     let path = path.ok_or_else(|| io::Error::other("no watchdog accepts sanlock's timeout"))?;
+
+    info!("wdmd gets the watchdog {path}");
 
     // Debian and Fedora name the variable differently. The last `-w` counts.
     let mut options = String::new();

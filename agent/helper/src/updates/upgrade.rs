@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
+use tracing::info;
 
 use super::UpdateError;
 use super::manager::{DefaultCommand, PackageManager, error_line, is_lock_conflict, to_ms};
@@ -64,6 +65,7 @@ impl PackageJob {
         line: &str,
         run: &impl AsyncFn(Vec<String>) -> Result<(), RunFailure>,
     ) -> Result<(), UpdateError> {
+        info!("running `{line}`");
         let started = Instant::now();
         loop {
             let Err(failure) = run(line.split_whitespace().map(str::to_owned).collect()).await

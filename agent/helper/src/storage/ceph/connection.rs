@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::is_ceph_fsid;
+use tracing::info;
 
 use super::client::CephClient;
 use crate::files::error_at;
@@ -63,13 +64,17 @@ impl CephConnection {
         let path = self.path();
         fs::create_dir_all(STATE_DIR)
             .and_then(|()| Replacement::new(&path).mode(0o600).write(self.to_config().as_bytes()))
-            .map_err(|error| error_at(&path, error))
+            .map_err(|error| error_at(&path, error))?;
+        info!("stored the Ceph connection of storage/{}", self.storage);
+        Ok(())
     }
 
     /// Removes the connection of a storage that no longer has a key.
     pub(super) fn remove(id: &str) {
         // It exists only if the storage had a key before.
-        let _ = fs::remove_file(record_path(id));
+        if fs::remove_file(record_path(id)).is_ok() {
+            info!("removed the Ceph connection of storage/{id}");
+        }
     }
 
     /// The timeouts are for qemu-img. Ceph ignores the option with the user.

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::CephConnection;
 use crate::files::error_at;
-use crate::program::{ProgramError, run_with};
+use crate::program::{ProgramError, change_with};
 use crate::storage::StorageError;
 
 const VIRSH: [&str; 4] = ["virsh", "--quiet", "--connect", "qemu:///system"];
@@ -112,7 +112,7 @@ fn has_secret(uuid: &VmId) -> bool {
 }
 
 fn virsh(arguments: &[&str], input: &str) -> Result<(), ProgramError> {
-    run_with(&[&VIRSH, arguments].concat(), input, &[]).map(drop)
+    change_with(&[&VIRSH, arguments].concat(), input)
 }
 
 fn write_config(path: &str, config: &str) -> io::Result<()> {
