@@ -83,11 +83,8 @@ impl HelperClient {
 
     /// Returns the error for a helper that is not listening. Outside the demo, it says `remedy`.
     fn explain_absence(&self, remedy: impl Into<String>) -> HelperError {
-        HelperError::NotRunning(if self.is_demo() {
-            DEMO_MESSAGE.to_owned()
-        } else {
-            remedy.into()
-        })
+        let message = if self.is_demo() { DEMO_MESSAGE.to_owned() } else { remedy.into() };
+        HelperError::NotRunning(message)
     }
 
     /// Sends a request and returns whether anything changed.
@@ -125,17 +122,14 @@ impl HelperClient {
         request: &FilesRequest,
     ) -> Result<Result<FilesOutcome, HelperError>, HelperError> {
         let exchange = async {
-            let stream = self.connect_and_send(request).await?;
-            let mut line = Vec::new();
-            BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
+            let line = self.exchange_line(request).await?;
             Ok(match serde_json::from_slice(&line) {
                 Ok(HelperResponse::Failed(why)) => Err(HelperError::Failed(why)),
                 _ => Ok(serde_json::from_slice(&line)?),
             })
         };
-        Ok(with_response_timeout(exchange)
-            .await?
-            .unwrap_or_else(|| Err(self.explain_absence(NOT_RUNNING_MESSAGE))))
+        let outcome = with_response_timeout(exchange).await?;
+        Ok(outcome.unwrap_or_else(|| Err(self.explain_absence(NOT_RUNNING_MESSAGE))))
     }
 
     /// Sends a request about the host's storage or network.
@@ -238,12 +232,7 @@ impl HelperClient {
         &self,
         request: &HostRequest,
     ) -> Result<Option<HostResponse>, HelperError> {
-        let exchange = async {
-            let stream = self.connect_and_send(request).await?;
-            let mut line = Vec::new();
-            BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
-            Ok(serde_json::from_slice(&line)?)
-        };
+        let exchange = async { Ok(serde_json::from_slice(&self.exchange_line(request).await?)?) };
         with_response_timeout(exchange).await
     }
 
@@ -288,7 +277,7 @@ impl HelperClient {
     /// # Errors
     /// If the allowlist does not permit it, or the port is in use. The message says what to do.
     pub async fn listen(&self) -> Result<TcpListener, HelperError> {
-        let reply = self.call_with_fd(&Request::Listen).await?;
+        let reply = with_response_timeout(self.send_and_receive(&Request::Listen)).await?;
         match reply.ok_or_else(|| self.explain_absence(NOT_RUNNING_MESSAGE))? {
             (HelperResponse::Failed(why), _) => Err(HelperError::Failed(why)),
             (_, Some(socket)) => Ok(socket.into()),
@@ -329,13 +318,10 @@ impl HelperClient {
         [FILE.into(), self.socket.clone()]
     }
 
-    async fn call(&self, request: &Request) -> Result<Option<HelperResponse>, HelperError> {
-        Ok(self.call_with_fd(request).await?.map(|(answer, _)| answer))
-    }
-
     /// Sends a request with a timeout. Returns `None` if the helper is not listening.
-    async fn call_with_fd(&self, request: &Request) -> Result<Option<HelperReply>, HelperError> {
-        with_response_timeout(self.send_and_receive(request)).await
+    async fn call(&self, request: &Request) -> Result<Option<HelperResponse>, HelperError> {
+        let reply = with_response_timeout(self.send_and_receive(request)).await?;
+        Ok(reply.map(|(response, _)| response))
     }
 
     async fn send_and_receive(&self, request: &Request) -> io::Result<HelperReply> {
@@ -344,6 +330,14 @@ impl HelperClient {
         let mut answer = vec![first];
         BufReader::new(stream).take(RESPONSE_BYTES_MAX).read_until(b'\n', &mut answer).await?;
         Ok((serde_json::from_slice(&answer)?, socket))
+    }
+
+    /// Sends a request, and returns the first line of the response.
+    async fn exchange_line(&self, request: &impl Serialize) -> io::Result<Vec<u8>> {
+        let stream = self.connect_and_send(request).await?;
+        let mut line = Vec::new();
+        BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
+        Ok(line)
     }
 
     async fn connect_and_send(&self, request: &impl Serialize) -> io::Result<UnixStream> {

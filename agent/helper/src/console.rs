@@ -75,6 +75,7 @@ impl ConsoleSpec {
         spawn_with_socket(command, CONSOLE, self).await
     }
 
+    /// Opens the console, and returns whether it gives access to the host.
     async fn open(&self) -> Result<(Box<dyn Attachment>, bool), GuestError> {
         self.request.validate().map_err(GuestError::failed)?;
         match (&self.target, self.authorize(false)?) {
@@ -108,6 +109,7 @@ impl ConsoleSpec {
         }
     }
 
+    /// Relays the console until it ends or the allowlist withdraws it, and returns its exit code.
     async fn serve(&self, socket: &MessageSocket) -> Result<Option<u8>, GuestError> {
         // A command would inherit signals that are ignored, as under nohup, but not handlers.
         let _handlers =
@@ -137,16 +139,10 @@ impl ConsoleSpec {
 /// Starts the login shell of the helper's user, or a command in that user's home directory.
 fn start_host_shell(request: &ConsoleRequest) -> Result<AttachedProcess, GuestError> {
     let user = User::from_uid(geteuid()).ok().flatten();
-    let home = user
-        .as_ref()
-        .filter(|user| user.dir.is_dir())
-        .and_then(|user| user.dir.to_str())
-        .unwrap_or("/");
-    let shell = user
-        .as_ref()
-        .filter(|user| user.shell.is_file())
-        .and_then(|user| user.shell.to_str())
-        .unwrap_or("/bin/sh");
+    let home = user.as_ref().map(|user| &user.dir).filter(|home| home.is_dir());
+    let home = home.and_then(|home| home.to_str()).unwrap_or("/");
+    let shell = user.as_ref().map(|user| &user.shell).filter(|shell| shell.is_file());
+    let shell = shell.and_then(|shell| shell.to_str()).unwrap_or("/bin/sh");
     let name = user.as_ref().map_or("", |user| &user.name);
     let argv =
         if request.command.is_empty() { vec![shell, "-l"] } else { request.command_or_shell() };

@@ -79,48 +79,44 @@ pub(super) async fn run_command(
 
     let runner = command_runner(&argv, options.environment, command.timeout())
         .input(options.input.as_bytes());
-    let (printed, last) = watch::channel(String::new());
+    let (kept, output) = watch::channel(String::new());
     let ended = match options.mask {
         Some(mask) => {
             runner.stream_lines(MASKED_LINE_MAX, masked_logger(name.to_owned(), mask.clone())).await
         }
         None if options.has_secrets => runner.stream_lines(LINE_MAX, |_| {}).await,
+        None if options.is_quiet => {
+            runner.stream_lines(LINE_MAX, move |line| keep_start(line, &kept)).await
+        }
         None => {
-            let logged_as = (!options.is_quiet).then(|| name.to_owned());
-            let keeps_all = options.reports_all_output;
-            let mut is_rest = false;
-            let streaming = runner.stream_lines(LINE_MAX, move |line| {
-                let is_split = line.len() as u64 == LINE_MAX && !line.ends_with(b"\n");
-                let is_part = std::mem::replace(&mut is_rest, is_split) || is_split;
-                record_line(line, is_part, logged_as.as_deref(), &printed, keeps_all);
-            });
-            streaming.await
+            let logger = plain_logger(name.to_owned(), kept, options.reports_all_output);
+            runner.stream_lines(LINE_MAX, logger).await
         }
     };
+    let output = output.borrow().clone();
 
-    let failure = match &ended {
-        Ok(status) if status.success() => None,
-        Ok(status) => Some(format!("failed ({status})")),
+    let why = match ended {
+        Ok(status) if status.success() => {
+            if !options.is_quiet {
+                info!("the command {name} is done");
+            }
+            return Ok(output);
+        }
+        Ok(status) => format!("failed ({status})"),
         Err(RunError::Spawn(error)) => {
             let why = format!("cannot be started ({}): {error}", argv[0]);
             return Err(failure_message(name, &why).into());
         }
         Err(RunError::TimedOut(timeout)) => {
-            Some(format!("took longer than {} s, and was ended", timeout.as_secs()))
+            format!("took longer than {} s, and was ended", timeout.as_secs())
         }
-        Err(error) => Some(format!("cannot be waited for: {error}")),
+        Err(error) => format!("cannot be waited for: {error}"),
     };
-    let output = last.borrow().clone();
-    let outcome = match failure {
-        None => Ok(output),
-        Some(why) => Err(CommandError { message: failure_message(name, &why), output }),
-    };
-    match &outcome {
-        _ if options.is_quiet => {}
-        Ok(_) => info!("the command {name} is done"),
-        Err(why) => warn!("{why}"),
+    let error = CommandError { message: failure_message(name, &why), output };
+    if !options.is_quiet {
+        warn!("{error}");
     }
-    outcome
+    Err(error)
 }
 
 fn failure_message(name: &str, why: &str) -> String {
@@ -155,36 +151,40 @@ fn masked_logger(name: String, mask: SecretMask) -> impl FnMut(&[u8]) {
     }
 }
 
-/// Records a line of a command's output. With a `name`, logs it and keeps the last line, or all with
-/// `keeps_all`. Without a `name`, logs nothing and keeps the first lines. `is_part` marks a piece of an
-/// overlong line, in which the agent could not recognize a secret.
-fn record_line(
-    line: &[u8],
-    is_part: bool,
-    name: Option<&str>,
-    last: &watch::Sender<String>,
-    keeps_all: bool,
-) {
-    let text = String::from_utf8_lossy(line).trim().to_owned();
-    match name {
-        _ if text.is_empty() => {}
-        Some(name) => {
-            info!("{name}: {text}");
-            let text = if is_part {
-                "(a long line, which is in the helper's journal)".to_owned()
-            } else {
-                text
-            };
-            last.send_modify(|kept| match kept.len() {
-                _ if !keeps_all => *kept = text,
-                0 => *kept = text,
-                _ if is_part && kept.ends_with(&text) => {}
-                1..OUTPUT_BYTES_MAX => kept.extend(["\n", &text]),
-                _ if kept.ends_with(OUTPUT_CUT) => {}
-                _ => *kept += OUTPUT_CUT,
-            });
+/// Returns a function that logs a command's lines, and keeps the last one, or all with `keeps_all`.
+/// An overlong line is not kept, because the agent could not recognize a secret in its pieces.
+fn plain_logger(name: String, kept: watch::Sender<String>, keeps_all: bool) -> impl FnMut(&[u8]) {
+    let mut is_rest = false;
+    move |line| {
+        let is_split = line.len() as u64 == LINE_MAX && !line.ends_with(b"\n");
+        let is_piece = is_rest || is_split;
+        is_rest = is_split;
+
+        let line = String::from_utf8_lossy(line);
+        let text = line.trim();
+        if text.is_empty() {
+            return;
         }
-        None if last.borrow().len() as u64 >= LINE_MAX => {}
-        None => last.send_modify(|all| *all = format!("{all} {text}").trim().to_owned()),
+        info!("{name}: {text}");
+
+        let text = if is_piece { "(a long line, which is in the helper's journal)" } else { text };
+        kept.send_modify(|kept| {
+            let is_repeated = is_piece && kept.ends_with(text);
+            if !keeps_all || kept.is_empty() {
+                *kept = text.to_owned();
+            } else if !is_repeated && kept.len() < OUTPUT_BYTES_MAX {
+                kept.extend(["\n", text]);
+            } else if !is_repeated && !kept.ends_with(OUTPUT_CUT) {
+                *kept += OUTPUT_CUT;
+            }
+        });
+    }
+}
+
+/// Appends a line to the output, which is joined into one line and ends soon after [`LINE_MAX`] bytes.
+fn keep_start(line: &[u8], kept: &watch::Sender<String>) {
+    let text = String::from_utf8_lossy(line);
+    if (kept.borrow().len() as u64) < LINE_MAX {
+        kept.send_modify(|kept| *kept = format!("{kept} {}", text.trim()).trim().to_owned());
     }
 }

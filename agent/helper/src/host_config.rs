@@ -1,7 +1,6 @@
 //! Applies settings sections to the host's own configuration, if the allowlist enables them: host
 //! names, time servers and trusted certificate authorities.
 
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -42,10 +41,10 @@ pub(super) struct SectionTarget {
 impl SectionTarget {
     /// Returns the table's validation error, if any.
     pub(super) fn validation_error(&self) -> Option<&'static str> {
-        let places = [&self.file, &self.block, &self.folder].into_iter().flatten();
-        match places.clone().count() {
-            1 if places.clone().all(|place| place.is_absolute()) => None,
-            1 => Some("names a path that is not absolute"),
+        let paths = Vec::from_iter([&self.file, &self.block, &self.folder].into_iter().flatten());
+        match paths[..] {
+            [path] if path.is_absolute() => None,
+            [_] => Some("names a path that is not absolute"),
             _ => Some("must have exactly one of file, block and folder"),
         }
     }
@@ -74,30 +73,33 @@ impl SectionTarget {
             (_, Some(file), _) => install_if_changed(FileDraft::edit_existing(file, |old| {
                 replace_managed_block(old, text)
             })?),
-            (_, _, Some(folder)) => {
-                let mut is_changed = false;
-                let names: Vec<_> =
-                    texts.iter().map(|text| format!("{FILE_PREFIX}{}", text.name)).collect();
-                for (name, text) in names.iter().zip(texts) {
-                    is_changed |=
-                        install_if_changed(whole_file_draft(&folder.join(name), &text.text)?)?;
-                }
-                let entries = match fs::read_dir(folder) {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(is_changed),
-                    entries => entries?,
-                };
-                for entry in entries {
-                    let name = entry?.file_name();
-                    let is_ours = name.to_str().is_some_and(|name| name.starts_with(FILE_PREFIX));
-                    if is_ours && !names.iter().any(|known| OsStr::new(known) == name) {
-                        is_changed |= remove_if_exists(&folder.join(name))?;
-                    }
-                }
-                Ok(is_changed)
-            }
+            (_, _, Some(folder)) => write_folder(folder, texts),
             (None, None, None) => Ok(false),
         }
     }
+}
+
+/// Writes one file for each text, and removes our other files. Returns whether anything changed.
+fn write_folder(folder: &Path, texts: &[Text]) -> io::Result<bool> {
+    let mut is_changed = false;
+    let mut names = Vec::new();
+    for text in texts {
+        let name = format!("{FILE_PREFIX}{}", text.name);
+        is_changed |= install_if_changed(whole_file_draft(&folder.join(&name), &text.text)?)?;
+        names.push(name);
+    }
+
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(is_changed),
+        entries => entries?,
+    };
+    for entry in entries {
+        let Ok(name) = entry?.file_name().into_string() else { continue };
+        if name.starts_with(FILE_PREFIX) && !names.contains(&name) {
+            is_changed |= remove_if_exists(&folder.join(name))?;
+        }
+    }
+    Ok(is_changed)
 }
 
 fn whole_file_draft(path: &Path, text: &str) -> io::Result<FileDraft> {
@@ -145,7 +147,9 @@ fn replace_managed_block(old: &[u8], block: &str) -> io::Result<Vec<u8>> {
     };
     let mut new = before.concat();
     if !block.is_empty() {
-        new.extend(new.last().is_some_and(|last| *last != b'\n').then_some(b'\n'));
+        if !new.is_empty() && !new.ends_with(b"\n") {
+            new.push(b'\n');
+        }
         for line in [BEGIN].into_iter().chain(block.lines()).chain([END]) {
             new.extend(line.bytes().chain(*b"\n"));
         }

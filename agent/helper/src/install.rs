@@ -33,41 +33,65 @@ pub(super) async fn install_files(
     let mut changed = Vec::new();
     let mut paths = BTreeSet::new();
     for file in files {
-        let prepared = match paths.insert(file.file.path.clone()) {
-            true => prepare(allowlist, file, is_dry_run).await,
-            false => {
-                Err(RequestError::Invalid(format!("{} is given twice", file.file.path.display())))
-            }
+        let is_repeated = !paths.insert(file.file.path.clone());
+        let prepared = if is_repeated {
+            Err(RequestError::Invalid(format!("{} is given twice", file.file.path.display())))
+        } else {
+            prepare(allowlist, file, is_dry_run).await
         };
-        let prepared = prepared
-            .map_err(|error| FileError(error.to_string()))
-            .inspect_err(|why| warn!("not done: {why}"));
-        results.push(prepared.map(|file| file.map(|file| changed.push(file)).is_some()));
+        match prepared {
+            Ok(changed_file) => {
+                results.push(Ok(changed_file.is_some()));
+                changed.extend(changed_file);
+            }
+            Err(why) => {
+                warn!("not done: {why}");
+                results.push(Err(FileError(why.to_string())));
+            }
+        }
     }
     if is_dry_run || changed.is_empty() {
         return FilesOutcome { files: results, rejection: None, output: None };
     }
-    let outcome = replace_and_check(&changed, has_secrets).await;
-    let finish =
-        if outcome.is_ok() { FileDraft::remove_backup } else { FileDraft::restore_previous };
-    let output = outcome.as_ref().err().map(|error| error.output.clone()).unwrap_or_default();
-    let mut rejection = outcome.err().map(|CommandError { message: why, .. }| match &changed[..] {
-        [only] => format!("{} was not changed: {why}", only.draft.path().display()),
-        all => format!("none of the {} files of this program was changed: {why}", all.len()),
-    });
-    for ChangedFile { draft, .. } in &changed {
+
+    let (rejection, output) = match replace_and_check(&changed, has_secrets).await {
+        Ok(()) => (commit(&changed).await, String::new()),
+        Err(error) => (Some(roll_back(&changed, &error.message).await), error.output),
+    };
+    if let Some(why) = &rejection {
+        warn!("not done: {why}");
+    }
+    FilesOutcome { files: results, rejection, output: Some(output) }
+}
+
+/// Removes the backups of files that were accepted. Returns what has failed, if anything.
+async fn commit(files: &[ChangedFile<'_>]) -> Option<String> {
+    let mut rejection = None;
+    for ChangedFile { draft, .. } in files {
         let _ = run_draft_step(draft, FileDraft::remove_temp_file).await;
-        match (run_draft_step(draft, finish).await, &mut rejection) {
+        match (run_draft_step(draft, FileDraft::remove_backup).await, &mut rejection) {
             (Ok(()), None) => info!("wrote {}", draft.path().display()),
             (Ok(()), Some(_)) => {}
             (Err(why), Some(rejection)) => *rejection = format!("{why}; {rejection}"),
             (Err(why), None) => rejection = Some(why.message),
         }
     }
-    if let Some(why) = &rejection {
-        warn!("not done: {why}");
+    rejection
+}
+
+/// Restores the previous files. Returns the rejection, after any failures of the restore.
+async fn roll_back(files: &[ChangedFile<'_>], why: &str) -> String {
+    let mut rejection = match files {
+        [only] => format!("{} was not changed: {why}", only.draft.path().display()),
+        _ => format!("none of the {} files of this program was changed: {why}", files.len()),
+    };
+    for ChangedFile { draft, .. } in files {
+        let _ = run_draft_step(draft, FileDraft::remove_temp_file).await;
+        if let Err(why) = run_draft_step(draft, FileDraft::restore_previous).await {
+            rejection = format!("{why}; {rejection}");
+        }
     }
-    FilesOutcome { files: results, rejection, output: Some(output) }
+    rejection
 }
 
 /// Validates the request for one file. Returns `None` if the file is up to date.
@@ -77,11 +101,10 @@ async fn prepare(
     is_dry_run: bool,
 ) -> Result<Option<ChangedFile<'_>>, RequestError> {
     let GeneratedFile { file, inherited, .. } = generated;
-    let check = file
-        .check
-        .clone()
-        .map(|name| allowlist.find_command(&name).map(|command| (name, command)))
-        .transpose()?;
+    let check = match &file.check {
+        Some(name) => Some((name.clone(), allowlist.find_command(name)?)),
+        None => None,
+    };
     let folder = allowlist.dir_containing(&file.path, file.has_secrets)?.path.clone();
     check_path_characters(&file.path)?;
     let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
@@ -115,22 +138,19 @@ async fn replace_and_check(
     for file in files {
         run_draft_step(&file.draft, FileDraft::write_temp_file).await?;
     }
+
     let mut later_checks = Vec::new();
-    let mut seen = BTreeSet::new();
     for ChangedFile { draft, check } in files {
-        match check {
-            Some((name, command)) if checks_before_install(command) => {
-                run_command(
-                    name,
-                    command,
-                    RunOptions { file: Some(&draft.temp_path()), ..options },
-                )
-                .await?;
-            }
-            Some((name, command)) if seen.insert(name) => later_checks.push((name, command)),
-            _ => {}
+        let Some((name, command)) = check else { continue };
+        if checks_before_install(command) {
+            let temp_path = draft.temp_path();
+            run_command(name, command, RunOptions { file: Some(&temp_path), ..options }).await?;
+        } else if !later_checks.contains(&(name, command)) {
+            later_checks.push((name, command));
         }
     }
+
+    // A single rename needs no backup, because nothing after it can fail.
     for file in files {
         if files.len() > 1 || !later_checks.is_empty() {
             run_draft_step(&file.draft, FileDraft::back_up_previous).await?;
@@ -167,7 +187,7 @@ async fn run_draft_step<T: Send + 'static>(
     draft: &Arc<FileDraft>,
     step: fn(&FileDraft) -> io::Result<T>,
 ) -> Result<T, CommandError> {
-    let own = draft.clone();
-    let done = run_blocking(draft.path(), move |_| step(&own)).await;
+    let shared_draft = draft.clone();
+    let done = run_blocking(draft.path(), move |_| step(&shared_draft)).await;
     done.map_err(|error| error.to_string().into())
 }

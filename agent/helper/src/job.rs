@@ -105,6 +105,7 @@ pub(super) async fn start(
         packages,
     };
     fs::write(state_dir.join(SPEC), serde_json::to_vec(&spec)?)?;
+
     let mut process = tokio::process::Command::new("/proc/self/exe");
     if is_unconfined && is_confined()? {
         process = tokio::process::Command::new("systemd-run");
@@ -116,6 +117,8 @@ pub(super) async fn start(
     process.arg(JOB).arg(state_dir).stdin(Stdio::null()).process_group(0);
     let mut child = process.spawn()?;
     info!(command = name, "starting the job {id:?} of a rollout");
+
+    // The job runs once it has saved its first status.
     let started = async {
         while last_job(state_dir).is_none_or(|last| last.id != id) {
             if let Some(status) = child.try_wait()?.filter(|status| !status.success()) {
@@ -170,6 +173,7 @@ fn save_status(file: &Replacement<'_>, status: &watch::Sender<JobStatus>) -> io:
     file.write(&serde_json::to_vec(&*status.borrow())?)
 }
 
+/// Runs a default package command in its steps, and any other command as it is.
 async fn run(
     spec: &JobSpec,
     state_dir: &Path,
@@ -206,8 +210,9 @@ async fn run_program(
     let mut environment = vec![("DEBIAN_FRONTEND", "noninteractive")];
     environment.extend(apt_config.map(|file| ("APT_CONFIG", file)));
     let lines = status.clone();
-    let mut seen = 0;
-    status.borrow().output_after(&mut seen);
+    // Skip the output of the job's earlier programs.
+    let mut output_cursor = 0;
+    status.borrow().output_after(&mut output_cursor);
     let limit = Duration::from_secs(spec.timeout_s).saturating_sub(started.elapsed());
     let runner = command_runner(argv, &environment, limit).input(b"");
     let why = match runner.stream_lines(LINE_MAX, move |line| record_line(line, &lines)).await {
@@ -219,7 +224,7 @@ async fn run_program(
         }
         Err(error) => error.to_string(),
     };
-    Err(RunFailure { why, output: status.borrow().output_after(&mut seen) })
+    Err(RunFailure { why, output: status.borrow().output_after(&mut output_cursor) })
 }
 
 /// Adds a line of output to the status, and prints it for the journal.

@@ -100,24 +100,26 @@ pub fn run_with(
     input: &str,
     variables: &[(&str, &str)],
 ) -> Result<String, ProgramError> {
-    let [program, args @ ..] = argv else {
-        return Err(ProgramError::Failed("no program is configured".to_owned()));
-    };
-    require_installed(program)?;
-    let mut command = clean_command(program);
-    command.args(args).envs(variables.iter().copied());
-    into_stdout(program, capture(command, input))
+    let mut command = installed_command(argv)?;
+    command.envs(variables.iter().copied());
+    into_stdout(argv[0], capture(command, input))
 }
 
 /// Runs a program with a timeout of its own. Returns its standard output.
 pub(super) async fn run_within(argv: &[&str], timeout: Duration) -> Result<String, ProgramError> {
+    let runner = Runner::new(installed_command(argv)?, timeout);
+    into_stdout(argv[0], runner.capture(OUTPUT_BYTES_MAX).await)
+}
+
+/// Returns the command for `argv`, unless its program is missing.
+fn installed_command(argv: &[&str]) -> Result<Command, ProgramError> {
     let [program, args @ ..] = argv else {
         return Err(ProgramError::Failed("no program is configured".to_owned()));
     };
     require_installed(program)?;
     let mut command = clean_command(program);
     command.args(args);
-    into_stdout(program, Runner::new(command, timeout).capture(OUTPUT_BYTES_MAX).await)
+    Ok(command)
 }
 
 /// Returns a command that inherits no environment, and prints in English.

@@ -56,19 +56,7 @@ pub(crate) fn read_converted(path: &Path) -> Result<String, AllowlistError> {
         ))
     })?;
 
-    // The first of these that means the same keeps the comments, and with them what `deny` has disabled.
-    let current = strip_bom(&current).to_owned();
-    let former: String = strip_bom(&former).lines().map(|line| format!("{line}\n")).collect();
-    // An earlier conversion may have written the file, and failed to rename the former one.
-    let former = if current.contains(&former) { String::new() } else { former };
-    let texts = [join(&current, &former), join(&former, &current), current.clone()];
-    let text =
-        texts.into_iter().find(|text| text.parse::<Table>().is_ok_and(|table| table == merged));
-    let text = text.unwrap_or_else(|| {
-        let old_lines = former.lines().chain(current.lines());
-        let comments: Vec<&str> = old_lines.filter(|line| line.starts_with('#')).collect();
-        format!("{merged}\n{}\n", comments.join("\n"))
-    });
+    let text = merge_texts(&current, &former, &merged);
     if !is_locked {
         return Ok(text);
     }
@@ -77,6 +65,25 @@ pub(crate) fn read_converted(path: &Path) -> Result<String, AllowlistError> {
         Err(error) => debug!(%error, "the former allowlist is not converted yet"),
     }
     Ok(text)
+}
+
+/// Returns a text that means `merged`. It keeps the comments, and with them what `deny` has disabled.
+fn merge_texts(current: &str, former: &str, merged: &Table) -> String {
+    let current = strip_bom(current);
+    let mut former: String = strip_bom(former).lines().map(|line| format!("{line}\n")).collect();
+    // An earlier conversion may have written the file, and failed to rename the former one.
+    if current.contains(&former) {
+        former.clear();
+    }
+
+    for text in [join(current, &former), join(&former, current), current.to_owned()] {
+        if text.parse::<Table>().is_ok_and(|table| table == *merged) {
+            return text;
+        }
+    }
+    let old_lines = former.lines().chain(current.lines());
+    let comments: Vec<&str> = old_lines.filter(|line| line.starts_with('#')).collect();
+    format!("{merged}\n{}\n", comments.join("\n"))
 }
 
 /// Fails while a former file beside `path` would allow again what an edit of `path` withdraws.

@@ -121,23 +121,25 @@ pub(crate) async fn stream_reports<F: Future<Output = bool>>(
 ) {
     info!("lists the guests of {} for the agent", site.source);
     let (sender, mut reports) = mpsc::channel(1);
-    let (mut from, mut to) = stream.split();
+    let (mut reader, mut writer) = stream.split();
     let watching = async move {
         if let Some(error) = engines::watch(site, &sender).await {
             let _ = sender.send(Report::Trouble { health: Health::Denied, why: error.why }).await;
         }
     };
     let writing = async move {
-        write_json_line(&mut to, &HelperResponse::Done { changed: false }).await?;
+        write_json_line(&mut writer, &HelperResponse::Done { changed: false }).await?;
         while let Some(report) = reports.recv().await {
-            is_allowed().await.then_some(())?;
-            write_json_line(&mut to, &report).await?;
+            if !is_allowed().await {
+                return None;
+            }
+            write_json_line(&mut writer, &report).await?;
         }
         Some(())
     };
     tokio::select! {
         _ = async { tokio::join!(watching, writing) } => {}
-        _ = from.read_u8() => {}
+        _ = reader.read_u8() => {}
     }
 }
 

@@ -133,6 +133,10 @@ impl Allowlist {
 
     /// Returns the first validation error, as a phrase whose subject is the file.
     fn validation_error(&self) -> Option<String> {
+        self.directory_error().or_else(|| self.table_error()).or_else(|| self.command_error())
+    }
+
+    fn directory_error(&self) -> Option<String> {
         let of_storages = self.storage.iter().flat_map(|mounts| &mounts.folders);
         let of_files = self.folders.iter().map(|folder| &folder.path);
         let scratch = self.backups.iter().flat_map(|backups| &backups.scratch);
@@ -152,7 +156,10 @@ impl Allowlist {
                 ));
             }
         }
+        None
+    }
 
+    fn table_error(&self) -> Option<String> {
         let known = HostConfigKind::ALL.map(HostConfigKind::name);
         for (name, section) in &self.sections {
             if !known.contains(&name.as_str()) {
@@ -170,17 +177,21 @@ impl Allowlist {
                 return Some(format!("has an error in [dns.{name}]: it {fault}"));
             }
         }
-        if let Some(fault) = self.engines.validation_error([&self.logs, &self.consoles]) {
-            return Some(format!("has an error in [guests]: it {fault}"));
-        }
+        let fault = self.engines.validation_error([&self.logs, &self.consoles])?;
+        Some(format!("has an error in [guests]: it {fault}"))
+    }
 
-        let of_hooks =
-            self.hooks.iter().flat_map(|(name, hook)| hook.commands().map(move |one| (name, one)));
-        let of_sections =
-            self.sections.iter().filter_map(|(name, one)| Some((name, one.post_change_command()?)));
-        let listed = self.commands.iter().map(|(name, command)| (name, command.clone()));
-        let of_updates = self.updates.iter().map(|(name, run)| (name, update_command(run)));
-        for (name, command) in listed.chain(of_sections).chain(of_hooks).chain(of_updates) {
+    fn command_error(&self) -> Option<String> {
+        let mut commands = Vec::from_iter(self.commands.clone());
+        for (name, section) in &self.sections {
+            commands.extend(section.post_change_command().map(|command| (name.clone(), command)));
+        }
+        for (name, hook) in &self.hooks {
+            commands.extend(hook.commands().map(|command| (name.clone(), command)));
+        }
+        commands.extend(self.updates.iter().map(|(name, run)| (name.clone(), update_command(run))));
+
+        for (name, command) in commands {
             if command.run.first().is_none_or(String::is_empty) {
                 return Some(format!("names no program for {name}"));
             }
@@ -266,6 +277,7 @@ impl Allowlist {
                 "to allow it, run `peerage helper allow snapshots` as root".into(),
             ));
         }
+        // `[vms]` and `[containers]` imply access to the engine of the guests that peerage manages.
         let is_implied = match (source.engine, access) {
             (Engine::Incus, EngineAccess::ManagedPower | EngineAccess::List) => {
                 self.containers.is_some()
@@ -300,12 +312,11 @@ impl Allowlist {
         let (folders, types) =
             self.storage.map(|storage| (storage.folders, storage.types)).unwrap_or_default();
         let types = types.unwrap_or_else(|| Storage::TYPES.map(str::to_owned).into());
-        let backups = self.backups.unwrap_or_default();
         let policy = VmPolicy {
             forbids_vms: self.vms.is_none(),
             vms: self.vms.unwrap_or_else(AllowedVms::for_containers),
             containers: self.containers,
-            backups,
+            backups: self.backups.unwrap_or_default(),
             failover: self.failover,
             devices: self.devices,
             folders,
@@ -354,11 +365,9 @@ impl Allowlist {
         has_secrets: bool,
     ) -> Result<&AllowedDir, AllowlistError> {
         let source = self.source.display();
-        let above = self
-            .folders
-            .iter()
-            .filter(|folder| file.starts_with(&folder.path) && file != folder.path);
-        let Some(folder) = above.max_by_key(|folder| folder.path.as_os_str().len()) else {
+        let containing =
+            self.folders.iter().filter(|dir| file.starts_with(&dir.path) && file != dir.path);
+        let Some(folder) = containing.max_by_key(|dir| dir.path.as_os_str().len()) else {
             return Err(AllowlistError::NotAllowed(format!(
                 "writing {} is not allowed on this node: as root, add its directory to {source} \
                  as [[folder]]",

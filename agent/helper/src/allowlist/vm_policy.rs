@@ -125,10 +125,7 @@ impl VmPolicy {
     /// Returns how long a backup or a copy of a disk may make no progress.
     pub fn stall_timeout(&self) -> Duration {
         const DEFAULT_S: u32 = 300;
-        let seconds = match self.backups.stall_timeout {
-            Some(seconds) => seconds.get(),
-            None => DEFAULT_S,
-        };
+        let seconds = self.backups.stall_timeout.map_or(DEFAULT_S, NonZeroU32::get);
         Duration::from_secs(seconds.into())
     }
 }

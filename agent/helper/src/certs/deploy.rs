@@ -48,12 +48,9 @@ const ASIDE_MAX: u32 = 100;
 pub(crate) fn deploy_certificate(allowed_dir: &Path, cert: &CertFiles) -> io::Result<bool> {
     let files = bundle::build_files(cert)?;
     let below = cert.folder.strip_prefix(allowed_dir).map_err(io::Error::other)?;
-    let folder = nofollow::reopen_readable(nofollow::open_descendant_dir(
-        nofollow::open_allowlisted_dir(allowed_dir)?,
-        below,
-        true,
-    )?)?;
-    let versions = VersionsDir { folder, path: &cert.folder };
+    let allowed_dir = nofollow::open_allowlisted_dir(allowed_dir)?;
+    let folder = nofollow::open_descendant_dir(allowed_dir, below, true)?;
+    let versions = VersionsDir { folder: nofollow::reopen_readable(folder)?, path: &cert.folder };
     let current = versions.read_current_link()?;
     if matches!(current, CurrentLink::Foreign) && !cert.adopt {
         return Err(io::Error::other(
@@ -61,6 +58,8 @@ pub(crate) fn deploy_certificate(allowed_dir: &Path, cert: &CertFiles) -> io::Re
              set adopt=true to move it aside",
         ));
     }
+
+    // Clean up after a process that was killed.
     versions.remove_version_dir(UNFINISHED)?;
     nofollow::unlink_if_exists(&versions.folder, NEXT_LINK)?;
     if let CurrentLink::Ours(version) = &current {
@@ -70,6 +69,7 @@ pub(crate) fn deploy_certificate(allowed_dir: &Path, cert: &CertFiles) -> io::Re
             return Ok(false);
         }
     }
+
     let number = versions.list_versions()?.last().map_or(1, |last| last.number.saturating_add(1));
     let version = CertVersion { number, serial: cert.serial.clone() };
     let name = version.to_string();
@@ -137,9 +137,10 @@ impl VersionsDir<'_> {
     /// Lists all versions, oldest first.
     fn list_versions(&self) -> io::Result<Vec<CertVersion>> {
         let names = nofollow::list_names(&self.folder)?;
-        let mut all: Vec<_> = names.iter().filter_map(|name| CertVersion::parse(name)).collect();
-        all.sort();
-        Ok(all)
+        let mut versions: Vec<_> =
+            names.iter().filter_map(|name| CertVersion::parse(name)).collect();
+        versions.sort();
+        Ok(versions)
     }
 
     /// Returns whether a version has exactly these file contents, owners and modes.
@@ -150,8 +151,8 @@ impl VersionsDir<'_> {
                 return Ok(false);
             }
         }
-        let about = fstat(&folder)?;
-        Ok(about.st_uid == geteuid().as_raw() && about.st_mode & 0o777 == FOLDER_MODE)
+        let stat = fstat(&folder)?;
+        Ok(stat.st_uid == geteuid().as_raw() && stat.st_mode & 0o777 == FOLDER_MODE)
     }
 
     fn write_version(&self, name: &str, files: &[NewFile]) -> io::Result<()> {
@@ -201,9 +202,9 @@ impl VersionsDir<'_> {
     fn prune_old_versions(&self, current: &CertVersion) -> io::Result<()> {
         // The new symlink must be durable before a version that it replaced is removed.
         fsync(&self.folder)?;
-        let all = self.list_versions()?;
-        let previous = all.iter().rfind(|old| *old < current && old.serial != current.serial);
-        for old in all.iter().filter(|old| *old != current && Some(*old) != previous) {
+        let versions = self.list_versions()?;
+        let previous = versions.iter().rfind(|old| *old < current && old.serial != current.serial);
+        for old in versions.iter().filter(|old| *old != current && Some(*old) != previous) {
             if let Err(error) = self.remove_version_dir(&old.to_string()) {
                 warn!("{old} stays in {}: {error}", self.path.display());
             }
@@ -223,10 +224,8 @@ impl VersionsDir<'_> {
     }
 
     fn open_subdir(&self, name: &str) -> io::Result<OwnedFd> {
-        nofollow::reopen_readable(nofollow::open_descendant_dir(
-            self.folder.try_clone()?,
-            Path::new(name),
-            false,
-        )?)
+        let subdir =
+            nofollow::open_descendant_dir(self.folder.try_clone()?, Path::new(name), false)?;
+        nofollow::reopen_readable(subdir)
     }
 }

@@ -68,8 +68,8 @@ enum HookStyle {
 impl DnsHook {
     /// Returns the hook's commands as configured.
     pub(crate) fn commands(&self) -> impl Iterator<Item = Command> {
-        let all = [&self.run].into_iter().chain(&self.cleanup);
-        all.map(|run| Command { run: run.clone(), timeout: self.timeout })
+        let lines = [&self.run].into_iter().chain(&self.cleanup);
+        lines.map(|run| Command { run: run.clone(), timeout: self.timeout })
     }
 
     /// Returns the table's validation error, if any, as a phrase without a subject, such as "has
@@ -109,6 +109,7 @@ impl DnsHook {
             ))
             .into());
         }
+
         let private = Permissions::from_mode(0o700);
         let scratch =
             tempfile::Builder::new().prefix("peerage-dns-").permissions(private).tempdir();
@@ -118,10 +119,11 @@ impl DnsHook {
             ))
         })?;
         let Some(argv) = self.command_line(change, scratch.path()) else { return Ok(false) };
+
         let has_secrets = !change.environment.is_empty();
         let mask = has_secrets.then(|| SecretMask::new(change.environment.values()));
         let environment = self.hook_environment(change);
-        let with = RunOptions {
+        let options = RunOptions {
             environment: &environment,
             has_secrets,
             mask: mask.as_ref(),
@@ -133,7 +135,7 @@ impl DnsHook {
             ""
         };
         let command = Command { run: argv, timeout: self.timeout };
-        run_command(&name, &command, with)
+        run_command(&name, &command, options)
             .await
             .map_err(|why| RequestError::Process(format!("{why}{hidden}")))?;
         let done = if change.is_added { "added" } else { "removed" };

@@ -31,15 +31,11 @@ pub(crate) fn publish_challenge_response(
     text: Option<String>,
 ) -> io::Result<bool> {
     check_webroot_file(token, text.as_deref()).map_err(io::Error::other)?;
-    let folder = match nofollow::open_descendant_dir(
-        nofollow::open_allowlisted_dir(root)?,
-        Path::new(CHALLENGES),
-        text.is_some(),
-    ) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && text.is_none() => {
-            return Ok(false);
-        }
-        place => nofollow::reopen_readable(place?)?,
+    let root_dir = nofollow::open_allowlisted_dir(root)?;
+    let is_added = text.is_some();
+    let folder = match nofollow::open_descendant_dir(root_dir, Path::new(CHALLENGES), is_added) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !is_added => return Ok(false),
+        folder => nofollow::reopen_readable(folder?)?,
     };
     let path = root.join(CHALLENGES).join(token);
     let Some(text) = text else {

@@ -71,20 +71,15 @@ impl HelperClient {
         let response = timeout(START_TIMEOUT, self.exchange_guest(request, capability, None)).await;
         let ((), socket) = response
             .map_err(|_| GuestError::failed("the privileged helper does not respond"))??;
-        let socket = net::UnixStream::from(
-            socket.ok_or_else(|| GuestError::failed(HelperError::SocketNotReceived))?,
-        );
-        socket
-            .set_nonblocking(true)
-            .and_then(|()| UnixStream::from_std(socket))
-            .map_err(GuestError::failed)
+        let socket = socket.ok_or_else(|| GuestError::failed(HelperError::SocketNotReceived))?;
+        let socket = net::UnixStream::from(socket);
+        socket.set_nonblocking(true).map_err(GuestError::failed)?;
+        UnixStream::from_std(socket).map_err(GuestError::failed)
     }
 
     /// Returns the features that the helper advertises.
     pub(crate) async fn advertised_features(&self) -> Option<Features> {
-        let stream = self.connect_and_send(&GuestRequest::Features).await.ok()?;
-        let mut line = Vec::new();
-        BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await.ok()?;
+        let line = self.exchange_line(&GuestRequest::Features).await.ok()?;
         let response: Result<String, GuestError> = serde_json::from_slice(&line).ok()?;
         Some(Features::parse(&response.ok()?))
     }
@@ -96,6 +91,8 @@ impl HelperClient {
         if is_outdated { GuestError::HelperOutdated } else { GuestError::Failed(why) }
     }
 
+    /// Sends a request, and returns its result and the socket that came with it, if any. Lines of output
+    /// precede the result if there is an `on_output`.
     async fn exchange_guest<T: DeserializeOwned>(
         &self,
         request: &GuestRequest,

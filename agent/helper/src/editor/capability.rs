@@ -199,9 +199,11 @@ impl Capability {
                 "install Incus with `apt install incus`, or on Debian 12 LXD with `apt install lxd`",
             );
         }
+        if self != Self::Time {
+            return None;
+        }
         // Debian's /etc/chrony/chrony.conf reads the directory. Fedora's /etc/chrony.conf does not.
-        let config = root.join("etc/chrony.conf");
-        let config = (self == Self::Time).then(|| std::fs::read_to_string(config).ok())??;
+        let config = std::fs::read_to_string(root.join("etc/chrony.conf")).ok()?;
         let uses_chrony = self.default_entries(root).iter().any(|(key, _)| *key == "form");
         (uses_chrony && !config.contains("/etc/chrony/sources.d")).then_some(
             "add `sourcedir /etc/chrony/sources.d` to /etc/chrony.conf and restart chronyd, or \
@@ -269,13 +271,13 @@ fn list(words: &[&str]) -> Value {
     words.to_vec().into()
 }
 
-fn lacks_any(value: Option<&Value>, all: &[&str]) -> bool {
-    all.iter().any(|word| !words(value).contains(word))
+fn lacks_any(value: Option<&Value>, expected: &[&str]) -> bool {
+    expected.iter().any(|word| !words(value).contains(word))
 }
 
 fn storage_types() -> Vec<&'static str> {
     let types = Section::of("storage").into_iter().flat_map(|section| section.types);
-    types.map(|one| one.name).collect()
+    types.map(|storage_type| storage_type.name).collect()
 }
 
 /// Returns the engines that can start and stop guests. Plain QEMU processes are only displayed.

@@ -26,6 +26,7 @@ use crate::allowlist_error::AllowlistError;
 use crate::files::nofollow::resolve_configured_path;
 use crate::files::write::FileDraft;
 
+/// The allowlist's text as it was read, and as it is now.
 #[derive(Debug, Clone)]
 struct EditedFile {
     path: PathBuf,
@@ -108,11 +109,12 @@ impl EditedFile {
         fs::create_dir_all(folder)?;
         let lock = File::open(folder)?;
         lock.lock()?;
-        let draft = FileDraft::edit_existing(&path, |old| match old == self.original.as_bytes() {
-            true => Ok(self.text.clone().into_bytes()),
-            false => Err(io::Error::other(
-                "the file was changed by another program: run the command again",
-            )),
+        let draft = FileDraft::edit_existing(&path, |old| {
+            if old != self.original.as_bytes() {
+                let why = "the file was changed by another program: run the command again";
+                return Err(io::Error::other(why));
+            }
+            Ok(self.text.clone().into_bytes())
         })?;
         install_if_changed(draft).map(drop)
     }
@@ -137,7 +139,7 @@ fn denied_marker(capability: Capability) -> String {
 /// The allowlist, with edits that are not yet saved.
 #[derive(Debug, Clone)]
 pub struct AllowlistEditor {
-    current: EditedFile,
+    file: EditedFile,
     /// The root of the file system in which installed programs are detected.
     pub(super) host_root: PathBuf,
 }
@@ -150,15 +152,14 @@ impl AllowlistEditor {
     pub fn open(path: &Path) -> Result<Self, AllowlistError> {
         let path = std::path::absolute(path)
             .map_err(|error| AllowlistError::Invalid(format!("{}: {error}", path.display())))?;
-        let editor =
-            Self { current: EditedFile::read(current_path(&path))?, host_root: "/".into() };
+        let editor = Self { file: EditedFile::read(current_path(&path))?, host_root: "/".into() };
         editor.validate()?;
         Ok(editor)
     }
 
     /// Returns the path of the allowlist.
     pub fn path(&self) -> &Path {
-        &self.current.path
+        &self.file.path
     }
 
     /// Returns what is allowed of a capability, including unsaved edits.
@@ -173,7 +174,7 @@ impl AllowlistEditor {
 
     /// Returns the files that have unsaved edits.
     pub fn changed_paths(&self) -> Vec<&Path> {
-        self.changed_files().map(|file| file.path.as_path()).collect()
+        if self.has_edits() { vec![self.path()] } else { Vec::new() }
     }
 
     /// Allows a capability, with the default for each key that it does not set.
@@ -193,8 +194,8 @@ impl AllowlistEditor {
                 return Ok(());
             }
         }
-        let text = toml_text::add_entries(&self.current.text, capability.table_key(), &entries);
-        self.current.replace_text(text, capability, true)
+        let text = toml_text::add_entries(&self.file.text, capability.table_key(), &entries);
+        self.file.replace_text(text, capability, true)
     }
 
     /// Adds a bridge to `bridges` of `[vms]`, unless a pattern there matches it. Returns whether it
@@ -217,8 +218,8 @@ impl AllowlistEditor {
         bridges.push(bridge.into());
         let bridges = Value::Array(bridges);
         let text =
-            toml_text::set_entry(&self.current.text, Capability::Vms.table_key(), KEY, &bridges);
-        self.current.replace_text(text, Capability::Vms, true)?;
+            toml_text::set_entry(&self.file.text, Capability::Vms.table_key(), KEY, &bridges);
+        self.file.replace_text(text, Capability::Vms, true)?;
         Ok(true)
     }
 
@@ -245,7 +246,7 @@ impl AllowlistEditor {
         let key = ["device", name.as_str()];
         let entries = mapping.map(DeviceMapping::entries).unwrap_or_default();
         let entries: Vec<_> = entries.into_iter().map(|(key, text)| (key, text.into())).collect();
-        self.current.set_table(&key, &entries)
+        self.file.set_table(&key, &entries)
     }
 
     /// Denies a capability.
@@ -254,7 +255,7 @@ impl AllowlistEditor {
     /// If its table cannot be edited.
     pub fn deny(&mut self, capability: Capability) -> Result<(), AllowlistError> {
         let marker = denied_marker(capability);
-        let file = &mut self.current;
+        let file = &mut self.file;
         if file.has_table(capability) {
             let text = toml_text::comment_out(&file.text, capability.table_key(), &marker);
             file.replace_text(text, capability, false)?;
@@ -268,34 +269,37 @@ impl AllowlistEditor {
     /// If the result is invalid, or this user cannot write a file that has edits.
     pub fn check_saveable(&self) -> Result<(), AllowlistError> {
         self.validate()?;
-        self.changed_files()
-            .try_for_each(|file| file.check_writable().map_err(|error| file.write_error(error)))
+        if self.has_edits() {
+            self.file.check_writable().map_err(|error| self.file.write_error(error))?;
+        }
+        Ok(())
     }
 
-    /// Replaces each edited file atomically. Its owner, its mode and symlinks to it are kept.
+    /// Replaces the file atomically, if it has edits. Its owner, its mode and symlinks to it are kept.
     ///
     /// # Errors
     /// Those of [`check_saveable`](Self::check_saveable), or if a file has changed since it was read.
     pub fn save(&self) -> Result<(), AllowlistError> {
         self.check_saveable()?;
-        self.changed_files()
-            .try_for_each(|file| file.install().map_err(|error| file.write_error(error)))
+        if self.has_edits() {
+            self.file.install().map_err(|error| self.file.write_error(error))?;
+        }
+        Ok(())
     }
 
     /// Restores what `deny` has commented out, unless later edits have made that invalid.
     fn restore(&mut self, capability: Capability) {
         let mut restored = self.clone();
-        let text = toml_text::uncomment(&self.current.text, &denied_marker(capability));
+        let text = toml_text::uncomment(&self.file.text, &denied_marker(capability));
         // This fails if there is nothing to restore.
-        if restored.current.replace_text(text, capability, true).is_ok()
-            && restored.validate().is_ok()
+        if restored.file.replace_text(text, capability, true).is_ok() && restored.validate().is_ok()
         {
             *self = restored;
         }
     }
 
-    fn changed_files(&self) -> impl Iterator<Item = &EditedFile> {
-        [&self.current].into_iter().filter(|file| file.text != file.original)
+    fn has_edits(&self) -> bool {
+        self.file.text != self.file.original
     }
 
     fn validate(&self) -> Result<(), AllowlistError> {
@@ -303,10 +307,10 @@ impl AllowlistEditor {
     }
 
     fn parse(&self) -> Result<Allowlist, AllowlistError> {
-        Allowlist::parse(&self.current.text, &self.current.path)
+        Allowlist::parse(&self.file.text, &self.file.path)
     }
 
     fn table(&self) -> Table {
-        self.current.text.parse().unwrap_or_default()
+        self.file.text.parse().unwrap_or_default()
     }
 }

@@ -94,11 +94,13 @@ pub(super) fn add_entries(text: &str, table: &[&str], entries: &[(&str, Value)])
     let statements = split_statements(text);
     let header =
         statements.iter().position(|statement| statement.is_header && statement.key == table);
-    let end = header.map_or(statements.len(), |header| {
+    let mut end = statements.len();
+    if let Some(header) = header {
         let body = statements[header + 1..].iter().take_while(|statement| !statement.is_header);
-        let keys = body.enumerate().filter(|(_, statement)| !statement.key.is_empty());
-        header + 1 + keys.last().map_or(0, |(index, _)| index + 1)
-    });
+        let last_key = Vec::from_iter(body).iter().rposition(|statement| !statement.key.is_empty());
+        end = header + 1 + last_key.map_or(0, |index| index + 1);
+    }
+
     let mut edited: String = statements[..end].iter().map(|statement| statement.text).collect();
     if !edited.is_empty() && !edited.ends_with('\n') {
         edited.push('\n');

@@ -25,11 +25,8 @@ const ENTRIES_MAX: usize = 10_000;
 
 /// Returns an `O_PATH` descriptor for an existing directory, given its absolute path.
 pub fn open_dir_path(path: &Path) -> io::Result<OwnedFd> {
-    open_descendant_dir(
-        open_component(CWD, Path::new("/"), false)?,
-        path.strip_prefix("/").map_err(io::Error::other)?,
-        false,
-    )
+    let root = open_component(CWD, Path::new("/"), false)?;
+    open_descendant_dir(root, path.strip_prefix("/").map_err(io::Error::other)?, false)
 }
 
 /// Resolves the symlinks in a path that root has configured, such as `/var/www` on another disk.
@@ -45,24 +42,19 @@ pub fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
             continue;
         }
         let next = resolved.join(name).components().collect::<PathBuf>();
-        match fs::symlink_metadata(&next).ok().filter(fs::Metadata::is_symlink) {
-            None => resolved = next,
-            Some(link)
-                if links < LINKS_MAX
-                    && is_trusted_uid(link.uid())
-                    && resolved.ancestors().all(is_protected) =>
-            {
-                links += 1;
-                pending.extend(fs::read_link(&next)?.iter().rev().map(OsString::from));
-            }
-            Some(_) => {
-                return Err(io::Error::other(format!(
-                    "{} is a symbolic link that a user other than root could change, so it is not \
-                     followed",
-                    next.display()
-                )));
-            }
+        let Some(link) = fs::symlink_metadata(&next).ok().filter(fs::Metadata::is_symlink) else {
+            resolved = next;
+            continue;
+        };
+        let is_trusted = is_trusted_uid(link.uid()) && resolved.ancestors().all(is_protected);
+        if !is_trusted || links == LINKS_MAX {
+            return Err(io::Error::other(format!(
+                "{} is a symbolic link that a user other than root could change, so it is not followed",
+                next.display()
+            )));
         }
+        links += 1;
+        pending.extend(fs::read_link(&next)?.iter().rev().map(OsString::from));
     }
     Ok(resolved)
 }
@@ -94,8 +86,12 @@ pub fn open_descendant_dir(
 ) -> io::Result<OwnedFd> {
     below.components().try_fold(from, |parent, part| match part {
         Component::Normal(name) => open_component(parent, Path::new(name), create_missing),
-        _ => Err(io::Error::other("the path must be absolute, without . or ..")),
+        _ => Err(invalid_path_error()),
     })
+}
+
+pub(super) fn invalid_path_error() -> io::Error {
+    io::Error::other("the path must be absolute, without . or ..")
 }
 
 /// Reopens an `O_PATH` descriptor so that the directory can be read, modified and synced.

@@ -1,5 +1,8 @@
 //! Writes files in allowlisted directories. Files are replaced atomically, and no symlink is
 //! followed below the allowlisted directory.
+//!
+//! The new contents go to `.NAME.peerage-new` first. While a change may still be rolled back, the
+//! previous file is kept as `.NAME.peerage-last`, which the next request restores after a crash.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -13,7 +16,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, fstat, fsync, linkat, openat, statat};
 use rustix::io::Errno;
 
 use super::attributes::Attributes;
-use super::nofollow;
+use super::nofollow::{self, invalid_path_error};
 
 /// A file to be written, with an open descriptor of its directory. Renaming the directories above
 /// it does not change the destination.
@@ -37,11 +40,9 @@ impl FileDraft {
     /// does not exist on this host.
     pub(crate) fn new(allowed_dir: &Path, file: NewFile) -> io::Result<Self> {
         let below = file.path.strip_prefix(allowed_dir).map_err(io::Error::other)?;
-        let between = below
-            .parent()
-            .ok_or_else(|| io::Error::other("the path must be absolute, without . or .."))?;
+        let subdirs = below.parent().ok_or_else(invalid_path_error)?;
         let allowed_dir = nofollow::open_allowlisted_dir(allowed_dir)?;
-        let folder = nofollow::open_descendant_dir(allowed_dir, between, true)?;
+        let folder = nofollow::open_descendant_dir(allowed_dir, subdirs, true)?;
         Self::in_open_dir(&nofollow::reopen_readable(folder)?, file)
     }
 
@@ -50,11 +51,7 @@ impl FileDraft {
     /// # Errors
     /// If the owner does not exist on this host.
     pub(crate) fn in_open_dir(folder: &OwnedFd, file: NewFile) -> io::Result<Self> {
-        let name = file
-            .path
-            .file_name()
-            .ok_or_else(|| io::Error::other("the path must be absolute, without . or .."))?;
-        let name = name.to_owned();
+        let name = file.path.file_name().ok_or_else(invalid_path_error)?.to_owned();
         let attributes = Attributes::requested_for(&file)?;
         let NewFile { path, text, has_secrets, .. } = file;
         Ok(Self {

@@ -56,9 +56,12 @@ pub(super) fn add_missing(link: &Link, pass: &mut Pass<'_>) {
         } else if link.is_of_vnet {
             pass.unannounced.insert(name.clone());
             // An anycast gateway would fail duplicate address detection, and its bridge has the route.
-            line += if is_ipv6 { " nodad" } else { "" };
-            line +=
-                if matches!(link.kind, LinkKind::Macvlan { .. }) { " noprefixroute" } else { "" };
+            if is_ipv6 {
+                line += " nodad";
+            }
+            if matches!(link.kind, LinkKind::Macvlan { .. }) {
+                line += " noprefixroute";
+            }
         }
         let outcome = pass.change(document, &line).map_err(|why| {
             let is_off = observe::sysctl(&format!("ipv6/conf/{name}/disable_ipv6"))

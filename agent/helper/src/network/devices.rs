@@ -1,5 +1,7 @@
 //! Creates, changes and deletes devices.
 
+use std::cmp::Reverse;
+
 use peerage_network::{HOST_GROUP, Link, LinkKind, Plan, VLAN_TAG_BYTES, VNET_GROUP};
 
 use super::error::NetworkError;
@@ -25,7 +27,7 @@ pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), Netwo
     // The record comes first, because the kernel forgets the ports with their bridge.
     guest_ports::record(&stale, pass)?;
     // Newest first, because deleting a device also deletes those that are built on it.
-    stale.sort_by_key(|device| u32::MAX - device.ifindex);
+    stale.sort_by_key(|device| Reverse(device.ifindex));
     for device in &stale {
         let document = device.link_in(plan).map_or(NO_DOCUMENT, |link| &link.document);
         if pass.needs(document, &format!("ip link delete dev {}", device.ifname)) {
@@ -70,7 +72,8 @@ fn type_arguments(link: &Link, host: &Host) -> String {
         LinkKind::Vxlan { vni, port, is_ipv6, .. } => {
             let local = match tunnels::local_address(link, host) {
                 Some(address) => format!(" local {address}"),
-                None => if *is_ipv6 { " local ::" } else { "" }.to_owned(),
+                None if *is_ipv6 => " local ::".to_owned(),
+                None => String::new(),
             };
             format!("type vxlan id {vni} dstport {port}{local}")
         }
@@ -93,19 +96,13 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
         Err(_) => create(link, pass)?,
     }
     let Some(device) = pass.host.owned(name).cloned() else { return Ok(()) };
-    if let LinkKind::Vlan { parent, id, .. } = &link.kind {
-        // A bridge that filters VLANs passes only its own ones to the devices on top of it.
-        if pass.host.get(parent)?.filters_vlans() {
-            ports::add_vlans(document, parent, &[((*id).into(), (*id).into())], "self", pass)?;
-        }
-        if link.autostart && !pass.host.get(parent)?.is_up() {
-            pass.set(document, parent, "up")?;
-        }
-    }
+    prepare_vlan_parent(link, pass)?;
     if let Some(mac) = link.mac_text().filter(|mac| *mac != device.address) {
         pass.set(document, name, &format!("address {mac}"))?;
         pass.unannounced.insert(name.clone());
     }
+
+    // The alias is set after the ports and the MTU, so a pass that is interrupted repeats them.
     let alias = alias(link, &pass.host);
     let is_new = device.ifalias != alias;
     if let LinkKind::Bridge { vlans } = &link.kind
@@ -114,6 +111,7 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
         let arguments = format!("type bridge vlan_filtering {}", u8::from(vlans.is_some()));
         pass.set(document, name, &arguments)?;
     }
+
     // A bridge without its uplink still connects the local guests, so carry on after a failure.
     let mut outcome = Ok(());
     for port in &link.ports {
@@ -124,17 +122,10 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
     if is_new && pass.needs(document, &format!("ip link set dev {name} alias")) {
         change_with(&["ip", "link", "set", "dev", name.as_str(), "alias", &alias], "")?;
     }
-    if link.autostart
-        && !device.is_up()
-        && let Err(why) = pass.change(document, &format!("ip link set dev {name} up"))
-    {
-        let conflict = tunnels::explain_conflict(link, &pass.host, &why);
-        return Err(conflict.unwrap_or_else(|| NetworkError::Set {
-            name: name.clone(),
-            arguments: "up".to_owned(),
-            why,
-        }));
+    if link.autostart && !device.is_up() {
+        bring_up(link, pass)?;
     }
+
     match &link.kind {
         LinkKind::Vxlan { peers, .. } => tunnels::reconcile_peers(link, peers, pass)?,
         LinkKind::Macvlan { .. } => keep_gateway_local(link, pass)?,
@@ -143,6 +134,27 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkE
     addresses::add_missing(link, pass);
     ports::check_carrier(link, pass);
     outcome
+}
+
+fn prepare_vlan_parent(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
+    let LinkKind::Vlan { parent, id, .. } = &link.kind else { return Ok(()) };
+    // A bridge that filters VLANs passes only its own ones to the devices on top of it.
+    if pass.host.get(parent)?.filters_vlans() {
+        let id = u64::from(*id);
+        ports::add_vlans(&link.document, parent, &[(id, id)], "self", pass)?;
+    }
+    if link.autostart && !pass.host.get(parent)?.is_up() {
+        pass.set(&link.document, parent, "up")?;
+    }
+    Ok(())
+}
+
+fn bring_up(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
+    let name = link.name.clone();
+    pass.change(&link.document, &format!("ip link set dev {name} up")).map_err(|why| {
+        let conflict = tunnels::explain_conflict(link, &pass.host, &why);
+        conflict.unwrap_or(NetworkError::Set { name, arguments: "up".to_owned(), why })
+    })
 }
 
 fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
@@ -164,7 +176,7 @@ fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     let command = format!("ip link add name {name} group {group} {mac}{arguments}");
     if let Err(why) = pass.change(document, &command) {
         let conflict = tunnels::explain_conflict(link, &pass.host, &why);
-        return Err(conflict.unwrap_or_else(|| NetworkError::Create {
+        return Err(conflict.unwrap_or(NetworkError::Create {
             name: name.clone(),
             arguments,
             why,

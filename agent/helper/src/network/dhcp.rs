@@ -16,6 +16,7 @@ use crate::program::{ProgramError, require_installed, run_with};
 
 const CONFIG: &str = "conf";
 
+/// Starts the servers that the plan needs, and stops the others.
 pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), NetworkError> {
     pass.report.leases = Some(read_leases(plan, pass.state_dir));
     let mut served = BTreeSet::new();
@@ -26,6 +27,7 @@ pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), NetworkE
         pass.report_all(subnets.iter().map(|subnet| &subnet.document), &outcome);
         served.insert(config);
     }
+
     let files = fs::read_dir(pass.state_dir)?.flatten();
     for config in files.map(|entry| entry.path()) {
         if config.extension().is_none_or(|extension| extension != CONFIG)
@@ -81,9 +83,10 @@ fn start(
         options.join("\n")
     );
     let is_current = fs::read_to_string(config).is_ok_and(|old| old == text);
-    if is_current && running(config).is_some() || !pass.needs(document, "dnsmasq") {
+    if (is_current && running_pid(config).is_some()) || !pass.needs(document, "dnsmasq") {
         return Ok(());
     }
+
     stop(config);
     fs::write(config, text).map_err(|error| error_at(config, error))?;
     // In a systemd unit, the daemon needs a scope of its own to outlive this process.
@@ -110,18 +113,18 @@ fn explain_port_conflict(error: ProgramError) -> NetworkError {
 }
 
 fn stop(config: &Path) {
-    if let Some(pid) = running(config) {
+    if let Some(pid) = running_pid(config) {
         info!("stopping the DHCP server of {}", config.display());
         let _ = kill_process(pid, Signal::TERM);
         // Its successor needs its ports.
-        for _ in (0..100).take_while(|_| running(config).is_some()) {
+        for _ in (0..100).take_while(|_| running_pid(config).is_some()) {
             thread::sleep(Duration::from_millis(50));
         }
     }
 }
 
 /// Returns the process in the pid file, if it is the dnsmasq for this configuration.
-fn running(config: &Path) -> Option<Pid> {
+fn running_pid(config: &Path) -> Option<Pid> {
     let pid: i32 = fs::read_to_string(config.with_extension("pid")).ok()?.trim().parse().ok()?;
     let command_line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
     Pid::from_raw(pid)

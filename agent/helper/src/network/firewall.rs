@@ -31,27 +31,29 @@ pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) {
 /// Makes an nftables table match, and reports a failure. Returns whether it loaded the table.
 pub(super) fn load_table(table: &NftTable<'_>, pass: &mut Pass<'_>) -> Result<bool, ()> {
     let name = table.name;
-
-    let is_current = match (table.documents.is_empty(), pass.state.rules.get(name)) {
-        (true, loaded) => loaded.is_none(),
-        (false, loaded) => loaded.is_some_and(|loaded| *loaded == observe_table(table)),
+    let is_wanted = !table.documents.is_empty();
+    let is_current = match pass.state.rules.get(name) {
+        Some(digest) => is_wanted && *digest == observe_table(table),
+        None => !is_wanted,
     };
     if is_current || !needs_all(&table.documents, &format!("nft add table {name}"), pass) {
         return Ok(false);
     }
+
     let loaded = run_with(&["nft", "-f", "-"], &table.script, &[]).map(drop);
     pass.report_all(&table.documents, &loaded);
-    if loaded.is_ok() {
-        info!("updated the nftables table {name}");
+    if !is_wanted {
+        pass.state.rules.remove(name);
     }
-    match (&loaded, table.documents.is_empty()) {
-        (_, true) => pass.state.rules.remove(name),
-        (Ok(()), false) => pass.state.rules.insert(name.to_owned(), observe_table(table)),
-        (Err(_), false) => None,
-    };
-    loaded.map(|()| true).map_err(drop)
+    loaded.map_err(drop)?;
+    info!("updated the nftables table {name}");
+    if is_wanted {
+        pass.state.rules.insert(name.to_owned(), observe_table(table));
+    }
+    Ok(true)
 }
 
+/// Returns the digest of a table's script and of what the kernel has now.
 fn observe_table(table: &NftTable<'_>) -> String {
     let listing = run(&format!("nft list table {}", table.name)).unwrap_or_default();
     digest(&table.script, &listing)
@@ -62,9 +64,12 @@ fn chain_digest(rules: &[String], listing: &str) -> String {
     digest(&rules.join("\n"), &own_lines)
 }
 
+/// Like [`Pass::needs`], for a change that several documents share, or none if it is a removal.
 fn needs_all(documents: &[&str], change: &str, pass: &mut Pass<'_>) -> bool {
-    let first = pass.needs(documents.first().unwrap_or(&NO_DOCUMENT), change);
-    documents.iter().fold(first, |_, id| pass.needs(id, change))
+    for document in documents.iter().skip(1) {
+        pass.needs(document, change);
+    }
+    pass.needs(documents.first().unwrap_or(&NO_DOCUMENT), change)
 }
 
 /// Hashes a script together with the kernel's listing, whose syntax varies between versions.
@@ -76,10 +81,12 @@ fn digest(script: &str, listing: &str) -> String {
 /// Deletes the tracked flows that began while there was no NAT. They would stay untranslated for as
 /// long as the guest keeps sending.
 fn forget_untranslated_flows(plan: &Plan) {
+    if !is_installed("conntrack") {
+        return;
+    }
     let subnets = plan.links.iter().flat_map(|link| &link.subnets).filter(|subnet| subnet.snat);
-    for network in
-        subnets.map(|subnet| subnet.gateway.network()).filter(|_| is_installed("conntrack"))
-    {
+    for subnet in subnets {
+        let network = subnet.gateway.network();
         let flows = run(&format!("conntrack --dump --orig-src {network}")).unwrap_or_default();
 
         for guest in BTreeSet::from_iter(flows.lines().filter_map(untranslated_source)) {
@@ -105,10 +112,8 @@ fn reconcile_iptables(
 ) {
     let lines = Vec::from_iter(listing.lines());
     // At boot this runs before Docker has created its chains.
-    if lines.contains(&"-N DOCKER-USER")
-        || !is_ipv6 && is_installed("dockerd")
-        || lines.contains(&format!("-N {CHAIN}").as_str())
-    {
+    let has_docker = lines.contains(&"-N DOCKER-USER") || (!is_ipv6 && is_installed("dockerd"));
+    if has_docker || lines.contains(&format!("-N {CHAIN}").as_str()) {
         let links = plan.links.iter().filter(|link| link.is_of_vnet || link.is_guest_only);
         let documents = Vec::from_iter(links.map(|link| link.document.as_str()));
         let outcome =
@@ -131,19 +136,18 @@ fn report_drop_policy(
     let filters_bridges = observe::sysctl(&format!("bridge/bridge-nf-call-{program}"))
         .is_some_and(|value| value == "1");
     let has_rules = listing.lines().any(|line| line.starts_with("-A FORWARD "));
-    for link in plan
-        .links
-        .iter()
-        .filter(|link| !listing.split_whitespace().any(|word| word == link.name.as_str()))
-    {
+    for link in &plan.links {
+        let name = &link.name;
+        if listing.split_whitespace().any(|word| word == name.as_str()) {
+            continue;
+        }
         let subnets =
             link.subnets.iter().filter(|subnet| subnet.gateway.address().is_ipv6() == is_ipv6);
-        let is_filtered =
-            filters_bridges && !is_ipv6 && matches!(link.kind, LinkKind::Bridge { .. });
-        for id in
-            subnets.map(|subnet| &subnet.document).chain(is_filtered.then_some(&link.document))
-        {
-            let name = &link.name;
+        let mut documents = Vec::from_iter(subnets.map(|subnet| &subnet.document));
+        if filters_bridges && !is_ipv6 && matches!(link.kind, LinkKind::Bridge { .. }) {
+            documents.push(&link.document);
+        }
+        for id in documents {
             let text = format!(
                 "this host's firewall drops forwarded packets, and no rule names {name}: allow its traffic"
             );

@@ -62,20 +62,23 @@ fn reconcile_interfaces(
     let boot_id = fs::read_to_string(BOOT_ID).unwrap_or_default();
     let is_same_boot = pass.state.boot_id == boot_id;
     let is_router = is_on(IPV4_FORWARDING);
-    let known = pass.state.forwarding.clone();
+    let recorded = pass.state.forwarding.clone();
 
+    // `routed` has the indexes of all interfaces with IPv4 routes. `ours`, `names` and `bridges` have
+    // those among them whose forwarding is peerage's doing.
     let mut routed = Vec::new();
     let mut ours = Vec::new();
     let mut bridges = Vec::new();
     let mut names = BTreeSet::new();
     for (name, device) in pass.host.devices.iter().filter(|(_, device)| !is_exempt(device, plan)) {
-        // At boot, an uplink is known before it has an address.
-        let is_known = known.contains(name);
-        if !is_known && !pass.host.routes_on(name).any(|route| route.network.address().is_ipv4()) {
+        // At boot, an uplink is recorded before it has an address.
+        let is_recorded = recorded.contains(name);
+        if !is_recorded && !pass.host.routes_on(name).any(|route| route.network.address().is_ipv4())
+        {
             continue;
         }
         routed.push(device.ifindex);
-        if !is_router && (!is_on(&key_of(name)) || is_same_boot && is_known) {
+        if !is_router && (!is_on(&key_of(name)) || (is_same_boot && is_recorded)) {
             ours.push(device.ifindex);
             names.insert(name.clone());
             if device.kind() == "bridge" {
@@ -86,13 +89,14 @@ fn reconcile_interfaces(
     let guard = guard_table(documents, &ours, &bridges, &routed);
 
     let Some(document) = documents.first() else {
-        for name in names.intersection(&known) {
+        for name in names.intersection(&recorded) {
             pass.set_sysctl(NO_DOCUMENT, &key_of(name), "0")?;
         }
         pass.state.forwarding.clear();
         let _ = load_table(&guard, pass);
         return Ok(());
     };
+    // Forwarding is never turned on without its guard.
     if load_table(&guard, pass).is_err() {
         return Ok(());
     }

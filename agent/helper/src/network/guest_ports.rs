@@ -15,7 +15,7 @@ const FILE: &str = "detached.json";
 
 /// A port of a bridge that peerage deleted.
 #[derive(Debug, Serialize, Deserialize)]
-struct Detached {
+struct DetachedPort {
     bridge: String,
     name: String,
     ifindex: u32,
@@ -31,7 +31,7 @@ pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> io::Result<()> {
         let is_ours = pass.state.ports.iter().any(|(_, name)| name.as_str() == port.ifname);
         let master = stale.iter().find(|device| port.master.as_ref() == Some(&device.ifname));
         if !is_ours && let Some(bridge) = master.filter(|master| master.kind() == "bridge") {
-            detached.push(Detached {
+            detached.push(DetachedPort {
                 bridge: bridge.ifname.clone(),
                 name: port.ifname.clone(),
                 ifindex: port.ifindex,
@@ -49,34 +49,35 @@ pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> io::Result<()> {
 /// Attaches the recorded ports whose bridge exists again, forgets those that are gone or in use, and
 /// reports the others.
 pub(super) fn reattach(pass: &mut Pass<'_>) -> io::Result<()> {
-    let mut detached = load(pass.state_dir);
-    let count = detached.len();
-    detached.retain(|Detached { bridge, name, ifindex, vlan }| {
-        let devices = &pass.host.devices;
-        if !devices
-            .get(name)
-            .is_some_and(|device| device.ifindex == *ifindex && device.master.is_none())
-        {
-            return false;
+    let recorded = load(pass.state_dir);
+    let count = recorded.len();
+    let mut remaining = Vec::new();
+    for port in recorded {
+        let DetachedPort { bridge, name, ifindex, vlan } = &port;
+        let Some(device) = pass.host.devices.get(name) else { continue };
+        if device.ifindex != *ifindex || device.master.is_some() {
+            continue;
         }
-        let is_back = devices.get(bridge).is_some_and(|device| {
-            device.is_owned()
-                && device.kind() == "bridge"
-                && (vlan.is_none() || device.filters_vlans())
+
+        let is_back = pass.host.devices.get(bridge).is_some_and(|bridge| {
+            bridge.is_owned()
+                && bridge.kind() == "bridge"
+                && (vlan.is_none() || bridge.filters_vlans())
         });
-        let is_attached = is_back
-            && pass.needs(bridge, &format!("ip link set dev {name} master {bridge}"))
-            && attach(name, bridge, *vlan).is_ok();
         if !is_back {
             pass.report.detached.entry(bridge.clone()).or_default().push(name.clone());
+        } else if pass.needs(bridge, &format!("ip link set dev {name} master {bridge}"))
+            && attach(name, bridge, *vlan).is_ok()
+        {
+            continue;
         }
-        !is_attached
-    });
-    // A later port could get the same name and index, as after a boot, so this is not left to a change.
-    match detached.len() == count {
-        true => Ok(()),
-        false => write_json(&pass.state_dir.join(FILE), &detached),
+        remaining.push(port);
     }
+    // A later port could get the same name and index, as after a boot, so this is not left to a change.
+    if remaining.len() != count {
+        write_json(&pass.state_dir.join(FILE), &remaining)?;
+    }
+    Ok(())
 }
 
 /// An access port is down meanwhile, so that it is never in the default VLAN.
@@ -94,6 +95,6 @@ fn set_link(name: &str, words: &[&str]) -> Result<(), ProgramError> {
     change_with(&[&["ip", "link", "set", "dev", name], words].concat(), "")
 }
 
-fn load(state_dir: &Path) -> Vec<Detached> {
+fn load(state_dir: &Path) -> Vec<DetachedPort> {
     serde_json::from_slice(&fs::read(state_dir.join(FILE)).unwrap_or_default()).unwrap_or_default()
 }

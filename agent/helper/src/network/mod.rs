@@ -3,6 +3,9 @@
 //! It uses the host's `ip`, `bridge` and `nft` instead of a netlink crate: they match the running
 //! kernel, their errors are those that administrators know, and they add nothing to the build. Only
 //! devices in peerage's two device groups are changed or deleted.
+//!
+//! `run_pass` lists the steps. `safety` first withholds what would cut the host off, then what is
+//! stale is removed, and what is missing is added. A plan is restored at boot only once it is confirmed.
 
 mod addresses;
 mod devices;
@@ -61,9 +64,8 @@ pub(super) fn reconcile(
         _ => None,
     };
     let mut pass = run_pass(plan, members, state_dir, Mode::Compare)?;
-    let saved = pass.saved.clone();
     let restorable = safety::restorable_part(plan, &pass);
-    pass.report.is_saved = restorable == saved;
+    pass.report.is_saved = restorable == pass.saved;
     match action {
         NetworkAction::Check(probes) => {
             drop(lock);
@@ -88,13 +90,11 @@ pub(super) fn reconcile(
 pub(super) fn restore(state_dir: &Path) -> Result<Problems, NetworkError> {
     let _lock = lock(state_dir)?;
     let pass = run_pass(&state::saved_plan(state_dir), &BTreeSet::new(), state_dir, Mode::Change)?;
-    Ok(problems_and_refusals(pass.report))
-}
-
-fn problems_and_refusals(NetworkReport { mut problems, refusals, .. }: NetworkReport) -> Problems {
-    problems
-        .extend(refusals.into_iter().map(|(element, why)| (element.document().to_owned(), why)));
-    problems
+    let mut problems = pass.report.problems;
+    for (element, why) in pass.report.refusals {
+        problems.insert(element.document().to_owned(), why);
+    }
+    Ok(problems)
 }
 
 /// Locks the state directory, because the unit at boot and the helper can run at the same time.
@@ -114,6 +114,8 @@ fn run_pass<'d>(
     pass.report.missing = safety::missing_elements(plan, &pass.host);
     let plan = safety::without_hazards(plan, members, &mut pass);
     safety::keep_devices_in_use(&plan, members, &mut pass);
+
+    // Removals come first, because a port or an address may move to another device.
     devices::delete_stale(&plan, &mut pass)?;
     ports::release_stale(&plan, &mut pass);
     addresses::delete_stale(&plan, &mut pass);
@@ -122,6 +124,7 @@ fn run_pass<'d>(
         pass.report_all(link.subnet_documents().chain([&link.document]), &outcome);
     }
     pass.observe_again()?;
+
     // Rules for a device or an address that was refused would affect the host's own networks.
     let plan = pass.host.part_in_effect(&plan);
     addresses::reconcile_routes(&plan, &mut pass);

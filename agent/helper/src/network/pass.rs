@@ -29,6 +29,7 @@ pub(super) enum Mode {
     Change,
 }
 
+/// The context of a pass, which collects its report.
 pub(super) struct Pass<'d> {
     pub(super) mode: Mode,
     pub(super) state_dir: &'d Path,
@@ -44,6 +45,7 @@ pub(super) struct Pass<'d> {
     pub(super) created: BTreeSet<LinkName>,
     /// The devices that the plan lacks, but that the host's own traffic needs.
     pub(super) kept: BTreeSet<String>,
+    /// The state as it is on disk.
     stored_state: Option<State>,
 }
 
@@ -156,6 +158,7 @@ impl<'d> Pass<'d> {
         }
     }
 
+    /// Observes one device again, after this pass has changed it.
     pub(super) fn refresh(&mut self, name: &LinkName) -> Result<(), NetworkError> {
         if self.mode == Mode::Change {
             self.host.devices.insert(name.to_string(), observe::device(name)?);

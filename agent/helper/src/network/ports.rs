@@ -3,7 +3,7 @@
 use peerage_network::{Link, LinkKind, LinkName, Plan};
 
 use super::error::NetworkError;
-use super::observe;
+use super::observe::{self, Device};
 use super::pass::{Mode, NO_DOCUMENT, Pass};
 
 /// Releases the ports that peerage added and that are no longer wanted. Guests' ports stay.
@@ -14,24 +14,25 @@ pub(super) fn release_stale(plan: &Plan, pass: &mut Pass<'_>) {
         {
             continue;
         }
-        let is_attached = pass.host.owned(master).is_some()
-            && pass
-                .host
-                .get(port)
-                .is_ok_and(|device| device.master.as_deref() == Some(master.as_str()));
+        let current_master = pass.host.get(port).ok().and_then(|device| device.master.as_deref());
+        let is_attached =
+            pass.host.owned(master).is_some() && current_master == Some(master.as_str());
         let document = link.map_or(NO_DOCUMENT, |link| &link.document);
-        if !is_attached || pass.set(document, port, "nomaster").is_ok() {
-            pass.state.ports.remove(entry);
-            if pass.state.were_up.remove(port) && pass.mode == Mode::Change {
-                let _ = pass.set(document, port, "up");
-            }
-            if let Some(device) = pass.host.devices.get_mut(port.as_str()).filter(|_| is_attached) {
-                device.master = None;
-            }
+        if is_attached && pass.set(document, port, "nomaster").is_err() {
+            continue;
+        }
+
+        pass.state.ports.remove(entry);
+        if pass.state.were_up.remove(port) && pass.mode == Mode::Change {
+            let _ = pass.set(document, port, "up");
+        }
+        if is_attached && let Some(device) = pass.host.devices.get_mut(port.as_str()) {
+            device.master = None;
         }
     }
 }
 
+/// Makes a device a port of the bridge or bond `master`, with its MTU and VLANs.
 pub(super) fn enslave(
     port: &LinkName,
     master: &Link,
@@ -62,29 +63,19 @@ pub(super) fn enslave(
         }
         attached => attached.is_some(),
     };
+
     pass.state.ports.insert((name.clone(), port.clone()));
-    if let Some(mtu) = master.mtu.filter(|mtu| !device.is_owned() && !is_bond && *mtu > device.mtu)
+    if let Some(mtu) = master.mtu
+        && mtu > device.mtu
+        && !device.is_owned()
+        && !is_bond
     {
         pass.set(document, port, &format!("mtu {mtu}"))?;
     }
     if !is_attached {
-        pass.state.were_up.extend((is_bond && device.is_up()).then(|| port.clone()));
-        pass.save_state()?;
-        // Going down also ends what a device of peerage has learned from router advertisements.
-        if is_bond
-            || device.is_owned()
-                && !master.is_of_vnet
-                && device.cidrs().any(|cidr| cidr.address().is_ipv6())
-        {
-            pass.set(document, port, "down")?;
-        }
-        pass.set(document, port, &format!("master {name}"))?;
-        if matches!(&master.kind, LinkKind::Bond { primary: Some(primary), .. } if primary == port)
-        {
-            pass.set(document, name, &format!("type bond primary {port}"))?;
-        }
-        pass.refresh(port)?;
+        attach(port, &device, master, pass)?;
     }
+
     if let LinkKind::Bridge { vlans: Some(vlans) } = &master.kind
         && (is_attached || pass.mode == Mode::Change)
     {
@@ -92,10 +83,36 @@ pub(super) fn enslave(
         add_vlans(document, port, &Vec::from_iter(tagged), "", pass)?;
     }
     // A tunnel is brought up with its own device, which explains a failure.
-    match master.autostart && !master.is_of_vnet && !pass.host.get(port)?.is_up() {
-        true => pass.set(document, port, "up"),
-        false => Ok(()),
+    if master.autostart && !master.is_of_vnet && !pass.host.get(port)?.is_up() {
+        pass.set(document, port, "up")?;
     }
+    Ok(())
+}
+
+fn attach(
+    port: &LinkName,
+    device: &Device,
+    master: &Link,
+    pass: &mut Pass<'_>,
+) -> Result<(), NetworkError> {
+    let Link { name, document, .. } = master;
+    let is_bond = matches!(master.kind, LinkKind::Bond { .. });
+    if is_bond && device.is_up() {
+        pass.state.were_up.insert(port.clone());
+    }
+    // The state comes first, because only it distinguishes this port from a guest's.
+    pass.save_state()?;
+
+    // Going down also ends what a device of peerage has learned from router advertisements.
+    let has_ipv6 = device.cidrs().any(|cidr| cidr.address().is_ipv6());
+    if is_bond || (device.is_owned() && !master.is_of_vnet && has_ipv6) {
+        pass.set(document, port, "down")?;
+    }
+    pass.set(document, port, &format!("master {name}"))?;
+    if matches!(&master.kind, LinkKind::Bond { primary: Some(primary), .. } if primary == port) {
+        pass.set(document, name, &format!("type bond primary {port}"))?;
+    }
+    pass.refresh(port)
 }
 
 /// Adds the ranges of VLANs that a bridge or a port does not carry in full.
@@ -108,9 +125,8 @@ pub(super) fn add_vlans(
 ) -> Result<(), NetworkError> {
     let present = observe::vlans(name)?;
     for (first, last) in ranges {
-        if (*first..=*last)
-            .all(|vlan| present.iter().any(|(from, to)| (*from..=*to).contains(&vlan)))
-        {
+        let mut vlans = *first..=*last;
+        if vlans.all(|vlan| present.iter().any(|(from, to)| (*from..=*to).contains(&vlan))) {
             continue;
         }
         let range = if first == last { first.to_string() } else { format!("{first}-{last}") };

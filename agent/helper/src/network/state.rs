@@ -2,7 +2,6 @@
 //! that carry no mark of peerage.
 
 use std::collections::{BTreeMap, BTreeSet};
-
 use std::path::Path;
 use std::{fs, io};
 
@@ -38,18 +37,17 @@ impl State {
         serde_json::from_slice(&fs::read(state_dir.join(STATE_FILE)).ok()?).ok()
     }
 
-    /// Returns the state of a host on which 8b12463e applied this plan.
+    /// Returns the state of a host that has this plan, from a release that keeps no state file.
     pub(super) fn of_released_plan(plan: &Plan) -> Self {
-        let links = plan.links.iter();
-        let ports =
-            links.flat_map(|link| link.ports.iter().map(|port| (link.name.clone(), port.clone())));
-        let tables = nft_tables(plan).into_iter().filter(|table| !table.documents.is_empty());
-        let rules = tables.map(|table| (table.name.to_owned(), String::new())).collect();
-        let addresses = plan
-            .links
-            .iter()
-            .flat_map(|link| link.addresses.iter().map(|address| (link.name.clone(), *address)));
-        Self { ports: ports.collect(), addresses: addresses.collect(), rules, ..Self::default() }
+        let mut state = Self::default();
+        for link in &plan.links {
+            state.ports.extend(link.ports.iter().map(|port| (link.name.clone(), port.clone())));
+            state.addresses.extend(link.addresses.iter().map(|cidr| (link.name.clone(), *cidr)));
+        }
+        for table in nft_tables(plan).into_iter().filter(|table| !table.documents.is_empty()) {
+            state.rules.insert(table.name.to_owned(), String::new());
+        }
+        state
     }
 
     /// Returns whether peerage has added this address to the device.

@@ -9,41 +9,39 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) {
     let Link { name, document, .. } = link;
     let mut parameters = Vec::new();
     if link.is_guest_only {
-        parameters.extend(
-            guest_only_parameters(link).map(|(family, key, value)| (family, key, value.to_owned())),
-        );
+        for (family, key, value) in guest_only_parameters(link) {
+            parameters.push((family, key, value.to_owned()));
+        }
         if !pass.state.guest_only.contains(name) {
             pass.needs(document, &format!("sysctl net/*/conf/{name}"));
             pass.state.guest_only.insert(name.clone());
         }
     } else if pass.state.guest_only.remove(name) {
         pass.needs(document, &format!("sysctl net/*/conf/{name}"));
-        parameters.extend(guest_only_parameters(link).into_iter().filter_map(
-            |(family, key, _)| {
-                Some((family, key, observe::sysctl(&format!("{family}/conf/default/{key}"))?))
-            },
-        ));
+        for (family, key, _) in guest_only_parameters(link) {
+            if let Some(default) = observe::sysctl(&format!("{family}/conf/default/{key}")) {
+                parameters.push((family, key, default));
+            }
+        }
     }
     // An uplink is up for a moment before it joins its bridge.
     if link.is_of_vnet && !link.is_guest_only && link.mac.is_none() && pass.created.contains(name) {
         parameters.push(("ipv6", "accept_ra", "0".to_owned()));
     }
     if !link.subnets.is_empty() {
-        parameters.extend(
-            [("ipv4", "arp_notify"), ("ipv6", "ndisc_notify")]
-                .map(|(family, key)| (family, key, "1".to_owned())),
-        );
+        parameters.push(("ipv4", "arp_notify", "1".to_owned()));
+        parameters.push(("ipv6", "ndisc_notify", "1".to_owned()));
     }
     for (family, key, value) in parameters {
         // The guests' network works without them.
-        if let Err(why) = pass.set_sysctl(document, &format!("{family}/conf/{name}/{key}"), &value)
-        {
+        let key = format!("{family}/conf/{name}/{key}");
+        if let Err(why) = pass.set_sysctl(document, &key, &value) {
             pass.warn(document, why.to_string());
         }
     }
 }
 
-/// Returns the parameters that keep the host out of a guest network.
+/// Returns the parameters that keep the host out of a guest network, as family, key and value.
 fn guest_only_parameters(link: &Link) -> [(&'static str, &'static str, &'static str); 5] {
     let mut networks = link.addresses.iter().chain(link.routes.iter().map(|route| &route.network));
     let has_ipv6 = networks.any(|network| network.address().is_ipv6());

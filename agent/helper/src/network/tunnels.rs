@@ -16,33 +16,36 @@ use crate::program::{ProgramError, run_with};
 const FLOOD_MAC: &str = "00:00:00:00:00:00";
 
 /// Returns the peers that are not this host.
-fn remote(peers: &[IpAddr], host: &Host) -> BTreeSet<IpAddr> {
-    let own =
-        host.devices.values().flat_map(|device| device.configured_addresses()).map(|(ip, _)| ip);
-    &BTreeSet::from_iter(peers.iter().copied()) - &own.collect()
+fn remote_peers(peers: &[IpAddr], host: &Host) -> BTreeSet<IpAddr> {
+    peers.iter().copied().filter(|peer| host.holder_of(*peer).is_none()).collect()
 }
 
 /// Returns the address to send from. A device has only one, so it is `None` while the routes choose
 /// addresses that the peers expect, which may differ from peer to peer.
 pub(super) fn local_address(link: &Link, host: &Host) -> Option<IpAddr> {
     let LinkKind::Vxlan { peers, sources, .. } = &link.kind else { return None };
-    let sources = Vec::from_iter(
-        sources.iter().filter_map(|source| Some((*source, host.holder_of(*source)?.ifindex))),
-    );
-    let (first, _) = sources.first()?;
+    let mut expected = Vec::from_iter(sources.iter().copied());
+    expected.retain(|source| host.holder_of(*source).is_some());
+    let first = *expected.first()?;
     let routed = BTreeSet::from_iter(peers.iter().filter_map(|peer| Some(route_to(*peer)?.source)));
-    let expected = BTreeSet::from_iter(sources.iter().map(|(source, _)| *source));
-    let on_same_device = routed.difference(&expected).find_map(|address| {
-        let device = host.holder_of(*address)?.ifindex;
-        sources.iter().find(|(_, index)| *index == device).map(|(source, _)| *source)
-    });
-    on_same_device.or((!routed.is_empty() && routed.is_disjoint(&expected)).then_some(*first))
+
+    // If a route chooses another address of a device, the expected one on that device is used.
+    for address in routed.iter().filter(|address| !expected.contains(address)) {
+        let Some(device) = host.holder_of(*address) else { continue };
+        for source in &expected {
+            if host.holder_of(*source).is_some_and(|holder| holder.ifindex == device.ifindex) {
+                return Some(*source);
+            }
+        }
+    }
+    let uses_expected = routed.iter().any(|address| expected.contains(address));
+    if routed.is_empty() || uses_expected { None } else { Some(first) }
 }
 
 /// Returns the MTU of a legacy tunnel: what the routes to its peers allow.
 pub(super) fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
     let LinkKind::Vxlan { peers, is_ipv6, .. } = &link.kind else { return None };
-    let peers = remote(peers, host);
+    let peers = remote_peers(peers, host);
     let narrowest = peers.iter().filter_map(|peer| Some(route_to(*peer)?.mtu)).min();
     // While the uplink is down there are no routes, which says nothing about their MTU.
     let is_unknown = narrowest.is_none()
@@ -58,7 +61,7 @@ pub(super) fn reconcile_peers(
     pass: &mut Pass<'_>,
 ) -> Result<(), NetworkError> {
     let name = &link.name;
-    let peers = remote(peers, &pass.host);
+    let peers = remote_peers(peers, &pass.host);
     let entries = Vec::from_iter(
         observe::fdb(name)?.into_iter().filter_map(|entry| Some((entry.mac, entry.dst?))),
     );

@@ -1,8 +1,13 @@
 //! The helper's server: the root process that executes allowlisted requests.
+//!
+//! A connection carries one request, as a line of JSON. Each request reads the allowlist again, locks
+//! the resource that it changes, and is dropped if the agent has disconnected while it waited. This
+//! module serves files, commands and certificates, and its submodules the host, guests and VMs.
 
 mod guest_requests;
 mod host_requests;
 mod pool_records;
+mod storage_requests;
 mod vm_requests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +26,8 @@ use peerage_base::task::spawn_blocking;
 use peerage_certs_proto::DnsProvider;
 use peerage_engines::EngineSite;
 use peerage_helper_proto::{
-    FilesOutcome, FilesRequest, HelperResponse, HostRequest, HostResponse, REQUEST_BYTES_MAX,
-    Request,
+    DnsChange, FilesOutcome, FilesRequest, HelperResponse, HostRequest, HostResponse,
+    REQUEST_BYTES_MAX, Request, Text,
 };
 use peerage_inventory::Source;
 use rustix::fs::Mode;
@@ -35,19 +40,17 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use self::pool_records::remove_pools_except;
 use super::allowlist::Allowlist;
 use super::exec::{RunOptions, run_command};
 use super::install::{self, check_path_characters};
 use super::job;
-use crate::allowlist::guests;
-use crate::allowlist::guests::EngineAccess;
+use crate::allowlist::guests::{self, EngineAccess};
 use crate::allowlist_error::AllowlistError;
-use crate::certs::{deploy, webroot};
+use crate::certs::deploy::{self, deploy_certificate};
+use crate::certs::webroot::publish_challenge_response;
 use crate::error::RequestError;
 use crate::files::run_blocking;
-use crate::storage::mount::{ManagedMount, reload_systemd};
-use crate::units::boot_volumes;
+use crate::host_config::SectionTarget;
 
 /// Idle time after which a socket-activated process exits. systemd starts it again for the next
 /// request.
@@ -80,45 +83,48 @@ pub struct Options {
 pub fn serve(options: Options) -> anyhow::Result<()> {
     // Whoever starts the helper, other programs must be able to enter the directories that it creates.
     umask(Mode::from_raw_mode(0o022));
-    let (listener, idle) = match &options.socket {
+    let (listener, idle_timeout) = match &options.socket {
         Some(socket) => {
             let listener = bind_socket(socket)
                 .with_context(|| format!("cannot listen on {}", socket.display()))?;
-            (listener, None)
+            (listener, Duration::MAX)
         }
-        None => (systemd_listener()?, Some(IDLE_TIMEOUT)),
+        None => (systemd_listener()?, IDLE_TIMEOUT),
     };
     listener.set_nonblocking(true)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let listener = UnixListener::from_std(listener)?;
-        let server = HelperServer::new(options.file);
-        let mut in_flight = JoinSet::new();
-        loop {
-            if in_flight.len() >= CONCURRENT_REQUESTS_MAX {
-                in_flight.join_next().await;
-                continue;
-            }
-            let next = timeout(idle.unwrap_or(Duration::MAX), listener.accept());
-            let next = next.await;
-            while in_flight.try_join_next().is_some() {}
-            match next {
-                Ok(Ok((stream, _))) => {
-                    drop(in_flight.spawn(server.clone().handle_connection(stream)))
-                }
-                Ok(Err(error)) => {
-                    warn!("cannot accept a request: {error}");
-                    tokio::time::sleep(Duration::from_secs(1)).await;
-                }
-                // Exit when idle. A request that arrives now stays queued on the socket, and
-                // systemd starts a new process for it.
-                Err(_) if in_flight.is_empty() && !job::is_running(&server.allowlist_path) => {
-                    return Ok(());
-                }
-                Err(_) => {}
-            }
+    runtime.block_on(accept_requests(listener, HelperServer::new(options.file), idle_timeout))
+}
+
+/// Serves connections concurrently, until nothing has happened for `idle_timeout`.
+async fn accept_requests(
+    listener: Listener,
+    server: Arc<HelperServer>,
+    idle_timeout: Duration,
+) -> anyhow::Result<()> {
+    let listener = UnixListener::from_std(listener)?;
+    let mut in_flight = JoinSet::new();
+    loop {
+        if in_flight.len() >= CONCURRENT_REQUESTS_MAX {
+            in_flight.join_next().await;
+            continue;
         }
-    })
+        let accepted = timeout(idle_timeout, listener.accept()).await;
+        while in_flight.try_join_next().is_some() {}
+        match accepted {
+            Ok(Ok((stream, _))) => _ = in_flight.spawn(server.clone().handle_connection(stream)),
+            Ok(Err(error)) => {
+                warn!("cannot accept a request: {error}");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            // Exit when idle. A request that arrives now stays queued on the socket, and
+            // systemd starts a new process for it.
+            Err(_) if in_flight.is_empty() && !job::is_running(&server.allowlist_path) => {
+                return Ok(());
+            }
+            Err(_) => {}
+        }
+    }
 }
 
 /// Returns the listening socket that systemd passed as standard input.
@@ -136,10 +142,8 @@ fn systemd_listener() -> anyhow::Result<Listener> {
 /// Binds a socket and gives it the same owner as its directory.
 fn bind_socket(socket: &Path) -> io::Result<Listener> {
     match fs::remove_file(socket) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(error);
-        }
-        _ => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        removed => removed?,
     }
     // Set the socket's mode through the umask. It is then correct from the start, and there is no
     // later `chmod` that could be redirected to another file.
@@ -175,44 +179,46 @@ impl HelperServer {
 
     /// Handles one connection, which carries one request.
     pub(super) async fn handle_connection(self: Arc<Self>, mut stream: UnixStream) {
-        let line = read_request_line(&mut stream).await;
-        if let Some(request) = line.as_ref().ok().and_then(|line| serde_json::from_slice(line).ok())
-        {
+        let line = match read_request_line(&mut stream).await {
+            Ok(line) => line,
+            Err(error) => {
+                return respond(&mut stream, &HelperResponse::Failed(log_failure(error))).await;
+            }
+        };
+
+        // Each family of requests has a type of its own. The first that can parse the line serves it.
+        if let Ok(request) = serde_json::from_slice::<FilesRequest>(&line) {
             return match self.execute_files_request(request, &stream).await {
                 Ok(outcome) => respond(&mut stream, &outcome).await,
                 Err(why) => respond(&mut stream, &HelperResponse::Failed(why.to_string())).await,
             };
         }
-        if let Some(request) = line.as_ref().ok().and_then(|line| serde_json::from_slice(line).ok())
-        {
+        if let Ok(request) = serde_json::from_slice::<HostRequest>(&line) {
             let outcome = self.execute_host_request(request, &mut stream).await;
             let response = outcome.unwrap_or_else(|error| HostResponse::Failed(log_failure(error)));
             return respond(&mut stream, &response).await;
         }
-        if let Some(request) = line.as_ref().ok().and_then(|line| serde_json::from_slice(line).ok())
-        {
-            return self.serve_guest_request(request, stream).await;
+        if let Ok(guest_request) = serde_json::from_slice(&line) {
+            return self.serve_guest_request(guest_request, stream).await;
         }
-        let request = line.and_then(|line| {
-            serde_json::from_slice(&line).map_err(|error| {
-                RequestError::Invalid(format!("the request cannot be parsed: {error}"))
-            })
-        });
-        let response = match request {
+        let response = match serde_json::from_slice(&line) {
             Ok(Request::Guests { source, place }) => {
                 return self.stream_guests(source, place, stream).await;
             }
-            Ok(request @ Request::Run { .. }) => {
-                let outcome = self.execute_request(request, &mut stream).await;
-                outcome.unwrap_or_else(|error| {
-                    HelperResponse::CommandFailed(log_failure(error).into())
-                })
-            }
             Ok(request) => {
-                let outcome = self.execute_request(request, &mut stream).await;
-                outcome.unwrap_or_else(|error| HelperResponse::Failed(log_failure(error)))
+                let is_command = matches!(request, Request::Run { .. });
+                match self.execute_request(request, &mut stream).await {
+                    Ok(response) => response,
+                    Err(error) if is_command => {
+                        HelperResponse::CommandFailed(log_failure(error).into())
+                    }
+                    Err(error) => HelperResponse::Failed(log_failure(error)),
+                }
             }
-            Err(error) => HelperResponse::Failed(log_failure(error)),
+            Err(error) => {
+                let why = format!("the request cannot be parsed: {error}");
+                HelperResponse::Failed(log_failure(RequestError::Invalid(why)))
+            }
         };
         respond(&mut stream, &response).await;
     }
@@ -255,9 +261,7 @@ impl HelperServer {
         for folder in BTreeSet::from_iter(folders.map(|folder| &folder.path)) {
             locks.push(self.lock_dir(folder).await);
         }
-        if has_hung_up(stream) {
-            return Err(RequestError::Disconnected("the requesting agent has disconnected".into()));
-        }
+        check_connected(stream, "the requesting agent has disconnected")?;
         Ok(install::install_files(&allowlist, files, is_dry_run).await)
     }
 
@@ -269,39 +273,14 @@ impl HelperServer {
         let allowlist = self.read_allowlist().await?;
         let changed = match request {
             Request::Run { command, input, has_secrets, loads } => {
-                let listed = allowlist.find_command(&command)?;
-                let _lock = self.lock_resource(format!("command {command}")).await;
-                let _folder = match loads {
-                    Some(file) => {
-                        Some(self.lock_dir(&allowlist.dir_containing(&file, false)?.path).await)
-                    }
-                    None => None,
-                };
-                if has_hung_up(stream) {
-                    return Err(RequestError::Disconnected(format!(
-                        "{command}: the requesting agent has disconnected"
-                    )));
-                }
-                let with = RunOptions { input: &input, has_secrets, ..RunOptions::default() };
-                if let Err(error) = run_command(&command, listed, with).await {
-                    return Ok(HelperResponse::CommandFailed(error));
-                }
-                true
+                let options = RunOptions { input: &input, has_secrets, ..RunOptions::default() };
+                return self.run_listed_command(&allowlist, &command, loads, options, stream).await;
             }
             Request::Follow { section, texts, is_known } => {
-                let Some(follow) = allowlist.section_target(&section).cloned() else {
+                let Some(target) = allowlist.section_target(&section).cloned() else {
                     return Ok(HelperResponse::Off);
                 };
-                let _lock = self.lock_resource(format!("section {section}")).await;
-                let command = follow.post_change_command();
-                let changed = run_blocking(&section, move |_| follow.write_texts(&texts)).await?;
-                if let Some(command) = command.filter(|_| changed || !is_known) {
-                    run_command(&format!("of {section}"), &command, RunOptions::default()).await?;
-                }
-                if changed {
-                    info!("applied {section} to this host");
-                }
-                changed
+                self.apply_section(&section, target, texts, is_known).await?
             }
             Request::Mounts | Request::Unmount { .. } if allowlist.storage.is_none() => {
                 return Ok(HelperResponse::Off);
@@ -314,40 +293,14 @@ impl HelperServer {
                 }
                 true
             }
-            Request::Unmount { but } => {
-                let mut outcome = remove_pools_except(&but).await.map(|()| false);
-                if boot_volumes::is_supported(&self.allowlist_path) {
-                    outcome = boot_volumes::forget_except(&but)
-                        .await
-                        .map_err(RequestError::from)
-                        .and(outcome);
-                    outcome = host_requests::remove_ceph_keys_except(&but).await.and(outcome);
-                }
-                let mut needs_reload = false;
-                for gone in ManagedMount::list_except(but).await? {
-                    let taking = async {
-                        let _lock = self.lock_storage(&gone.path, stream).await?;
-                        gone.unmount_and_clean_up().await.map_err(RequestError::from)
-                    };
-                    // A busy mount must not block the others.
-                    let taken = taking.await;
-                    needs_reload |= taken.is_ok();
-                    outcome = outcome.and(taken.map(|()| true));
-                }
-                if needs_reload {
-                    reload_systemd().await?;
-                }
-                outcome?
-            }
+            Request::Unmount { but } => self.remove_storages_except(but, stream).await?,
             Request::Deploy(cert) => {
                 check_path_characters(&cert.folder)?;
                 let link = cert.folder.join(deploy::CURRENT);
-                let listed = allowlist.dir_containing(&link, true)?.path.clone();
-                let _lock = self.lock_dir(&listed).await;
-                run_blocking(cert.folder.clone(), move |_| {
-                    deploy::deploy_certificate(&listed, &cert)
-                })
-                .await?
+                let folder = allowlist.dir_containing(&link, true)?.path.clone();
+                let _lock = self.lock_dir(&folder).await;
+                run_blocking(cert.folder.clone(), move |_| deploy_certificate(&folder, &cert))
+                    .await?
             }
             Request::Listen => {
                 let passed = send_fd(stream, allowlist.http01_port()?.open_listener()?).await;
@@ -357,32 +310,12 @@ impl HelperServer {
                 true
             }
             Request::Webroot { root, token, text } => {
-                let listed = allowlist.find_webroot(&root)?.clone();
-                let _lock = self.lock_dir(&listed).await;
-                run_blocking(root, move |_| {
-                    webroot::publish_challenge_response(&listed, &token, text)
-                })
-                .await?
+                let webroot = allowlist.find_webroot(&root)?.clone();
+                let _lock = self.lock_dir(&webroot).await;
+                run_blocking(root, move |_| publish_challenge_response(&webroot, &token, text))
+                    .await?
             }
-            Request::Dns(change) => {
-                let hook = match allowlist.find_dns_hook(&change.hook) {
-                    // The agent then uses its built-in provider.
-                    Err(_) if DnsProvider::from_name(&change.hook).is_some() => {
-                        return Ok(HelperResponse::Off);
-                    }
-                    hook => hook?,
-                };
-                // Serialize calls of a hook. Many hooks read and rewrite a whole record or zone, so
-                // concurrent calls would lose a value.
-                let _lock = self.lock_resource(format!("dns {}", change.hook)).await;
-                if change.is_added && has_hung_up(stream) {
-                    return Err(RequestError::Disconnected(format!(
-                        "dns.{}: the requesting agent has disconnected",
-                        change.hook
-                    )));
-                }
-                hook.apply_change(&change).await?
-            }
+            Request::Dns(change) => return self.change_dns(&allowlist, &change, stream).await,
             Request::Guests { .. } => {
                 return Err(RequestError::Invalid(
                     "the engine returned more than one list of guests".into(),
@@ -390,6 +323,75 @@ impl HelperServer {
             }
         };
         Ok(HelperResponse::Done { changed })
+    }
+
+    /// Runs an allowlisted command. `loads` is a file that it makes a service load.
+    async fn run_listed_command(
+        &self,
+        allowlist: &Allowlist,
+        command: &str,
+        loads: Option<PathBuf>,
+        options: RunOptions<'_>,
+        stream: &UnixStream,
+    ) -> Result<HelperResponse, RequestError> {
+        let definition = allowlist.find_command(command)?;
+        let _lock = self.lock_resource(format!("command {command}")).await;
+        // While this is held, the directory has no new file that its check has yet to accept.
+        let _folder_lock = match loads {
+            Some(file) => Some(self.lock_dir(&allowlist.dir_containing(&file, false)?.path).await),
+            None => None,
+        };
+        check_connected(stream, &format!("{command}: the requesting agent has disconnected"))?;
+        match run_command(command, definition, options).await {
+            Ok(_) => Ok(HelperResponse::Done { changed: true }),
+            Err(error) => Ok(HelperResponse::CommandFailed(error)),
+        }
+    }
+
+    /// Writes a section's texts to the host, and returns whether that changed anything. Its command
+    /// runs unless the texts were in place and are known to have been applied.
+    async fn apply_section(
+        &self,
+        section: &str,
+        target: SectionTarget,
+        texts: Vec<Text>,
+        is_known: bool,
+    ) -> Result<bool, RequestError> {
+        let _lock = self.lock_resource(format!("section {section}")).await;
+        let command = target.post_change_command();
+        let changed = run_blocking(section, move |_| target.write_texts(&texts)).await?;
+        if let Some(command) = command
+            && (changed || !is_known)
+        {
+            run_command(&format!("of {section}"), &command, RunOptions::default()).await?;
+        }
+        if changed {
+            info!("applied {section} to this host");
+        }
+        Ok(changed)
+    }
+
+    async fn change_dns(
+        &self,
+        allowlist: &Allowlist,
+        change: &DnsChange,
+        stream: &UnixStream,
+    ) -> Result<HelperResponse, RequestError> {
+        let hook = match allowlist.find_dns_hook(&change.hook) {
+            // The agent then uses its built-in provider.
+            Err(_) if DnsProvider::from_name(&change.hook).is_some() => {
+                return Ok(HelperResponse::Off);
+            }
+            hook => hook?,
+        };
+        // Serialize calls of a hook. Many hooks read and rewrite a whole record or zone, so
+        // concurrent calls would lose a value.
+        let _lock = self.lock_resource(format!("dns {}", change.hook)).await;
+        if change.is_added {
+            let message = format!("dns.{}: the requesting agent has disconnected", change.hook);
+            check_connected(stream, &message)?;
+        }
+        Ok(HelperResponse::Done { changed: hook.apply_change(change).await? })
     }
 
     /// Returns an engine if the current allowlist permits this access.
@@ -415,34 +417,33 @@ impl HelperServer {
         path: &str,
         stream: &UnixStream,
     ) -> Result<ResourceLock, RequestError> {
-        match timeout(STORAGE_LOCK_TIMEOUT, self.lock_resource(format!("storage {path}"))).await {
-            Ok(_) if has_hung_up(stream) => Err(RequestError::Disconnected(format!(
-                "{path}: the requesting agent has disconnected"
-            ))),
-            Ok(lock) => Ok(lock),
-            Err(_) => Err(RequestError::TimedOut(format!("{path} does not answer"))),
-        }
+        let locking = self.lock_resource(format!("storage {path}"));
+        let Ok(lock) = timeout(STORAGE_LOCK_TIMEOUT, locking).await else {
+            return Err(RequestError::TimedOut(format!("{path} does not answer")));
+        };
+        check_connected(stream, &format!("{path}: the requesting agent has disconnected"))?;
+        Ok(lock)
     }
 
     /// Acquires the lock with this key.
     async fn lock_resource(&self, key: String) -> ResourceLock {
-        let lock = self
-            .locks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(key)
-            .or_default()
-            .clone();
+        let lock = {
+            let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+            locks.entry(key).or_default().clone()
+        };
         lock.lock_owned().await
     }
 }
 
 type ResourceLock = OwnedMutexGuard<()>;
 
-/// Returns whether the agent has disconnected. Its request is then dropped, because a restarted
-/// agent can send it again.
-fn has_hung_up(stream: &UnixStream) -> bool {
-    matches!(stream.try_read(&mut [0]), Ok(0))
+/// Fails with `message` if the agent has disconnected. Its request is then dropped, because a
+/// restarted agent can send it again.
+fn check_connected(stream: &UnixStream, message: &str) -> Result<(), RequestError> {
+    match stream.try_read(&mut [0]) {
+        Ok(0) => Err(RequestError::Disconnected(message.to_owned())),
+        _ => Ok(()),
+    }
 }
 
 /// Logs why a request has failed, and returns that as the text of the response.
@@ -458,19 +459,20 @@ async fn respond(stream: &mut UnixStream, response: &impl Serialize) {
     let _ = stream.write_all(&line).await;
 }
 
+fn socket_owner(stream: &UnixStream) -> Option<u32> {
+    let address = stream.local_addr().ok()?;
+    Some(fs::metadata(address.as_pathname()?).ok()?.uid())
+}
+
 /// Reads a request from an authorized caller: root, or the owner of the socket.
 async fn read_request_line(stream: &mut UnixStream) -> Result<Vec<u8>, RequestError> {
     let caller = stream.peer_cred()?.uid();
-    let own = rustix::process::geteuid().as_raw();
-    let address = stream.local_addr().ok();
-    let socket = address.as_ref().and_then(|address| address.as_pathname()).map(fs::metadata);
-    let agent = socket.and_then(Result::ok).map(|socket| socket.uid());
-    if caller != 0 && caller != own && Some(caller) != agent {
-        return Err(AllowlistError::NotAllowed(format!(
-            "the user {caller} is not the user that runs the agent"
-        ))
-        .into());
+    let helper_uid = rustix::process::geteuid().as_raw();
+    if caller != 0 && caller != helper_uid && Some(caller) != socket_owner(stream) {
+        let why = format!("the user {caller} is not the user that runs the agent");
+        return Err(AllowlistError::NotAllowed(why).into());
     }
+
     let mut line = Vec::new();
     let mut reader = BufReader::new(stream).take(REQUEST_BYTES_MAX + 1);
     match timeout(READ_TIMEOUT, reader.read_until(b'\n', &mut line)).await {

@@ -2,7 +2,6 @@
 //! timeout, so that one that hangs discards no other result.
 
 use std::collections::BTreeMap;
-
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
@@ -12,8 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use peerage_base::process::Runner;
 use peerage_monitor_proto::resources::disks::{Counters, Disk, DiskCheck, Health, Pool};
 use peerage_monitor_proto::resources::smart::parse_smartctl;
-use peerage_monitor_proto::resources::zfs;
-use peerage_monitor_proto::resources::zfs::SUSPENDED;
+use peerage_monitor_proto::resources::zfs::{self, SUSPENDED};
 use tokio::time::sleep;
 
 pub use super::file_systems::file_system_usage;
@@ -81,7 +79,7 @@ pub(crate) fn check() -> io::Result<DiskCheck> {
         check.report.pools.push(pool);
     }
     let errors = disks_error.into_iter().chain(pools_error);
-    check.report.unchecked = errors.reduce(|all, one| format!("{all}; {one}"));
+    check.report.unchecked = errors.reduce(|first, second| format!("{first}; {second}"));
     check.report.hidden_file_systems = hidden;
     Ok(check)
 }

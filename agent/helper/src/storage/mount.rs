@@ -90,9 +90,7 @@ impl AllowedStorage {
         {
             storage.give_share_to_qemu(uid);
         }
-        storage
-            .layout(id, &state_file_path(&storage.path, "credentials"))
-            .map_err(StorageError::from)
+        Ok(storage.layout(id, &state_file_path(&storage.path, "credentials"))?)
     }
 
     /// Checks that a storage may have this directory.
@@ -175,7 +173,7 @@ pub(crate) async fn set_up_storage(
              `systemctl restart '{name}'` as root"
         )));
     }
-    match judge(report, &probe.path, storage)? {
+    match check_access(report, &probe.path, storage)? {
         // The share works as before, so its guests and backups go on.
         HostResponse::Active(usage) if active_mount == MountMatch::LacksAccessOptions => {
             let why = format!(
@@ -188,7 +186,12 @@ pub(crate) async fn set_up_storage(
     }
 }
 
-fn judge(report: ProbeReport, path: &str, storage: &Storage) -> Result<HostResponse, StorageError> {
+/// Compares the access that a probe has found with what the storage's content needs.
+fn check_access(
+    report: ProbeReport,
+    path: &str,
+    storage: &Storage,
+) -> Result<HostResponse, StorageError> {
     match (report.is_read_only, storage.needs_writes()) {
         (true, true) => Err(StorageError::Unusable(format!(
             "{path} is read-only: look for disk errors with `dmesg`; if it is meant to be, limit the storage's content to ISO images and templates, or add ro to a share's options"
@@ -227,62 +230,81 @@ async fn install_and_start_mount_unit(
 ) -> Result<MountMatch, StorageError> {
     let file = Path::new(UNIT_DIR).join(&unit.name);
     let name = unit.name.as_str();
-    let before = tokio::fs::read_to_string(&file).await.ok();
+    let old_unit = tokio::fs::read_to_string(&file).await.ok();
     let is_up = is_mounted(path)?;
-    match before.as_deref().map(MountUnit::storage_of) {
+    match old_unit.as_deref().map(MountUnit::storage_of) {
         Some(Some((owner, _))) if owner == id => {}
         Some(Some((owner, _))) => {
-            return Err(StorageError::Conflict(format!(
-                "storage/{owner} already uses the directory {path}"
-            )));
+            let why = format!("storage/{owner} already uses the directory {path}");
+            return Err(StorageError::Conflict(why));
         }
+        // Nothing is mounted there, and systemd knows no such unit from elsewhere.
         None if !is_up && unit_property(name, "FragmentPath").await?.is_empty() => {}
         _ => {
-            return Err(StorageError::Conflict(format!(
-                "this host already has a mount at {path} that peerage does not manage"
-            )));
+            let why =
+                format!("this host already has a mount at {path} that peerage does not manage");
+            return Err(StorageError::Conflict(why));
         }
     }
-    let mut active_mount = MountMatch::Same;
-    if is_up {
-        // Record the options of the active mount under its systemd invocation id. The id changes
-        // with each mount, so a remount invalidates the record.
-        let mounting = unit_property(name, "InvocationID").await? + "\n";
-        let record = state_file_path(path, "mounted");
-        let known = tokio::fs::read_to_string(&record).await.unwrap_or_default();
-        let in_use = known.strip_prefix(&mounting).or(before.as_deref()).unwrap_or_default();
-        active_mount = unit.compare_with_active(in_use);
-        let differs = active_mount != MountMatch::Same;
-        write_or_remove(record, differs.then(|| format!("{mounting}{in_use}")), 0o600).await?;
+
+    let active_mount = if is_up {
+        compare_active_mount(path, unit, old_unit.as_deref()).await?
     } else {
         run_blocking(path, move |path| protect_mount_point(path, create_missing)).await?;
-    }
+        MountMatch::Same
+    };
+
     // Write the unit first: it is how the credentials file is found for cleanup after the storage
     // is deleted.
     let is_new = write_or_remove(file, Some(unit.text.clone()), 0o644).await?;
     write_or_remove(state_file_path(path, "credentials"), unit.credentials.clone(), 0o600).await?;
-    write_or_remove(state_file_path(path, KEEP), (!create_missing).then(String::new), 0o600)
-        .await?;
-    let is_known = !is_new
+    let keep_marker = (!create_missing).then(String::new);
+    write_or_remove(state_file_path(path, KEEP), keep_marker, 0o600).await?;
+
+    let is_loaded = !is_new
         && unit_property(name, "NeedDaemonReload").await? == "no"
         && unit_property(name, "UnitFileState").await? == "enabled";
-    if !is_known {
+    if !is_loaded {
         run_systemctl(&["enable", "--quiet", "--no-reload", name]).await?;
         info!("enabled {name} for storage/{id}");
         reload_systemd().await?;
     }
     if !is_up {
-        // Without its mount program, the kernel's error would name no cause.
-        let file_system = unit.text.lines().find_map(|line| line.strip_prefix("Type="));
-        require_installed(&format!("mount.{}", file_system.unwrap_or_default()))?;
-        let begun = SystemTime::now();
-        if run_systemctl(&["start", name]).await.is_err() {
-            let message = mount_failure_message("mounted", name, begun).await;
-            return Err(StorageError::Unit(with_remedy(message)));
-        }
+        start_mount_unit(unit).await?;
         info!("mounted storage/{id} at {path}");
     }
     Ok(active_mount)
+}
+
+/// Compares `unit` with the one that the storage was mounted with. If they differ, that one is recorded,
+/// because its file is about to be replaced.
+async fn compare_active_mount(
+    path: &str,
+    unit: &MountUnit,
+    old_unit: Option<&str>,
+) -> Result<MountMatch, StorageError> {
+    // The record starts with systemd's invocation ID, so a remount invalidates it.
+    let invocation = unit_property(&unit.name, "InvocationID").await? + "\n";
+    let record_path = state_file_path(path, "mounted");
+    let record = tokio::fs::read_to_string(&record_path).await.unwrap_or_default();
+    let active_unit = record.strip_prefix(&invocation).or(old_unit).unwrap_or_default();
+
+    let comparison = unit.compare_with_active(active_unit);
+    let record = (comparison != MountMatch::Same).then(|| format!("{invocation}{active_unit}"));
+    write_or_remove(record_path, record, 0o600).await?;
+    Ok(comparison)
+}
+
+async fn start_mount_unit(unit: &MountUnit) -> Result<(), StorageError> {
+    // Without its mount program, the kernel's error would name no cause.
+    let file_system = unit.text.lines().find_map(|line| line.strip_prefix("Type="));
+    require_installed(&format!("mount.{}", file_system.unwrap_or_default()))?;
+    let begun = SystemTime::now();
+    if run_systemctl(&["start", &unit.name]).await.is_err() {
+        let message = mount_failure_message("mounted", &unit.name, begun).await;
+        return Err(StorageError::Unit(with_remedy(message)));
+    }
+    Ok(())
 }
 
 /// A mount unit that peerage manages.
@@ -341,10 +363,8 @@ impl ManagedMount {
         // unmount attempt.
         let stopped = run_systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
         if is_mounted(path)? {
-            return Err(StorageError::Unit(format!(
-                "storage/{id}: {}",
-                mount_failure_message("unmounted", unit, begun).await
-            )));
+            let why = mount_failure_message("unmounted", unit, begun).await;
+            return Err(StorageError::Unit(format!("storage/{id}: {why}")));
         }
         stopped?;
         // A directory that is missing or not empty is left alone.
@@ -354,14 +374,11 @@ impl ManagedMount {
             if keep.exists() { Ok(()) } else { fs::remove_dir(path) }
         })
         .await;
-        for file in [
-            state_file_path(path, "credentials"),
-            state_file_path(path, "mounted"),
-            state_file_path(path, KEEP),
-            Path::new(UNIT_DIR).join(unit),
-        ] {
-            run_blocking(file, remove_if_exists).await?;
+        for extension in ["credentials", "mounted", KEEP] {
+            run_blocking(state_file_path(path, extension), remove_if_exists).await?;
         }
+        // The unit goes last, because it is how the next process finds what is left.
+        run_blocking(Path::new(UNIT_DIR).join(unit), remove_if_exists).await?;
         // Ignore the error: `reset-failed` fails unless the unit is in the failed state.
         let _ = run_systemctl(&["reset-failed", unit]).await;
         info!("unmounted storage/{id} at {path}");
@@ -437,12 +454,10 @@ pub(crate) async fn write_or_remove(
     text: Option<String>,
     mode: u32,
 ) -> io::Result<bool> {
-    run_blocking(file, move |path| match text {
-        Some(text) => install_if_changed(FileDraft::new(
-            Path::new("/"),
-            NewFile { path: path.into(), text, mode, ..NewFile::default() },
-        )?),
-        None => remove_if_exists(path),
+    run_blocking(file, move |path| {
+        let Some(text) = text else { return remove_if_exists(path) };
+        let file = NewFile { path: path.into(), text, mode, ..NewFile::default() };
+        install_if_changed(FileDraft::new(Path::new("/"), file)?)
     })
     .await
 }
@@ -453,8 +468,8 @@ async fn mount_failure_message(desired_state: &str, unit: &str, since: SystemTim
     let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
     let since = format!("--since=@{since:.3}");
     let of_unit = format!("_SYSTEMD_UNIT={unit}");
-    let _ = system("journalctl", &["--sync"]).await;
-    let output = system("journalctl", &["--quiet", "--output=cat", &since, &of_unit]).await;
+    let _ = run_quietly("journalctl", &["--sync"]).await;
+    let output = run_quietly("journalctl", &["--quiet", "--output=cat", &since, &of_unit]).await;
     let has_timed_out = unit_property(unit, "Result").await.is_ok_and(|result| result == "timeout");
     match without_systemctl_output(&output.unwrap_or_default()).as_str() {
         "" if has_timed_out => {
@@ -472,10 +487,10 @@ async fn unit_property(unit: &str, name: &str) -> Result<String, CommandError> {
 }
 
 pub(crate) async fn run_systemctl(args: &[&str]) -> Result<String, CommandError> {
-    system("systemctl", args).await
+    run_quietly("systemctl", args).await
 }
 
-async fn system(program: &str, args: &[&str]) -> Result<String, CommandError> {
+async fn run_quietly(program: &str, args: &[&str]) -> Result<String, CommandError> {
     let args = [program].into_iter().chain(args.iter().copied()).map(str::to_owned);
     let command = Command { run: args.collect(), timeout: Some(2 * MOUNT_SECONDS) };
     run_command(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() }).await

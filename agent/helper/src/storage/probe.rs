@@ -58,8 +58,8 @@ pub(crate) async fn probe_storage(probe: &StorageProbe) -> Result<ProbeReport, S
         run: vec!["/proc/self/exe".into(), PROBE.into()],
         timeout: Some(PROBE_TIMEOUT_SECONDS),
     };
-    let with = RunOptions { input: &input, is_quiet: true, ..RunOptions::default() };
-    let outcome = run_command("that probes it", &command, with).await;
+    let options = RunOptions { input: &input, is_quiet: true, ..RunOptions::default() };
+    let outcome = run_command("that probes it", &command, options).await;
     let message = match &outcome {
         Ok(output) => match serde_json::from_str(output) {
             Ok(report) => return Ok(report),
@@ -112,8 +112,8 @@ fn check_storage(
         || is_read_only_after_errors(&read_mount_table()?, &path);
     let mut is_write_denied = !folders.is_empty();
     for folder in folders {
-        let made = open_descendant_dir(storage.try_clone()?, Path::new(&folder), true);
-        let made = made.map_err(|error| {
+        let subdir = open_descendant_dir(storage.try_clone()?, Path::new(&folder), true);
+        let subdir = subdir.map_err(|error| {
             let remedy = match (type_name.as_str(), error.kind()) {
                 ("nfs", io::ErrorKind::PermissionDenied) => ROOT_SQUASH_REMEDY,
                 (_, io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => {
@@ -123,7 +123,7 @@ fn check_storage(
             };
             io::Error::other(format!("its directory {folder} cannot be created: {error}{remedy}"))
         })?;
-        is_write_denied &= matches!(write_error(&made), Some(Errno::ACCESS | Errno::ROFS));
+        is_write_denied &= matches!(write_error(&subdir), Some(Errno::ACCESS | Errno::ROFS));
     }
 
     let block_bytes = statistics.f_frsize as u64;

@@ -40,38 +40,16 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
             }
             Usage::from_vgs(&report).map(PoolStatus::of)
         }
-        Volume::Lvmthin { vgname, thinpool } => {
-            volume_group_report(vgname)?;
-            let pool = format!("{vgname}/{thinpool}");
-            let remedy = "create it with `lvcreate --type thin-pool`";
-            let kind = run(&format!("lvs {LVM_REPORT} segtype {pool}"));
-            let kind = kind.map_err(|why| StorageError::Unreachable(format!("{why}; {remedy}")))?;
-            if kind.trim() != "thin-pool" {
-                return Err(StorageError::Unusable(format!("{pool} is not a thin pool: {remedy}")));
-            }
-            let report_line = format!("lvs --separator | {LVM_REPORT} {THIN_COLUMNS} {vgname}");
-            let mut status = thin_pool_status(&run(&report_line)?, thinpool);
-            if status.is_none() {
-                change(&format!("lvchange --activate y {pool}"))?;
-                status = thin_pool_status(&run(&report_line)?, thinpool);
-            }
-            status
-        }
+        Volume::Lvmthin { vgname, thinpool } => activate_thin_pool(vgname, thinpool)?,
         Volume::Zfspool { pool } => import_and_probe_dataset(pool)?,
         Volume::Iscsi { portal, target } => Some(PoolStatus::of(log_in(portal, target)?)),
         Volume::Rbd { .. } => Some(ceph::probe(None, volume, None)?),
         Volume::Pbs { server, port, datastore, username, password, fingerprint } => {
-            require_installed("proxmox-backup-client")?;
+            let program = "proxmox-backup-client";
+            require_installed(program)?;
             let user = username.as_deref().unwrap_or("root@pam");
             let repository = format!("{user}@{}:{port}:{datastore}", bracketed(server));
-            let argv = [
-                "proxmox-backup-client",
-                "status",
-                "--output-format",
-                "json",
-                "--repository",
-                &repository,
-            ];
+            let argv = [program, "status", "--output-format", "json", "--repository", &repository];
             let mut variables = vec![("PBS_PASSWORD", password.as_deref().unwrap_or_default())];
             variables
                 .extend(fingerprint.as_deref().map(|fingerprint| ("PBS_FINGERPRINT", fingerprint)));
@@ -87,6 +65,24 @@ pub(crate) fn activate(volume: &Volume, is_active: bool) -> Result<PoolStatus, S
             volume.type_name()
         ))
     })
+}
+
+fn activate_thin_pool(vgname: &str, thinpool: &str) -> Result<Option<PoolStatus>, StorageError> {
+    volume_group_report(vgname)?;
+    let pool = format!("{vgname}/{thinpool}");
+    let remedy = "create it with `lvcreate --type thin-pool`";
+    let kind = run(&format!("lvs {LVM_REPORT} segtype {pool}"));
+    let kind = kind.map_err(|why| StorageError::Unreachable(format!("{why}; {remedy}")))?;
+    if kind.trim() != "thin-pool" {
+        return Err(StorageError::Unusable(format!("{pool} is not a thin pool: {remedy}")));
+    }
+    let report_line = format!("lvs --separator | {LVM_REPORT} {THIN_COLUMNS} {vgname}");
+    if let Some(status) = thin_pool_status(&run(&report_line)?, thinpool) {
+        return Ok(Some(status));
+    }
+    // An inactive pool reports no usage.
+    change(&format!("lvchange --activate y {pool}"))?;
+    Ok(thin_pool_status(&run(&report_line)?, thinpool))
 }
 
 fn volume_group_report(vgname: &str) -> Result<String, StorageError> {

@@ -54,8 +54,8 @@ impl DefaultCommand {
     /// Recognizes a default command that root has not edited.
     pub(crate) fn of(run: &[String]) -> Option<(PackageManager, Self)> {
         let managers = [PackageManager::Apt, PackageManager::Dnf].into_iter();
-        let mut all = managers.flat_map(|manager| Self::ALL.map(|command| (manager, command)));
-        all.find(|(manager, command)| run == ["sh", "-c", &manager.script(*command)])
+        let mut defaults = managers.flat_map(|manager| Self::ALL.map(|command| (manager, command)));
+        defaults.find(|(manager, command)| run == ["sh", "-c", &manager.script(*command)])
     }
 }
 
@@ -138,9 +138,7 @@ impl PackageManager {
             Self::Dnf => {
                 let files = entries("/var/lib/rpm").chain(entries("/usr/lib/sysimage/rpm"));
                 newest_ms(
-                    files.filter(|file| {
-                        file.ends_with("rpmdb.sqlite") || file.ends_with("Packages")
-                    }),
+                    files.filter(|db| db.ends_with("rpmdb.sqlite") || db.ends_with("Packages")),
                 )
             }
         }

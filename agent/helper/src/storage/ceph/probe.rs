@@ -35,21 +35,10 @@ pub(crate) fn probe(
     options.extend(key_file.as_ref().map(|file| format!("--keyfile={}", file.path().display())));
     let client = CephClient { options };
 
-    let monitor_map: Value =
-        client.query(&["ceph", "mon", "dump"]).map_err(|error| {
-            match username.strip_prefix("client.") {
-            Some(name) => StorageError::Invalid(format!(
-                "`username` must be without `client.`: set it to {name}"
-            )),
-            None if key.is_none() && error.kind == CephErrorKind::NoMonitors => {
-                StorageError::Unreachable(
-                    "Ceph is unreachable, or needs a key: check `monhost`, and set `keyring=@FILE`"
-                        .into(),
-                )
-            }
-            None => describe(error),
-        }
-        })?;
+    let monitor_map: Value = match client.query(&["ceph", "mon", "dump"]) {
+        Ok(monitor_map) => monitor_map,
+        Err(error) => return Err(explain_login_failure(error, username, key.is_some())),
+    };
     if let Some(id) = id {
         match key {
             Some(key) => store_connection(id, monhost, username, key, &monitor_map)?,
@@ -58,28 +47,33 @@ pub(crate) fn probe(
     }
 
     let CephPool { usage, mut problems, .. } =
-        CephPool::read(&client, pool, data_pool).map_err(describe)?;
+        CephPool::read(&client, pool, data_pool).map_err(to_storage_error)?;
     // Only a request to the pool shows that its OSDs answer.
-    let provisioned =
-        match client.query::<Value>(&["rbd", "pool", "stats", &format!("--pool={pool}")]) {
-            Ok(stats) => stats["images"]["provisioned_bytes"].as_u64(),
-            Err(error) if error.kind == CephErrorKind::TimedOut => return Err(describe(error)),
-            Err(error) if error.kind == CephErrorKind::Denied => {
-                problems.push(format!(
-                    "it cannot hold disks, because the Ceph user lacks the capability `osd \
-                     'profile rbd pool={pool}'`"
-                ));
-                None
-            }
-            Err(error) => {
-                problems.push(format!("its images cannot be read: {error}"));
-                None
-            }
-        };
+    let mut provisioned = None;
+    match client.query::<Value>(&["rbd", "pool", "stats", &format!("--pool={pool}")]) {
+        Ok(stats) => provisioned = stats["images"]["provisioned_bytes"].as_u64(),
+        Err(error) if error.kind == CephErrorKind::TimedOut => return Err(to_storage_error(error)),
+        Err(error) if error.kind == CephErrorKind::Denied => problems.push(format!(
+            "it cannot hold disks, because the Ceph user lacks the capability `osd \
+             'profile rbd pool={pool}'`"
+        )),
+        Err(error) => problems.push(format!("its images cannot be read: {error}")),
+    }
     Ok(PoolStatus { usage, problems, provisioned })
 }
 
-fn describe(error: CephError) -> StorageError {
+fn explain_login_failure(error: CephError, username: &str, has_key: bool) -> StorageError {
+    if let Some(name) = username.strip_prefix("client.") {
+        StorageError::Invalid(format!("`username` must be without `client.`: set it to {name}"))
+    } else if !has_key && error.kind == CephErrorKind::NoMonitors {
+        let why = "Ceph is unreachable, or needs a key: check `monhost`, and set `keyring=@FILE`";
+        StorageError::Unreachable(why.into())
+    } else {
+        to_storage_error(error)
+    }
+}
+
+fn to_storage_error(error: CephError) -> StorageError {
     let message = match error.kind {
         CephErrorKind::NoMonitors => {
             "Ceph is unreachable, or rejects the key: check `monhost`, `username` and `keyring`"

@@ -81,7 +81,7 @@ fn names_pool(check: &Value, pools: [&str; 2]) -> bool {
 fn names_group(check: &Value, pools: [&Value; 2]) -> bool {
     let prefixes = pools.map(|pool| format!("pg {}.", pool["id"]));
     details(check).count() >= DETAILS_MAX
-        || details(check).any(|text| prefixes.iter().any(|own| text.starts_with(own)))
+        || details(check).any(|text| prefixes.iter().any(|prefix| text.starts_with(prefix)))
 }
 
 fn parse_usage(stats: &Value) -> Option<Usage> {
