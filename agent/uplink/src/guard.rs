@@ -116,6 +116,7 @@ fn run_request() -> Result<(), UplinkError> {
     files::write_json(STATUS, &Status::Committed)
 }
 
+/// Makes the change, verifies it, and waits for the user's confirmation.
 fn attempt(transaction: &Transaction) -> Result<(), AbortError> {
     let Transaction { change, expected, peers, .. } = transaction;
     info!("moving the addresses from {} to {}", change.old.interface, change.new.interface);
@@ -173,7 +174,7 @@ fn roll_back(transaction: &Transaction, reason: &AbortError) -> Result<(), Uplin
     let Transaction { change, before, peers, .. } = transaction;
     let reason = reason.to_string();
     eprintln!("rolling back: {reason}");
-    log(files::write_json(STATUS, &Status::RollingBack { reason: reason.clone() }));
+    log_failure(files::write_json(STATUS, &Status::RollingBack { reason: reason.clone() }));
 
     run_all(&change.new.stop);
     let restored = restore_files(change);
@@ -189,7 +190,7 @@ fn roll_back(transaction: &Transaction, reason: &AbortError) -> Result<(), Uplin
         remaining = check.wait(VERIFY_TIMEOUT, || true);
     }
     for port in &before.guest_ports {
-        log(Step::optional(&format!("ip link set dev {port} master {interface}")).run());
+        log_failure(Step::optional(&format!("ip link set dev {port} master {interface}")).run());
     }
 
     match restored {
@@ -223,11 +224,11 @@ fn restore_files(change: &Change) -> Result<(), UplinkError> {
 
 fn run_all(steps: &[Step]) {
     for step in steps {
-        log(step.run());
+        log_failure(step.run());
     }
 }
 
-fn log(outcome: Result<(), UplinkError>) {
+fn log_failure(outcome: Result<(), UplinkError>) {
     if let Err(error) = outcome {
         eprintln!("{error}");
     }
@@ -243,7 +244,7 @@ struct Check<'t> {
 
 impl Check<'_> {
     /// Waits until all conditions hold, and returns those that do not hold in the end.
-    fn wait(&self, timeout: Duration, goes_on: fn() -> bool) -> Vec<String> {
+    fn wait(&self, timeout: Duration, should_continue: fn() -> bool) -> Vec<String> {
         let mut deadline = Instant::now() + timeout;
         let mut silent = self.peers.clone();
         loop {
@@ -252,7 +253,7 @@ impl Check<'_> {
             if silent.is_empty() {
                 deadline = deadline.min(Instant::now() + SETTLE_TIMEOUT);
             }
-            if differences.is_empty() || Instant::now() >= deadline || !goes_on() {
+            if differences.is_empty() || Instant::now() >= deadline || !should_continue() {
                 return differences;
             }
             thread::sleep(POLL_INTERVAL);

@@ -2,6 +2,9 @@
 //!
 //! [`inspect`] only reads. [`apply`] and [`undo`] hand the change to the guard, a transient systemd
 //! service that rolls it back unless the host is seen to work as before. All functions block.
+//!
+//! `obstacles` rules out hosts, and `managers` converts the configuration into a reversible `change`.
+//! `client` passes that to the `guard`, which compares a `snapshot` and `probe`s the gateway.
 
 mod change;
 mod client;

@@ -63,32 +63,41 @@ impl Request {
 pub fn undo(plan: &UndoPlan, ui: &mut dyn Interaction) -> Result<(), UplinkError> {
     let session = Session::begin()?;
     if let Some(record) = &plan.record {
-        let mut change = reverse(record)?;
-        for file in record.record_files()? {
-            change.files.push(FileChange { after: None, ..file });
-        }
-
-        let network = Network::read()?;
-        let bridge = &change.old.interface;
-        match network.device(bridge).zip(Snapshot::take(&network, bridge, &change.card)) {
-            Some((device, before)) => {
-                // A bridge that reaches nobody is broken, and is the most important one to undo.
-                let peers = find_peers(&network, device, &plan.members).unwrap_or_default();
-                let before = before.without_silent_routers(&peers);
-                let mut expected = before.clone();
-                if peers.is_empty() {
-                    expected = expected.with_only_fixed_addresses();
-                }
-                if change.is_slaac_by_name {
-                    expected.addresses.retain(|address| !address.is_slaac());
-                }
-                session.run(&Transaction { change, before, expected, peers }, ui)?;
-            }
-            // The host's connection does not depend on the bridge, and is left alone.
-            None => change.files.iter().try_for_each(FileChange::write)?,
-        }
+        remove_bridge(record, &plan.members, &session, ui)?;
     }
     plan.forwarded.iter().try_for_each(|bridge| forwarding::remove(bridge))
+}
+
+fn remove_bridge(
+    record: &Change,
+    members: &[IpAddr],
+    session: &Session,
+    ui: &mut dyn Interaction,
+) -> Result<(), UplinkError> {
+    let mut change = reverse(record)?;
+    for file in record.record_files()? {
+        change.files.push(FileChange { after: None, ..file });
+    }
+
+    let network = Network::read()?;
+    let bridge = &change.old.interface;
+    let snapshot = Snapshot::take(&network, bridge, &change.card);
+    let Some((device, before)) = network.device(bridge).zip(snapshot) else {
+        // The host's connection does not depend on the bridge, and is left alone.
+        return change.files.iter().try_for_each(FileChange::write);
+    };
+
+    // A bridge that reaches nobody is broken, and is the most important one to undo.
+    let peers = find_peers(&network, device, members).unwrap_or_default();
+    let before = before.without_silent_routers(&peers);
+    let mut expected = before.clone();
+    if peers.is_empty() {
+        expected = expected.with_only_fixed_addresses();
+    }
+    if change.is_slaac_by_name {
+        expected.addresses.retain(|address| !address.is_slaac());
+    }
+    session.run(&Transaction { change, before, expected, peers }, ui)
 }
 
 /// Returns the change from the present files to those before `record`.

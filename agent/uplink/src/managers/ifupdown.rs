@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use wildmatch::WildMatch;
 
-use super::{Conversion, Tool, Uplink};
+use super::{Conversion, Tool, Uplink, is_in};
 use crate::change::Side;
 use crate::command::{Step, is_installed};
 use crate::devices::mentions;
@@ -56,7 +56,7 @@ impl Line {
     fn ends_stanza(&self) -> bool {
         let keywords =
             "iface mapping rename source source-directory source-dir no-auto-down no-scripts";
-        self.is_auto_list() || keywords.split(' ').any(|keyword| keyword == self.word(0))
+        self.is_auto_list() || is_in(keywords, self.word(0))
     }
 }
 
@@ -138,10 +138,10 @@ fn ifup(name: &str) -> Step {
 pub(super) fn read_lines(
     path: &Path,
     depth: usize,
-    all: &mut Vec<Line>,
+    lines: &mut Vec<Line>,
 ) -> Result<(), UplinkError> {
     let path = fs::canonicalize(path).map_err(UplinkError::at(path))?;
-    if all.iter().any(|line| line.path == path) {
+    if lines.iter().any(|line| line.path == path) {
         return Ok(());
     }
     let content = files::read(&path)?;
@@ -163,9 +163,9 @@ pub(super) fn read_lines(
         if depth == SOURCE_DEPTH_MAX && !sourced.is_empty() {
             return Err(line.refuse("the files are nested too deeply").into());
         }
-        all.push(line);
+        lines.push(line);
         for file in sourced {
-            read_lines(&file, depth + 1, all)?;
+            read_lines(&file, depth + 1, lines)?;
         }
     }
     Ok(())
@@ -208,7 +208,7 @@ enum Owner {
 
 fn owner_of(line: &Line) -> Result<Owner, Obstacle> {
     let option = line.word(0).replace('_', "-");
-    if option.starts_with("dns-") || ADDRESS_OPTIONS.split(' ').any(|known| known == option) {
+    if option.starts_with("dns-") || is_in(ADDRESS_OPTIONS, &option) {
         return Ok(Owner::Bridge);
     }
     if option == "bond-slaves" && line.word(1) == "none" {
@@ -257,6 +257,7 @@ pub(super) fn rewrite(
     // A label such as eth0:1 becomes one more stanza of the bridge.
     let is_card = |name: &str| name.split(':').next() == Some(card);
 
+    // Each line gets a new text, which is empty if the line is removed or moves to the port.
     let mut texts = Vec::from_iter(lines.iter().map(|line| line.text.clone()));
     let mut first_stanza = None;
     let mut last_auto = None;
@@ -282,14 +283,7 @@ pub(super) fn rewrite(
                 last_auto = Some(index);
             }
         } else if is_in_card && line.word(0) == "iface" {
-            let is_known = matches!(line.word(2), "inet" | "inet6")
-                && matches!(line.word(3), "static" | "dhcp" | "auto" | "manual");
-            if !is_known || line.words.len() > 4 {
-                return Err(line.refuse("this kind of stanza is not supported"));
-            }
-            if !is_started(lines, line.word(1)) {
-                return Err(line.refuse(format!("no `auto` line starts {}", line.word(1))));
-            }
+            check_stanza(line, lines)?;
             texts[index] = rename(&line.text, is_card, bridge);
             first_stanza.get_or_insert(index);
         } else if is_in_card {
@@ -311,12 +305,40 @@ pub(super) fn rewrite(
     // The card stays in its `auto` or `allow-hotplug` line, so that it also starts if the old files are
     // restored during a boot. The bridge comes after it, because a bond must exist first.
     texts[last_auto] += &format!("auto {bridge}\n");
+    let is_hotplug = lines[last_auto].word(0) == "allow-hotplug";
+    texts[first_stanza] =
+        new_stanzas(uplink, texts[first_stanza].trim_end(), port_options, is_hotplug);
+    Ok(changed_files(lines, &texts))
+}
+
+/// Checks that the bridge can take over the stanza that starts with `header`.
+fn check_stanza(header: &Line, lines: &[Line]) -> Result<(), Obstacle> {
+    let is_known = matches!(header.word(2), "inet" | "inet6")
+        && matches!(header.word(3), "static" | "dhcp" | "auto" | "manual");
+    if !is_known || header.words.len() > 4 {
+        return Err(header.refuse("this kind of stanza is not supported"));
+    }
+    if !is_started(lines, header.word(1)) {
+        return Err(header.refuse(format!("no `auto` line starts {}", header.word(1))));
+    }
+    Ok(())
+}
+
+/// Returns the stanza of the card as a port, and the start of the bridge's, which has this `header`.
+fn new_stanzas(
+    uplink: &Uplink<'_>,
+    header: &str,
+    mut port_options: String,
+    is_hotplug: bool,
+) -> String {
+    let card = &uplink.card.name;
+    let bridge = uplink.bridge;
     let mut bridge_options = format!(
         "    bridge_ports {card}\n    bridge_hw {}\n    \
          bridge_stp off\n    bridge_fd 0\n    bridge_maxwait 0\n",
         uplink.card.mac
     );
-    if lines[last_auto].word(0) == "allow-hotplug" {
+    if is_hotplug {
         // A card on USB can appear late, or again.
         bridge_options += "    bridge_waitport 30\n";
         port_options +=
@@ -328,18 +350,19 @@ pub(super) fn rewrite(
     // The card is up before it is a port. A route that it autoconfigures then would shadow the bridge's.
     port_options +=
         &format!("    post-up echo 1 >/proc/sys/net/ipv6/conf/{card}/disable_ipv6 || true\n");
-    let header = texts[first_stanza].trim_end();
-    texts[first_stanza] =
-        format!("iface {card} inet manual\n{port_options}\n{header}\n{bridge_options}");
+    format!("iface {card} inet manual\n{port_options}\n{header}\n{bridge_options}")
+}
 
+/// Returns the content of each file in which a line's text differs from its entry in `texts`.
+fn changed_files(lines: &[Line], texts: &[String]) -> Vec<(PathBuf, String)> {
     let mut changed: Vec<(PathBuf, String)> = Vec::new();
-    for (line, text) in lines.iter().zip(&texts) {
+    for (line, text) in lines.iter().zip(texts) {
         if line.text != *text && changed.iter().all(|(path, _)| *path != line.path) {
-            let own = lines.iter().zip(&texts).filter(|(other, _)| other.path == line.path);
-            changed.push((line.path.clone(), own.map(|(_, text)| text.as_str()).collect()));
+            let in_file = lines.iter().zip(texts).filter(|(other, _)| other.path == line.path);
+            changed.push((line.path.clone(), in_file.map(|(_, text)| text.as_str()).collect()));
         }
     }
-    Ok(changed)
+    changed
 }
 
 /// Returns whether an `auto` or `allow-hotplug` line names the interface.

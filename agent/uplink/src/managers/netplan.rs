@@ -79,8 +79,8 @@ pub(super) fn convert_for_network_manager(
         &format!("uuid {}", profile.uuid),
     )?;
     let mut pins = profile.pins(uplink, &mut conversion);
-    pins.push(Pin { section: "connection", key: "autoconnect-slaves", value: "1".to_owned() });
-    pins.push(Pin { section: "connection", key: "autoconnect-retries", value: "0".to_owned() });
+    pins.push(Pin::new("connection", "autoconnect-slaves", 1));
+    pins.push(Pin::new("connection", "autoconnect-retries", 0));
     add_files(&mut conversion, uplink, id, "NetworkManager", &pins)?;
     Ok(conversion)
 }
@@ -124,19 +124,7 @@ pub(super) fn rewrite(
     documents: Vec<Document>,
 ) -> Result<Vec<Document>, Obstacle> {
     let card = &uplink.card.name;
-    let mut defining = Vec::new();
-    for document in documents {
-        let bridges = document.root.map(&["network", "bridges"]).map(|bridges| &bridges.0);
-        if let Some(entry) = bridges.into_iter().flatten().find(|entry| entry.key == uplink.bridge)
-        {
-            let reason = format!("{} is already defined", uplink.bridge);
-            return Err(Obstacle::at(&document.path, entry.line, reason));
-        }
-        let found = DEVICE_TYPES.into_iter().find_map(|device_type| {
-            Some((device_type, document.root.map(&["network", device_type, id])?.clone()))
-        });
-        defining.extend(found.map(|(device_type, definition)| (document, device_type, definition)));
-    }
+    let defining = find_definitions(documents, id, uplink.bridge)?;
     let Some((last, ..)) = defining.last() else {
         return Err(Obstacle::at(Path::new(SEARCH_DIRS[1]), 1, format!("no file defines {id}")));
     };
@@ -179,6 +167,31 @@ pub(super) fn rewrite(
         changed.push(document);
     }
     Ok(changed)
+}
+
+/// Returns each document that defines `id`, with the device type and the definition. Fails if one
+/// defines the bridge.
+fn find_definitions(
+    documents: Vec<Document>,
+    id: &str,
+    bridge: &str,
+) -> Result<Vec<(Document, &'static str, Map)>, Obstacle> {
+    let mut defining = Vec::new();
+    for document in documents {
+        if let Some(Map(bridges)) = document.root.map(&["network", "bridges"])
+            && let Some(entry) = bridges.iter().find(|entry| entry.key == bridge)
+        {
+            let reason = format!("{bridge} is already defined");
+            return Err(Obstacle::at(&document.path, entry.line, reason));
+        }
+        for device_type in DEVICE_TYPES {
+            if let Some(definition) = document.root.map(&["network", device_type, id]).cloned() {
+                defining.push((document, device_type, definition));
+                break;
+            }
+        }
+    }
+    Ok(defining)
 }
 
 /// Divides a definition of the card into that of the bridge and that of its port.

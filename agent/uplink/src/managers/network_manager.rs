@@ -45,6 +45,12 @@ pub(super) struct Pin {
     pub(super) value: String,
 }
 
+impl Pin {
+    pub(super) fn new(section: &'static str, key: &'static str, value: impl ToString) -> Self {
+        Self { section, key, value: value.to_string() }
+    }
+}
+
 fn nmcli(arguments: &[&str]) -> Result<String, UplinkError> {
     run(&[&["nmcli", "--terse", "--escape", "no"], arguments].concat())
 }
@@ -76,26 +82,25 @@ impl Profile {
     /// in `conversion` which addresses cannot be kept.
     pub(super) fn pins(&self, uplink: &Uplink<'_>, conversion: &mut Conversion) -> Vec<Pin> {
         let mut pins = Vec::new();
-        let mut pin = |section, key, value: String| pins.push(Pin { section, key, value });
-
         if let Some(id) = self.property("DHCP4.dhcp_client_identifier") {
-            pin("ipv4", "dhcp-client-id", id.to_owned());
+            pins.push(Pin::new("ipv4", "dhcp-client-id", id));
         }
         if let Some(duid) = self.property("DHCP6.dhcp6_client_id") {
-            pin("ipv6", "dhcp-duid", duid.to_owned());
+            pins.push(Pin::new("ipv6", "dhcp-duid", duid));
         }
         if let Some(iaid) = self.property("DHCP6.iaid").and_then(parse_iaid) {
-            pin("ipv6", "dhcp-iaid", iaid.to_string());
+            pins.push(Pin::new("ipv6", "dhcp-iaid", iaid));
         }
 
         // A bridge's default metric is worse than that of any card.
         let routes = uplink.network.routes.iter().filter(|route| route.dev == uplink.card.name);
-        let automatic = routes
-            .filter(|route| route.dst == "default" || !route.is_ipv6 && route.protocol == "kernel");
+        let automatic = routes.filter(|route| {
+            route.dst == "default" || (!route.is_ipv6 && route.protocol == "kernel")
+        });
         if let Some(metric) = automatic.map(|route| route.metric % METRIC_PENALTY).next() {
             for section in ["ipv4", "ipv6"] {
                 if self.property(&format!("{section}.route-metric")) == Some("-1") {
-                    pin(section, "route-metric", metric.to_string());
+                    pins.push(Pin::new(section, "route-metric", metric));
                 }
             }
         }
@@ -109,8 +114,8 @@ impl Profile {
         }));
         slaac.sort_by_key(Ipv6Addr::is_unique_local);
         if let Some(token) = slaac.first().map(interface_id) {
-            pin("ipv6", "addr-gen-mode", "eui64".to_owned());
-            pin("ipv6", "token", token.to_string());
+            pins.push(Pin::new("ipv6", "addr-gen-mode", "eui64"));
+            pins.push(Pin::new("ipv6", "token", token));
             conversion.change.is_slaac_by_name = true;
             let replaced = slaac.into_iter().filter(|ip| interface_id(ip) != token);
             conversion.replaced = replaced.map(IpAddr::from).collect();
@@ -158,9 +163,9 @@ pub(super) fn new_conversion(
     // Restarting a bond takes its ports down.
     let mut bond_ports = Vec::new();
     for device in uplink.network.ports(card) {
-        bond_ports.extend(
-            Profile::find(&device.name)?.map(|port| activate(&format!("uuid {}", port.uuid))),
-        );
+        if let Some(port) = Profile::find(&device.name)? {
+            bond_ports.push(activate(&format!("uuid {}", port.uuid)));
+        }
     }
 
     let mut old = Side {
