@@ -211,10 +211,8 @@ impl Client {
     ) -> Result<Bytes, ApiError> {
         let fields = fields.map_err(|error| encode_error(&error))?;
         if let Some(file) = &self.file {
-            return Ok((self.backups()?.ask)(file.path(), outline, fields)
-                .map_err(|error| file.rename_in(error))?
-                .to_string()
-                .into());
+            let answer = (self.backups()?.ask)(file.path(), outline, fields);
+            return Ok(answer.map_err(|error| file.rename_in(error))?.to_string().into());
         }
         let request = build_http_request(fields, outline, self.node.as_deref())?;
         let (answer, agent) = self.send_request(request, time_limit).await?;
@@ -282,6 +280,7 @@ impl Client {
         mut request: Request<Full<Bytes>>,
         time_limit: Duration,
     ) -> Result<(Response<Incoming>, AgentPeerProcess), ApiError> {
+        // Only an operation that writes gets more time than a read.
         let writes = time_limit > READ_TIMEOUT;
         let (agent, connection) = match &self.endpoint {
             Endpoint::Socket(socket) => {
@@ -300,14 +299,16 @@ impl Client {
                 (AgentPeerProcess::remote(server.url.to_string(), writes), connection)
             }
         };
-        let connection = connection.map_err(|e| self.disconnect_error(&e))?;
+
+        let connection = connection.map_err(|error| self.disconnect_error(&error))?;
         let response = timeout(time_limit, connection.send_last_request(request))
             .await
             .map_err(|_| agent.timeout_error_through(self.node.as_deref(), time_limit))?
-            .map_err(|e| self.disconnect_error(&e))?;
+            .map_err(|error| self.disconnect_error(&error))?;
         if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok((response, agent));
         }
+
         let status = response.status();
         let body = read_body(response.into_body(), &agent).await?;
         Err(match (self.server(), serde_json::from_slice(&body).ok()) {
@@ -324,21 +325,17 @@ impl Client {
         let deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
             match UnixStream::connect(socket).await {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    if Instant::now() >= deadline {
-                        let socket = socket.display();
-                        let message = format!(
-                            "the agent does not answer: the accept queue of the socket {socket} is \
-                             full"
-                        );
-                        return Err(
-                            ApiError::new(ErrorCode::Unreachable, message).hint(HANGING_HINT)
-                        );
-                    }
-                    sleep(CONNECT_EVERY).await;
-                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 connected => return connected.map_err(|error| connect_error(socket, &error)),
             }
+            if Instant::now() >= deadline {
+                let socket = socket.display();
+                let message = format!(
+                    "the agent does not answer: the accept queue of the socket {socket} is full"
+                );
+                return Err(ApiError::new(ErrorCode::Unreachable, message).hint(HANGING_HINT));
+            }
+            sleep(CONNECT_EVERY).await;
         }
     }
 

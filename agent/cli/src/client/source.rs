@@ -148,10 +148,9 @@ impl BackupInput {
         let name = input_name(path);
         // Whatever keeps the file from being read is reported by the reader of backups.
         let mut start = [0; 64];
-        let is_file = input.path.is_file();
-        if !(is_file
-            && File::open(&input.path).and_then(|file| file.read_at(&mut start, 0)).is_ok())
-        {
+        let is_readable = input.path.is_file()
+            && File::open(&input.path).and_then(|file| file.read_at(&mut start, 0)).is_ok();
+        if !is_readable {
             return Ok(input);
         }
         if !age::is_encrypted(&start) {

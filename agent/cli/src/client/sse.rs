@@ -24,13 +24,13 @@ pub struct Subscription<T> {
     body: Incoming,
     /// The agent process that sends the stream.
     agent: AgentPeerProcess,
-    reader: SseParser,
+    parser: SseParser,
     items: PhantomData<fn() -> T>,
 }
 
 impl<T: DeserializeOwned> Subscription<T> {
     pub(crate) fn new(body: Incoming, agent: AgentPeerProcess) -> Self {
-        Self { body, agent, reader: SseParser::default(), items: PhantomData }
+        Self { body, agent, parser: SseParser::default(), items: PhantomData }
     }
 
     /// Returns the next item, a marker for missed items, or `None` if the agent ended the stream.
@@ -40,7 +40,7 @@ impl<T: DeserializeOwned> Subscription<T> {
     /// is invalid.
     pub async fn next(&mut self) -> Result<Option<StreamEntry<T>>, ApiError> {
         loop {
-            if let Some(data) = self.reader.next_event_data()? {
+            if let Some(data) = self.parser.next_event_data()? {
                 return serde_json::from_str(&data)
                     .map(Some)
                     .map_err(|e| invalid_response_error(&e));
@@ -52,7 +52,7 @@ impl<T: DeserializeOwned> Subscription<T> {
                 None => return Ok(None),
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
-                        self.reader.bytes.extend_from_slice(&data);
+                        self.parser.bytes.extend_from_slice(&data);
                     }
                 }
                 Some(Err(error)) => {
@@ -65,7 +65,7 @@ impl<T: DeserializeOwned> Subscription<T> {
 
     /// Returns the id of the last event received, from which a new stream can resume.
     pub fn last_event_id(&self) -> Option<&str> {
-        self.reader.id.as_deref()
+        self.parser.id.as_deref()
     }
 }
 
@@ -89,11 +89,9 @@ impl SseParser {
     /// Returns the data of the next event, if it is complete.
     fn next_event_data(&mut self) -> Result<Option<String>, ApiError> {
         while let Some(length) = self.next_line_length() {
-            let line = String::from_utf8_lossy(
-                &self.bytes[self.consumed_bytes..self.consumed_bytes + length],
-            );
+            let line = String::from_utf8_lossy(&self.bytes[self.consumed_bytes..][..length]);
             let line = line.trim_end_matches('\r');
-            let ends = line.is_empty();
+            let ends_event = line.is_empty();
             // Only `data:` and `id:` lines matter. SSE comments and event names are ignored.
             if let Some(data) = line.strip_prefix("data:") {
                 if !self.data.is_empty() {
@@ -105,7 +103,7 @@ impl SseParser {
             }
             self.consumed_bytes += length + 1;
             self.search_offset = self.consumed_bytes;
-            if ends {
+            if ends_event {
                 self.id = self.next_id.take().or(self.id.take());
                 if !self.data.is_empty() {
                     return Ok(Some(std::mem::take(&mut self.data)));
@@ -113,7 +111,8 @@ impl SseParser {
             }
         }
         self.bytes.drain(..self.consumed_bytes);
-        (self.consumed_bytes, self.search_offset) = (0, self.bytes.len());
+        self.consumed_bytes = 0;
+        self.search_offset = self.bytes.len();
         if self.bytes.len() + self.data.len() > ITEM_BYTES_MAX {
             return Err(ApiError::new(ErrorCode::Failed, "the agent sent an oversized item"));
         }
@@ -136,23 +135,23 @@ mod tests {
     fn events_parse_at_any_chunk_size() {
         let text = ":\n\nid: 1\ndata: {\"a\":1}\n\nid: 2\r\ndata: x\r\ndata:y\r\n\r\nid: 3\n\nid: 4\ndata: rest";
         for size in 1..text.len() {
-            let mut reader = SseParser::default();
+            let mut parser = SseParser::default();
             let mut items = Vec::new();
             for part in text.as_bytes().chunks(size) {
-                reader.bytes.extend_from_slice(part);
-                while let Some(item) = reader.next_event_data().unwrap() {
+                parser.bytes.extend_from_slice(part);
+                while let Some(item) = parser.next_event_data().unwrap() {
                     items.push(item);
                 }
             }
             assert_eq!(items, ["{\"a\":1}", "x\ny"], "in parts of {size}");
-            assert_eq!(reader.id.as_deref(), Some("3"), "an id without data is recorded too");
+            assert_eq!(parser.id.as_deref(), Some("3"), "an id without data is recorded too");
         }
     }
 
     #[test]
     fn unterminated_item_is_rejected_at_the_size_limit() {
-        let mut reader =
+        let mut parser =
             SseParser { bytes: vec![b'x'; ITEM_BYTES_MAX + 1], ..SseParser::default() };
-        assert!(reader.next_event_data().is_err());
+        assert!(parser.next_event_data().is_err());
     }
 }

@@ -40,6 +40,34 @@ const NAMES: [&str; 18] = [
     "containers",
 ];
 
+/// What root is told before it allows one of these.
+const WARNINGS: [(&str, &str); 5] = [
+    ("consoles", "with consoles allowed, every member of the cluster can enter this host's guests"),
+    (
+        "shell",
+        "with shell allowed, every member of the cluster has root on this host, and so has \
+         anyone who compromises a member",
+    ),
+    (
+        "vms",
+        "with vms allowed, every member of the cluster can create VMs on this host, and can copy \
+         and delete those that peerage manages",
+    ),
+    (
+        "migration",
+        "with migration allowed, every member of the cluster can obtain the memory and the \
+         disks of this host's VMs",
+    ),
+    (
+        "backups",
+        "with backups allowed, every member of the cluster can have the disks of this host's VMs copied to a storage, unencrypted",
+    ),
+];
+
+/// The names that bring no stored document into effect, and so need no preview.
+const WITHOUT_DOCUMENTS: [&str; 8] =
+    ["consoles", "shell", "vms", "containers", "migration", "snapshots", "backups", "failover"];
+
 /// A subcommand of `peerage helper`.
 #[derive(Debug, Subcommand)]
 pub enum AllowlistCommand {
@@ -174,9 +202,13 @@ pub(crate) fn open_allowlist(
     client.allowlist_opener()?(file)
 }
 
+fn has_name(names: &[String], wanted: &str) -> bool {
+    names.iter().any(|name| name == wanted)
+}
+
 fn named_entries(editor: &dyn AllowlistFile, names: &[String]) -> Vec<AllowlistEntry> {
     let mut entries = editor.entries();
-    entries.retain(|entry| names.iter().any(|name| name == entry.name));
+    entries.retain(|entry| has_name(names, entry.name));
     entries
 }
 
@@ -203,7 +235,7 @@ pub(crate) async fn run_allowlist_command(
             if !editor.changed_paths().is_empty() {
                 console.print_info("what the helper has already set up stays in place");
                 warn_of_denial(&names.names, client, console).await;
-                if names.names.iter().any(|name| name == "failover") {
+                if has_name(&names.names, "failover") {
                     console.warn("the VMs of this host keep running, and no longer fail over");
                 }
             }
@@ -251,33 +283,12 @@ async fn allow(
     let before = editor.entries();
     names.iter().try_for_each(|name| editor.set_allowed(name, true))?;
     editor.check_saveable()?;
-    if names.iter().any(|name| name == "consoles") {
-        console.warn(
-            "with consoles allowed, every member of the cluster can enter this host's guests",
-        );
+    for (name, warning) in WARNINGS {
+        if has_name(names, name) {
+            console.warn(warning);
+        }
     }
-    if names.iter().any(|name| name == "shell") {
-        console.warn(
-            "with shell allowed, every member of the cluster has root on this host, and so has \
-             anyone who compromises a member",
-        );
-    }
-    if names.iter().any(|name| name == "vms") {
-        console.warn(
-            "with vms allowed, every member of the cluster can create VMs on this host, and can copy \
-             and delete those that peerage manages",
-        );
-    }
-    if names.iter().any(|name| name == "migration") {
-        console.warn(
-            "with migration allowed, every member of the cluster can obtain the memory and the \
-             disks of this host's VMs",
-        );
-    }
-    if names.iter().any(|name| name == "backups") {
-        console.warn("with backups allowed, every member of the cluster can have the disks of this host's VMs copied to a storage, unencrypted");
-    }
-    let allows_failover = names.iter().any(|name| name == "failover");
+    let allows_failover = has_name(names, "failover");
     if allows_failover {
         check_failover_prerequisites(editor)?;
         console.warn(
@@ -285,41 +296,15 @@ async fn allow(
              with failover and cannot stop that VM",
         );
     }
+
     let mut documents = Some(Vec::new());
     if !editor.changed_paths().is_empty() {
         let listed = newly_effective_documents(&before, &editor.entries(), client).await;
-        let preview = match &listed {
-            Ok(paths) if paths.is_empty() => "no stored document will take effect".to_owned(),
-            Ok(paths) => format!("will take effect on this node: {}", paths.join(", ")),
-            Err(error) => format!("cannot list the documents that take effect: {}", error.message),
-        };
+        preview_and_confirm(editor, names, &listed, yes, console)?;
         documents = listed.ok();
-        let asks = !yes && console.can_prompt();
-        match asks && console.wants_json() {
-            _ if names.iter().all(|name| {
-                [
-                    "consoles",
-                    "shell",
-                    "vms",
-                    "containers",
-                    "migration",
-                    "snapshots",
-                    "backups",
-                    "failover",
-                ]
-                .contains(&name.as_str())
-            }) => {}
-            true => console.warn(preview),
-            false => console.print_info(preview),
-        }
-        let mut table = Table::default();
-        for status in named_entries(editor, names) {
-            table.add_row([status.name, &status.details]);
-        }
-        if asks && !console.confirm(&table.indented(2), "Allow this?")? {
-            return Err(ApiError::new(ErrorCode::Refused, "nothing was allowed").into());
-        }
     }
+
+    // The watchdog comes first, so that failover is never allowed without fencing.
     if allows_failover {
         configure_failover(editor)?;
     }
@@ -330,6 +315,43 @@ async fn allow(
     }
     print_outcome(editor, names, console);
     configure_vm_shutdown(editor, names, console);
+    warn_of_consequences(editor, names, console);
+    Ok(documents)
+}
+
+/// Shows the documents that will take effect, and asks for consent if the user is there to give it.
+fn preview_and_confirm(
+    editor: &dyn AllowlistFile,
+    names: &[String],
+    documents: &Result<Vec<String>, ApiError>,
+    yes: bool,
+    console: &mut Console,
+) -> CliResult {
+    let preview = match documents {
+        Ok(paths) if paths.is_empty() => "no stored document will take effect".to_owned(),
+        Ok(paths) => format!("will take effect on this node: {}", paths.join(", ")),
+        Err(error) => format!("cannot list the documents that take effect: {}", error.message),
+    };
+    let asks = !yes && console.can_prompt();
+    if names.iter().any(|name| !WITHOUT_DOCUMENTS.contains(&name.as_str())) {
+        if asks && console.wants_json() {
+            console.warn(preview)
+        } else {
+            console.print_info(preview)
+        }
+    }
+
+    let mut table = Table::default();
+    for status in named_entries(editor, names) {
+        table.add_row([status.name, &status.details]);
+    }
+    if asks && !console.confirm(&table.indented(2), "Allow this?")? {
+        return Err(ApiError::new(ErrorCode::Refused, "nothing was allowed").into());
+    }
+    Ok(())
+}
+
+fn warn_of_consequences(editor: &dyn AllowlistFile, names: &[String], console: &mut Console) {
     for status in named_entries(editor, names) {
         let name = status.name;
         if status.limited || !status.allowed {
@@ -350,7 +372,6 @@ async fn allow(
     for warning in editor.support_warnings(&Vec::from_iter(names.iter().map(String::as_str))) {
         console.warn(warning);
     }
-    Ok(documents)
 }
 
 fn check_failover_prerequisites(editor: &dyn AllowlistFile) -> Result<(), ApiError> {
@@ -391,7 +412,9 @@ fn print_outcome(editor: &dyn AllowlistFile, names: &[String], console: &mut Con
         console.print_info(format_args!("{name}: {state}"));
     }
     let changed = editor.changed_paths();
-    changed.iter().for_each(|path| console.print_info(format_args!("{}: written", path.display())));
+    for path in &changed {
+        console.print_info(format_args!("{}: written", path.display()));
+    }
     if changed.is_empty() {
         console.print_info(format_args!("{}: nothing to change", editor.path().display()));
     }
@@ -416,10 +439,10 @@ pub(crate) async fn newly_effective_documents(
         let marks = StoredOnly::fetch(section, client).await;
         for document in &documents {
             let of_type = document_type(&document.fields);
-            let has_type =
-                |types: &[String]| types.iter().any(|name| Some(name.as_str()) == of_type);
+            let is_new_type = of_type
+                .is_some_and(|name| has_name(&new.types, name) && !has_name(&old.types, name));
             if document.path.split('/').next() == Some(section)
-                && (new.types.is_empty() || has_type(&new.types) && !has_type(&old.types))
+                && (new.types.is_empty() || is_new_type)
                 && is_meant_for_node(document, &documents, &marks, node)
             {
                 paths.push(document.path.clone());

@@ -147,6 +147,7 @@ impl<'a> DocumentWriter<'a> {
         {
             return Ok(false);
         }
+
         let Some(schema) = schema_of(&draft) else {
             let kind = draft.take("type").unwrap_or_default();
             report.skip(&path, &format!("peerage has no type {kind}"));
@@ -161,6 +162,7 @@ impl<'a> DocumentWriter<'a> {
         if !self.retain_resolvable(&mut draft, report) {
             return Ok(false);
         }
+
         let outcome = if path == OPTIONS {
             self.merge(draft, report).await
         } else {
@@ -178,24 +180,21 @@ impl<'a> DocumentWriter<'a> {
         for (field, value) in &draft.fields {
             let item = draft.item(field);
             let mut fields = Fields::from([(field.clone(), value.clone())]);
-            if let Some((url, password)) =
-                value.as_str().filter(|_| field == "http_proxy").and_then(split_proxy_password)
+            if field == "http_proxy"
+                && let Some((url, password)) = value.as_str().and_then(split_proxy_password)
             {
-                fields = [
-                    (field.clone(), url.into()),
-                    ("http_proxy_password".to_owned(), password.into()),
-                ]
-                .into();
+                fields.insert(field.clone(), url.into());
+                fields.insert("http_proxy_password".to_owned(), password.into());
             } else if item_count(value) > 1 && self.is_rejected(&draft.path, &fields).await {
                 self.retain_valid_items(&draft.path, &mut fields, field, report).await?;
             }
-            let is_set = self
-                .existing
-                .get(&draft.path)
-                .is_some_and(|existing| fields.keys().any(|field| existing.contains_key(field)));
+
+            let existing = self.existing.get(&draft.path);
+            let is_set = existing.is_some_and(|old| fields.keys().any(|key| old.contains_key(key)));
             if !is_set && self.history.was_removed(&item, report) {
                 continue;
             }
+            // A field that has a value is only compared.
             match self.apply(&draft.path, &fields, is_set || report.is_dry_run()).await {
                 Err(error) => report.reject(&item, error)?,
                 Ok(applied) if applied.changed == 0 => {
@@ -234,11 +233,8 @@ impl<'a> DocumentWriter<'a> {
         }
         let reason = draft.disabled_because.map(|reason| format!("disabled: {reason}"));
         let renamed = draft.former_path.map(|former| format!("renamed from {former}"));
-        report.record(
-            Outcome::Added,
-            &path,
-            &Vec::from_iter(renamed.into_iter().chain(reason)).join("; "),
-        );
+        let notes = Vec::from_iter(renamed.into_iter().chain(reason));
+        report.record(Outcome::Added, &path, &notes.join("; "));
         self.imported.insert(path);
         Ok(true)
     }
@@ -256,7 +252,7 @@ impl<'a> DocumentWriter<'a> {
         let compared = async {
             self.retain_valid(&mut draft, schema, report).await?;
             draft.fields.remove("disable");
-            self.apply(&path, &draft.fields, true).await
+            self.validate(&draft).await
         };
         let reason = match compared.await {
             Ok(applied) => match applied.changes.into_iter().find(|change| change.path == path) {
@@ -288,7 +284,7 @@ impl<'a> DocumentWriter<'a> {
         schema: &[FieldInfo],
         report: &mut Report,
     ) -> Result<(), ApiError> {
-        match self.apply(&draft.path, &draft.fields, true).await {
+        match self.validate(draft).await {
             Err(error) if error.code == ErrorCode::BadRequest => {}
             other => return other.map(drop),
         }
@@ -299,12 +295,12 @@ impl<'a> DocumentWriter<'a> {
                     || schema.iter().any(|field| field.required && field.name == *name)
             });
         draft.fields = essential;
-        self.apply(&draft.path, &draft.fields, true).await?;
+        self.validate(draft).await?;
 
         let mut is_incomplete = false;
         for (field, value) in optional {
             draft.set(&field, value);
-            if let Err(error) = self.apply(&draft.path, &draft.fields, true).await {
+            if let Err(error) = self.validate(draft).await {
                 if !self.retain_valid_items(&draft.path, &mut draft.fields, &field, report).await? {
                     draft.fields.remove(&field);
                     report.reject(&draft.item(&field), error)?;
@@ -327,13 +323,13 @@ impl<'a> DocumentWriter<'a> {
         field: &str,
         report: &mut Report,
     ) -> Result<bool, ApiError> {
-        let all = fields[field].clone();
+        let items = fields[field].clone();
         let mut kept = Vec::new();
         let mut rejected = Vec::new();
         let mut trial = fields.clone();
-        for index in 0..item_count(&all) {
+        for index in 0..item_count(&items) {
             kept.push(index);
-            trial.insert(field.to_owned(), select_items(&all, &kept));
+            trial.insert(field.to_owned(), select_items(&items, &kept));
             if let Err(error) = self.apply(path, &trial, true).await {
                 kept.pop();
                 rejected.push(error);
@@ -342,11 +338,16 @@ impl<'a> DocumentWriter<'a> {
         if kept.is_empty() {
             return Ok(false);
         }
-        fields.insert(field.to_owned(), select_items(&all, &kept));
-        rejected
-            .into_iter()
-            .try_for_each(|error| report.reject(&format!("{path} {field}"), error))?;
+        fields.insert(field.to_owned(), select_items(&items, &kept));
+        for error in rejected {
+            report.reject(&format!("{path} {field}"), error)?;
+        }
         Ok(true)
+    }
+
+    /// Has the agent check a draft in a dry run.
+    async fn validate(&self, draft: &Draft) -> Result<Applied, ApiError> {
+        self.apply(&draft.path, &draft.fields, true).await
     }
 
     async fn is_rejected(&self, path: &str, fields: &Fields) -> bool {
@@ -371,10 +372,8 @@ impl<'a> DocumentWriter<'a> {
                 Some(name) => self.check_reference(&draft.path, field, name, &item, report),
             };
             if !is_left {
-                report.skip(
-                    &draft.path,
-                    &format!("none of the values of its field {field} could be imported"),
-                );
+                let reason = format!("none of the values of its field {field} could be imported");
+                report.skip(&draft.path, &reason);
                 return false;
             }
         }
@@ -401,9 +400,12 @@ impl<'a> DocumentWriter<'a> {
             let is_compared = self.existing.contains_key(from) && self.existing.contains_key(&path);
             (!is_compared && !self.is_imported(&path)).then(|| format!("{path} was not imported"))
         };
-        problem.inspect(|problem| report.skip(item, problem)).is_none()
+        let Some(problem) = problem else { return true };
+        report.skip(item, &problem);
+        false
     }
 
+    /// Writes a document, together with the unwritten ones that it may refer to.
     async fn apply(&self, path: &str, fields: &Fields, dry_run: bool) -> Result<Applied, ApiError> {
         let section = path.split('/').next().unwrap_or_default();
         let has_references = REFERENCE_FIELDS.iter().any(|field| fields.contains_key(*field));

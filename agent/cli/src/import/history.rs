@@ -58,15 +58,12 @@ impl History {
 
     /// Stores the record, if it has grown.
     pub(super) async fn store(&self, client: &Client, report: &mut Report) -> Result<(), ApiError> {
-        if report.is_dry_run() || self.items.len() == self.stored_count {
+        if self.items.len() == self.stored_count {
             return Ok(());
         }
         let fields = Fields::from([(FIELD.to_owned(), json!(self.items))]);
         let document = Document { path: PATH.to_owned(), fields, ..Document::default() };
         let request = ApplyDocuments { documents: vec![document], ..ApplyDocuments::default() };
-        match client.call(&request).await {
-            Ok(_) => Ok(()),
-            Err(error) => report.reject(PATH, error),
-        }
+        report.send(PATH, &request, client).await.map(drop)
     }
 }

@@ -1,12 +1,12 @@
 //! The report of an import: what happened to each item, and why. It never holds a secret.
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, FiniteResponse, Operation};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::output::table::Table;
 use crate::output::text::format_count;
-use crate::{CliResult, Console};
+use crate::{CliResult, Client, Console};
 
 /// What an import did with an item, or would do in a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -78,6 +78,25 @@ impl Report {
         };
         self.record(outcome, item, &error.message);
         Ok(())
+    }
+
+    /// Sends the request that writes an item, except in a dry run. Returns whether it succeeded.
+    ///
+    /// # Errors
+    /// As for [`reject`](Self::reject), which records a failure.
+    pub(super) async fn send<O: Operation<Answer: FiniteResponse>>(
+        &mut self,
+        item: &str,
+        request: &O,
+        client: &Client,
+    ) -> Result<bool, ApiError> {
+        if !self.dry_run
+            && let Err(error) = client.call(request).await
+        {
+            self.reject(item, error)?;
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     pub(super) fn add_next_step(&mut self, step: &'static str) {

@@ -69,22 +69,10 @@ pub(crate) async fn run_setup(
         return undo_bridge(&args, client, console).await;
     }
 
+    // Observe the host.
     let capabilities = CapabilityPlan::new(&args, client).await?;
     let network = NetworkPlan::new(&args, &capabilities, client).await?;
-    let mut software = None;
-    if !args.no_packages {
-        let mut missing = blocking::run(client.installer()?.find_missing)?;
-        missing.packages.extend(network.packages().into_iter().map(str::to_owned));
-        if args.containers {
-            let add_container_engine = client.installer()?.add_container_engine;
-            blocking::run(|| add_container_engine(&mut missing))?;
-        }
-        software = Some(missing);
-    } else if let Some(package) = network.packages().first() {
-        let message = format!("the bridge needs the package {package}");
-        let hint = "install it, or leave out --no-packages";
-        return Err(ApiError::new(ErrorCode::Refused, message).hint(hint).into());
-    }
+    let software = find_missing_software(&args, &network, client)?;
     let mut request =
         RegisterHost { storage: !args.no_storage, nat: network.nat_choice(), dry_run: true };
     let is_registering = request.storage || request.nat.is_some();
@@ -93,6 +81,7 @@ pub(crate) async fn run_setup(
         registration = Some(client.call(&request).await?);
     }
 
+    // Show the plan, and ask.
     let mut plan = Plan::default();
     plan.extend(software.as_ref().map(MissingSoftware::step));
     plan.extend(capabilities.step());
@@ -115,6 +104,7 @@ pub(crate) async fn run_setup(
         require_consent(&args, console)?;
     }
 
+    // Carry it out. The packages come first, because the bridge may need one.
     if let Some(software) = software {
         software.install(client.installer()?, console)?;
         // libvirt's version is known only once it is installed.
@@ -143,6 +133,27 @@ pub(crate) async fn run_setup(
         readiness::wait_for_containers(client, console).await?;
     }
     plan.print_outcome(&args, is_ready, console)
+}
+
+/// Returns what must be installed or started, or `None` with `--no-packages`.
+fn find_missing_software(
+    args: &SetupArgs,
+    network: &NetworkPlan,
+    client: &Client,
+) -> Result<Option<MissingSoftware>, ApiError> {
+    if args.no_packages {
+        let Some(&package) = network.packages().first() else { return Ok(None) };
+        let message = format!("the bridge needs the package {package}");
+        let hint = "install it, or leave out --no-packages";
+        return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
+    }
+    let installer = client.installer()?;
+    let mut missing = blocking::run(installer.find_missing)?;
+    missing.packages.extend(network.packages().into_iter().map(str::to_owned));
+    if args.containers {
+        blocking::run(|| (installer.add_container_engine)(&mut missing))?;
+    }
+    Ok(Some(missing))
 }
 
 async fn undo_bridge(args: &SetupArgs, client: &Client, console: &mut Console) -> CliResult {

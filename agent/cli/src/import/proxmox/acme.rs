@@ -10,7 +10,7 @@ pub(super) fn map_plugins(dir: &ConfigDir, report: &mut Report) -> Vec<Draft> {
     let mut drafts = Vec::new();
     for section in dir.sections("priv/acme/plugins.cfg", report) {
         let draft = section.to_draft("acme/plugins");
-        if let Some(api) = section.values("api").pop()
+        if let Some(api) = section.last("api")
             && DnsProvider::from_name(api).is_none()
         {
             let reason =

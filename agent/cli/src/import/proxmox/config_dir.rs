@@ -90,11 +90,11 @@ impl ConfigDir {
 
     /// Reads a file that `item` needs. Returns `None` and reports the item if it is unreadable.
     pub(super) fn read_for(&self, item: &str, name: &str, report: &mut Report) -> Option<String> {
-        self.read(name)
-            .inspect_err(|error| {
-                report.record(Outcome::Failed, item, &format!("cannot read {name}: {error}"))
-            })
-            .ok()
+        let text = self.read(name);
+        if let Err(error) = &text {
+            report.record(Outcome::Failed, item, &format!("cannot read {name}: {error}"));
+        }
+        text.ok()
     }
 
     /// Reads a file. An unreadable one is reported and treated as empty.
@@ -123,7 +123,9 @@ impl ConfigDir {
                 nodes.entry(node.to_owned()).or_default().insert(id.clone());
             }
         }
-        nodes.values_mut().for_each(|ids| ids.retain(|id| id.parse::<u32>().is_ok()));
+        for ids in nodes.values_mut() {
+            ids.retain(|id| id.parse::<u32>().is_ok());
+        }
         nodes
     }
 
@@ -140,24 +142,18 @@ impl ConfigDir {
         for node in self.list("nodes") {
             let config = format!("nodes/{node}/config");
             let firewall = format!("nodes/{node}/host.fw");
-            if self
-                .read(&config)
-                .is_ok_and(|text| text.lines().any(|line| line.starts_with("acme")))
-            {
-                report.skip(
-                    &config,
-                    "certificate domains are not imported; add them with: peerage cert add",
-                );
+            let text = self.read(&config).unwrap_or_default();
+            if text.lines().any(|line| line.starts_with("acme")) {
+                let why = "certificate domains are not imported; add them with: peerage cert add";
+                report.skip(&config, why);
             }
             if self.has_content(&firewall) {
                 report.skip(&firewall, "peerage does not manage the firewall");
             }
         }
         if self.list("priv/acme").iter().any(|name| name != "plugins.cfg") {
-            report.skip(
-                "priv/acme/",
-                "ACME accounts are not imported; register one with: peerage acme account add",
-            );
+            let why = "ACME accounts are not imported; register one with: peerage acme account add";
+            report.skip("priv/acme/", why);
         }
     }
 

@@ -60,11 +60,9 @@ pub(super) async fn import_realms(
     if sections.is_empty() {
         return Ok(());
     }
-    let (existing, groups) = match async {
-        Ok((client.call(&ListRealms {}).await?, client.call(&ListGroups {}).await?))
-    }
-    .await
-    {
+    let lists =
+        async { Ok((client.call(&ListRealms {}).await?, client.call(&ListGroups {}).await?)) };
+    let (existing, groups) = match lists.await {
         Ok(lists) => lists,
         Err(error) => return report.reject("domains.cfg", error),
     };
@@ -72,35 +70,26 @@ pub(super) async fn import_realms(
         let item = format!("realm {}", section.id.to_lowercase());
         let Some(mut request) = map_realm(&section, &item, dir, report) else { continue };
         if let Some(realm) = existing.iter().find(|existing| existing.realm == request.realm) {
-            match realm.options.destinations() == request.options.destinations() {
-                true => report.record(Outcome::Unchanged, &item, ""),
-                false => report.record(
-                    Outcome::Kept,
-                    &item,
-                    "the cluster has another realm with this name",
-                ),
+            if realm.options.destinations() == request.options.destinations() {
+                report.record(Outcome::Unchanged, &item, "");
+            } else {
+                report.record(Outcome::Kept, &item, "the cluster has another realm with this name");
             }
             continue;
         }
         // Proxmox VE names the group that it syncs GROUP-REALM. One that was not imported is somebody else's.
         let has_groups = request.kind.is_directory() || request.options.groups_claim.is_some();
-        for group in groups
-            .iter()
-            .filter(|group| has_groups && is_marked(&group.comment) && users.has_group(&group.name))
-        {
-            let from = group.name.strip_suffix(&format!("-{}", section.id));
-            request.map.extend(
-                from.map(|from| GroupRule { from: from.to_owned(), group: group.name.clone() }),
-            );
+        for group in groups.iter().filter(|group| has_groups && is_marked(&group.comment)) {
+            if users.has_group(&group.name)
+                && let Some(from) = group.name.strip_suffix(&format!("-{}", section.id))
+            {
+                request.map.push(GroupRule { from: from.to_owned(), group: group.name.clone() });
+            }
         }
-        if !report.is_dry_run()
-            && let Err(error) = client.call(&request).await
-        {
-            report.reject(&item, error)?;
-            continue;
+        if report.send(&item, &request, client).await? {
+            report.record(Outcome::Added, &item, "disabled, until you have checked it");
+            report.add_next_step(NEXT_STEP);
         }
-        report.record(Outcome::Added, &item, "disabled, until you have checked it");
-        report.add_next_step(NEXT_STEP);
     }
     Ok(())
 }
@@ -120,20 +109,16 @@ fn map_realm(
         realm_name(&section.id).inspect_err(|error| report.skip(item, &error.message)).ok()?;
     let mut options =
         if kind.is_directory() { map_directory(section, kind) } else { map_openid(section) };
-    (options.enabled, options.comment) = (
-        Some(false),
-        value(section, "comment")
-            .map(|comment| decode_percent(&comment).replace(char::is_control, " ")),
-    );
+    options.enabled = Some(false);
+    options.comment =
+        section.last("comment").map(|text| decode_percent(text).replace(char::is_control, " "));
     options.validate(kind).inspect_err(|error| report.skip(item, &error.message)).ok()?;
+
     let mut secret = value(section, "client-key");
     for folder in ["realm", "ldap"] {
         if options.bind_dn.is_some() && secret.is_none() {
-            secret = dir
-                .read_for(item, &format!("priv/{folder}/{}.pw", section.id), report)?
-                .lines()
-                .next()
-                .map(str::to_owned);
+            let text = dir.read_for(item, &format!("priv/{folder}/{}.pw", section.id), report)?;
+            secret = text.lines().next().map(str::to_owned);
         }
     }
     if secret.is_none() && (options.bind_dn.is_some() || kind == RealmType::Ad) {
@@ -153,7 +138,7 @@ fn map_realm(
 }
 
 fn map_openid(section: &Section) -> RealmOptions {
-    let claim = match section.values("username-claim").pop() {
+    let claim = match section.last("username-claim") {
         None | Some("subject") => "sub",
         Some("username") => "preferred_username",
         Some(other) => other,
@@ -175,13 +160,9 @@ fn map_directory(section: &Section, kind: RealmType) -> RealmOptions {
     let scheme = if is_ldaps { "ldaps" } else { "ldap" };
     let port = value(section, "port").map(|port| format!(":{port}")).unwrap_or_default();
     let [server, fallback_server] = ["server1", "server2"].map(|key| {
-        value(section, key).map(|host| {
-            if host.contains(':') {
-                format!("{scheme}://[{host}]{port}")
-            } else {
-                format!("{scheme}://{host}{port}")
-            }
-        })
+        let host = section.last(key)?;
+        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+        Some(format!("{scheme}://{host}{port}"))
     });
 
     let presets = RealmOptions::default().with_defaults(kind);
@@ -206,17 +187,16 @@ fn map_filter(
     key: &str,
     preset: Option<String>,
 ) -> Option<String> {
-    let classes = String::from_iter(
-        section.list(classes).iter().map(|class| format!("(objectClass={class})")),
-    );
+    let classes = section.list(classes).into_iter();
+    let classes = String::from_iter(classes.map(|class| format!("(objectClass={class})")));
     let base = if classes.is_empty() { preset? } else { format!("(|{classes})") };
     Some(match value(section, key) {
-        Some(own) if own.starts_with('(') => format!("(&{base}{own})"),
-        Some(own) => format!("(&{base}({own}))"),
+        Some(filter) if filter.starts_with('(') => format!("(&{base}{filter})"),
+        Some(filter) => format!("(&{base}({filter}))"),
         None => base,
     })
 }
 
 fn value(section: &Section, key: &str) -> Option<String> {
-    section.values(key).pop().map(str::to_owned)
+    section.last(key).map(str::to_owned)
 }

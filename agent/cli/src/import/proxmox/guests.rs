@@ -27,10 +27,8 @@ pub(super) async fn list_guests(
     client: &Client,
     report: &mut Report,
 ) -> Result<BTreeMap<String, Guest>, ApiError> {
-    let tagged = match client
-        .call(&ListGuests { target: format!("engine:libvirt,incus tag:{VMID_TAG_PREFIX}*") })
-        .await
-    {
+    let request = ListGuests { target: format!("engine:libvirt,incus tag:{VMID_TAG_PREFIX}*") };
+    let tagged = match client.call(&request).await {
         Ok(guests) => guests,
         Err(error) => return report.reject("guests", error).map(|()| BTreeMap::new()),
     };
@@ -65,10 +63,8 @@ pub(super) async fn list_guests(
             report.skip(&item, "back the container up with vzdump; peerage guest import ARCHIVE");
             report.add_next_step(IMPORT_STEP);
         } else {
-            report.skip(
-                &item,
-                &describe_import(&config, &storages, &dir.0.join(file).to_string_lossy()),
-            );
+            let path = dir.0.join(file);
+            report.skip(&item, &describe_import(&config, &storages, &path.to_string_lossy()));
             report.add_next_step(IMPORT_STEP);
         }
         if (identity.node.is_some() || identity.pool.is_some()) && !report.is_dry_run() {
@@ -78,13 +74,11 @@ pub(super) async fn list_guests(
 
     for vms in identities.chunks(RECORDED_VMS_MAX) {
         if let Err(error) = client.call(&RecordPveVms { vms: vms.to_vec() }).await {
-            report.skip(
-                "guests",
-                &format!(
-                    "their copies get their permissions only from another import: {}",
-                    error.message
-                ),
+            let reason = format!(
+                "their copies get their permissions only from another import: {}",
+                error.message
             );
+            report.skip("guests", &reason);
         }
     }
     Ok(copies)
@@ -101,12 +95,12 @@ fn read_config(dir: &ConfigDir, file: &str) -> Result<PveConfig, String> {
 /// Returns the VM with the original's VMID and UUID, or else one that has only got a new UUID.
 fn find_copy<'a>(guests: &'a [Guest], original: &PveVm) -> Option<&'a Guest> {
     let tag = format!("{VMID_TAG_PREFIX}{}", original.vmid);
-    let tagged =
-        || guests.iter().filter(|guest| guest.is_manageable() && guest.tags.contains(&tag));
+    let mut tagged =
+        guests.iter().filter(|guest| guest.is_manageable() && guest.tags.contains(&tag));
     let uuid = original.uuid.as_ref().map(VmId::as_str);
-    tagged()
-        .find(|guest| uuid == Some(&guest.key))
-        .or_else(|| tagged().find(|guest| guest.macs.iter().any(|mac| original.macs.contains(mac))))
+    let with_uuid = tagged.clone().find(|guest| uuid == Some(&guest.key));
+    with_uuid
+        .or_else(|| tagged.find(|guest| guest.macs.iter().any(|mac| original.macs.contains(mac))))
 }
 
 fn describe_import(config: &PveConfig, storages: &Storages, path: &str) -> String {

@@ -60,13 +60,8 @@ pub(super) async fn import_jobs(
         Err(error) => return report.reject("jobs.cfg", error),
     };
     for section in jobs {
-        let id = format!(
-            "{:.64}",
-            section.id.replace(
-                |character: char| !character.is_ascii_alphanumeric() && character != '_',
-                "-"
-            )
-        );
+        let id = section.id.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
+        let id = format!("{id:.64}");
         let item = format!("backup job {id}");
         let parts = match map_job(&section, &item, dir, users, inventory, report) {
             Ok(parts) => parts,
@@ -99,13 +94,14 @@ async fn add_job(
         Some(job) if is_same(job, &new.options) => report.record(Outcome::Unchanged, &item, ""),
         Some(_) => report.record(Outcome::Kept, &item, "the cluster has another job with this ID"),
         None => {
-            if !report.is_dry_run()
-                && let Err(error) = client.call(&new).await
-            {
-                return report.reject(&item, error);
+            if report.send(&item, &new, client).await? {
+                report.record(
+                    Outcome::Added,
+                    &item,
+                    "disabled, because Proxmox VE keeps running it",
+                );
+                report.add_next_step(ENABLE_STEP);
             }
-            report.record(Outcome::Added, &item, "disabled, because Proxmox VE keeps running it");
-            report.add_next_step(ENABLE_STEP);
         }
     }
     Ok(())
@@ -120,28 +116,15 @@ fn map_job(
     inventory: &Inventory,
     report: &mut Report,
 ) -> Result<Vec<JobOptions>, String> {
-    let schedule = section
-        .last("schedule")
-        .unwrap_or_default()
-        .parse::<Schedule>()
-        .map_err(|error| error.to_string())?;
+    let schedule = section.last("schedule").unwrap_or_default();
+    let schedule = schedule.parse::<Schedule>().map_err(|error| error.to_string())?;
     if section.last("dumpdir").is_some() {
         return Err("it writes to a directory that is not a storage".to_owned());
     }
     let storage = section.last("storage").unwrap_or("local");
     let storages = dir.sections("storage.cfg", report);
-    let rules = [section]
-        .into_iter()
-        .chain(storages.iter().filter(|section| section.id == storage))
-        .find_map(|section| {
-            let rules = section.last("prune-backups").map(str::to_owned);
-            rules.or(section.last("maxfiles").map(|count| format!("keep-last={count}")))
-        });
-    let retention = rules
-        .filter(|_| section.last("remove") != Some("0"))
-        .unwrap_or_default()
-        .parse::<Retention>()
-        .map_err(|error| error.to_string())?;
+    let rules = retention_rules(section, storages.iter().find(|found| found.id == storage));
+    let retention = rules.parse::<Retention>().map_err(|error| error.to_string())?;
 
     let targets = map_targets(section, dir, users, inventory, report);
     if targets.is_empty() {
@@ -168,6 +151,22 @@ fn map_job(
     Ok(targets.map(|target| JobOptions { target, ..options.clone() }).collect())
 }
 
+/// Returns the retention rules of a job, or else those of its storage.
+fn retention_rules(job: &Section, storage: Option<&Section>) -> String {
+    if job.last("remove") == Some("0") {
+        return String::new();
+    }
+    for section in [job].into_iter().chain(storage) {
+        if let Some(rules) = section.last("prune-backups") {
+            return rules.to_owned();
+        }
+        if let Some(count) = section.last("maxfiles") {
+            return format!("keep-last={count}");
+        }
+    }
+    String::new()
+}
+
 /// Returns the filters for the VMs of a job.
 fn map_targets(
     section: &Section,
@@ -190,10 +189,9 @@ fn map_targets(
                 || named.contains(&id.as_str())
                 || section.last("pool").is_some_and(|pool| users.pool_of(id) == Some(pool));
             vmids.retain(|other| other != id);
-            if !is_selected || section.last("node").is_some_and(|only| only != node) {
-                continue;
+            if is_selected && section.last("node").is_none_or(|only| only == node) {
+                vmids.push(id);
             }
-            vmids.push(id);
         }
     }
 

@@ -32,7 +32,7 @@ impl Storages {
         let id = volume.split_once(':').unwrap_or_default().0;
         let Some(section) = self.0.iter().find(|section| section.id == id) else { return false };
         matches!(section.kind.as_str(), "nfs" | "cifs" | "cephfs" | "glusterfs")
-            || section.values("shared").pop().is_some_and(|flag| parse_flag(flag) != Some(false))
+            || section.last("shared").is_some_and(|flag| parse_flag(flag) != Some(false))
     }
 
     /// Returns where Proxmox VE has a volume such as `local-lvm:vm-100-disk-0`, if that is a path.
@@ -51,28 +51,29 @@ impl Storages {
             "lvm" | "lvmthin" => format!("/dev/{}/{file}", section?.last("vgname")?),
             "zfspool" => format!("/dev/zvol/{}/{file}", section?.last("pool")?),
             "dir" | "btrfs" | "nfs" | "cifs" | "cephfs" | "glusterfs" => {
-                let default_root =
-                    if id == "local" { "/var/lib/vz".to_owned() } else { format!("/mnt/pve/{id}") };
-                let root =
-                    section.and_then(|section| section.last("path")).unwrap_or(&default_root);
-                let vmid = parts.next()?;
-                let (content, default) =
-                    if vmid == "iso" { ("iso", "template/iso") } else { ("images", "images") };
-                let configured = section.and_then(|section| section.last("content-dirs"));
-                let directory = split_properties(configured.unwrap_or_default(), "")
-                    .find(|(key, _)| *key == content)
-                    .map_or(default, |(_, path)| path);
-                match file.strip_suffix(".raw") {
-                    _ if vmid == "iso" => format!("{root}/{directory}/{file}"),
-                    Some(stem) if kind == "btrfs" => {
-                        format!("{root}/{directory}/{vmid}/{stem}/disk.raw")
-                    }
-                    _ => format!("{root}/{directory}/{vmid}/{file}"),
-                }
+                file_path(section, id, kind, parts.next()?, file)
             }
             _ => return None,
         };
         Some(path.into())
+    }
+}
+
+/// Returns the path of a volume on the file storage `id`. `owner` is a VMID, or `iso`.
+fn file_path(section: Option<&Section>, id: &str, kind: &str, owner: &str, file: &str) -> String {
+    let default_root =
+        if id == "local" { "/var/lib/vz".to_owned() } else { format!("/mnt/pve/{id}") };
+    let root = section.and_then(|section| section.last("path")).unwrap_or(&default_root);
+    let (content, default) =
+        if owner == "iso" { ("iso", "template/iso") } else { ("images", "images") };
+    let content_dirs = section.and_then(|section| section.last("content-dirs")).unwrap_or_default();
+    let configured = split_properties(content_dirs, "").find(|(key, _)| *key == content);
+    let directory = configured.map_or(default, |(_, path)| path);
+
+    match file.strip_suffix(".raw") {
+        _ if owner == "iso" => format!("{root}/{directory}/{file}"),
+        Some(stem) if kind == "btrfs" => format!("{root}/{directory}/{owner}/{stem}/disk.raw"),
+        _ => format!("{root}/{directory}/{owner}/{file}"),
     }
 }
 

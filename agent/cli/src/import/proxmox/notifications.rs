@@ -1,7 +1,5 @@
 //! Maps notifications.cfg, and the secrets in priv/notifications.cfg, to `notify/`.
 
-use serde_json::Value;
-
 use super::ConfigDir;
 use super::access::UserConfig;
 use super::syntax::{Section, parse_sections};
@@ -34,17 +32,19 @@ pub(super) fn map_notifications(
         if target.kind != "sendmail" {
             let item = format!("notify/{}", target.id);
             let Some(text) = dir.read_for(&item, SECRETS_FILE, report) else { continue };
-            let secrets = parse_sections(SECRETS_FILE, &text, report).into_iter();
-            let own = secrets
-                .filter(|section| (&section.kind, &section.id) == (&target.kind, &target.id));
-            let entries = Vec::from_iter(own.flat_map(|section| section.entries));
-            target.entries.extend(entries);
+            for secrets in parse_sections(SECRETS_FILE, &text, report) {
+                if secrets.kind == target.kind && secrets.id == target.id {
+                    target.entries.extend(secrets.entries);
+                }
+            }
         }
         drafts.push(map_target(&target, users, report));
     }
     drafts.extend(matchers.iter().map(|matcher| map_matcher(matcher, report)));
     // This only records whether Proxmox VE or a user created the entry.
-    drafts.iter_mut().for_each(|draft| drop(draft.take("origin")));
+    for draft in &mut drafts {
+        draft.take("origin");
+    }
     drafts
 }
 
@@ -99,15 +99,11 @@ fn map_matcher(matcher: &Section, report: &mut Report) -> Draft {
         }
     }
     draft.take("match-field");
-    let mut conditions = Vec::<Value>::new();
+    let mut conditions = Vec::new();
     for condition in matcher.values("match-field") {
         match condition.split_once('=') {
-            Some(("exact:hostname", names)) => {
-                conditions.push(format!("exact:node={names}").into())
-            }
-            Some(("regex:hostname", regex)) => {
-                conditions.push(format!("regex:node={regex}").into())
-            }
+            Some(("exact:hostname", names)) => conditions.push(format!("exact:node={names}")),
+            Some(("regex:hostname", regex)) => conditions.push(format!("regex:node={regex}")),
             _ => {
                 let reason = format!("peerage's events have nothing like {condition}");
                 report.skip(&draft.item("match-field"), &reason);

@@ -119,7 +119,9 @@ impl<'a> PoolImport<'a> {
 
             if let Some(pool) = self.imported.get_mut(original) {
                 pool.has_containers |= dir.is_container(node, id);
-                pool.guests.extend(is_placed.then(|| id.clone()));
+                if is_placed {
+                    pool.guests.insert(id.clone());
+                }
             }
         }
         Ok(())
@@ -159,10 +161,8 @@ impl<'a> PoolImport<'a> {
         }
 
         let request = AddPool { name: name.to_owned(), comment: Some(mark_comment(comment)) };
-        if !report.is_dry_run()
-            && let Err(error) = self.client.call(&request).await
-        {
-            return report.reject(&item, error).map(|()| false);
+        if !report.send(&item, &request, self.client).await? {
+            return Ok(false);
         }
         let note = if name == original { String::new() } else { format!("as {name}") };
         report.record(Outcome::Added, &item, &note);

@@ -27,12 +27,7 @@ pub(super) fn map_networks(dir: &ConfigDir, report: &mut Report) -> Vec<Draft> {
     for subnet in &subnets {
         let mut draft = map_subnet(subnet);
         let zone = subnet.id.split('-').next().unwrap_or_default();
-        let zone = zones
-            .iter()
-            .find(|section| section.id == zone)
-            .map(|section| section.to_draft("network"));
-        let is_vxlan =
-            zone.is_some_and(|zone| zone.fields.get("type").is_some_and(|kind| kind == "vxlan"));
+        let is_vxlan = zones.iter().any(|known| known.id == zone && known.kind == "vxlan");
         if is_vxlan && draft.take("gateway").is_some() {
             let reason =
                 "in a vxlan zone it is a router's address, which peerage would give to every node";
@@ -44,7 +39,9 @@ pub(super) fn map_networks(dir: &ConfigDir, report: &mut Report) -> Vec<Draft> {
         let reason = "peerage has no controllers; an evpn zone takes only their asn and peers";
         report.skip(&format!("controller {}", controller.id), reason);
     }
-    drafts.iter_mut().for_each(|draft| draft.disable(MANAGED_BY_PVE));
+    for draft in &mut drafts {
+        draft.disable(MANAGED_BY_PVE);
+    }
     drafts
 }
 

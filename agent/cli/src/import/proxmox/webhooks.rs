@@ -28,37 +28,25 @@ pub(super) fn map_webhook(
     report: &mut Report,
 ) -> Vec<&'static str> {
     let mut malformed = Vec::new();
-    let [mut headers, mut secrets] = ["header", "secret"].map(|field| {
-        draft.take(field);
-        let mut values = Map::new();
-        for text in webhook.values(field) {
-            let [name, value] = ["name", "value"].map(|key| {
-                split_properties(text, "").find(|(name, _)| *name == key).map(|(_, value)| value)
-            });
-            match name.zip(value.and_then(decode_base64)) {
-                Some((name, value)) => drop(values.insert(name.to_owned(), value.into())),
-                None => malformed.push(field),
-            }
-        }
-        values
-    });
+    let mut headers = take_pairs(webhook, "header", draft, &mut malformed);
+    let mut secrets = take_pairs(webhook, "secret", draft, &mut malformed);
+
     let mut dropped = BTreeSet::new();
     for (name, value) in &mut headers {
         let name = name.to_ascii_lowercase();
         let template = convert_template(value.as_str().unwrap_or_default(), &mut dropped);
         let is_plain_header = PLAIN_HEADERS.contains(&name.trim_start_matches("x-"));
-        *value = seal_literals(&template, &name, &mut secrets, |text| {
+        let sealed = seal_literals(&template, &name, &mut secrets, |text| {
             is_plain_header || ["Basic", "Bearer"].contains(&text)
-        })
-        .into();
+        });
+        *value = sealed.into();
     }
+
     if let Some(mut url) = draft.take("url") {
         if let Some(login) = take_login(&mut url) {
             let value = format!("Basic {}", BASE64.encode(login.as_bytes()));
-            headers.insert(
-                "Authorization".to_owned(),
-                seal_literals(&value, "login", &mut secrets, |_| false).into(),
-            );
+            let sealed = seal_literals(&value, "login", &mut secrets, |_| false);
+            headers.insert("Authorization".to_owned(), sealed.into());
         }
         draft.set("url", seal_url(&convert_template(&url, &mut dropped), &mut secrets));
     }
@@ -75,6 +63,7 @@ pub(super) fn map_webhook(
         // Without a body, peerage would send the event, and Proxmox VE sends nothing.
         None => draft.set("body", ""),
     }
+
     for name in dropped {
         report.skip(&draft.item(&name), "peerage's events have no such value, so it is left empty");
     }
@@ -84,6 +73,27 @@ pub(super) fn map_webhook(
         }
     }
     malformed
+}
+
+/// Removes a field whose values are `name=NAME,value=BASE64` from the draft, and returns them decoded.
+fn take_pairs(
+    webhook: &Section,
+    field: &'static str,
+    draft: &mut Draft,
+    malformed: &mut Vec<&'static str>,
+) -> Map<String, Value> {
+    draft.take(field);
+    let mut pairs = Map::new();
+    for text in webhook.values(field) {
+        let [name, value] = ["name", "value"].map(|key| {
+            split_properties(text, "").find(|(name, _)| *name == key).map(|(_, value)| value)
+        });
+        match name.zip(value.and_then(decode_base64)) {
+            Some((name, value)) => _ = pairs.insert(name.to_owned(), value.into()),
+            None => malformed.push(field),
+        }
+    }
+    pairs
 }
 
 /// Removes `USER:PASSWORD@` from a URL, and returns it decoded. One with placeholders stays.

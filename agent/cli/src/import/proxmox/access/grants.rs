@@ -70,6 +70,8 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
+    /// Plans the grants for the `roles` of `subject` on `path`, and reports what they cannot express.
+    /// `holders` are the users that the subject stands for.
     fn plan_entry(
         &mut self,
         path: &str,
@@ -79,23 +81,19 @@ impl<'a> Planner<'a> {
         report: &mut Report,
     ) {
         let item = format!("acl {path} {subject}");
-        let group = subject.strip_prefix('@').filter(|name| self.grantees.groups.contains(*name));
-        // A group's grant also goes to whoever joins it later.
-        let newcomer = Principal { name: String::new(), groups: vec![subject.to_owned()] };
         let mut is_mapped = false;
         for scope in self.scopes {
             let offered = self.offered_privileges(path, roles, scope);
             let Some(offered_role) = scope.role_for(offered) else { continue };
             is_mapped = true;
-            let held = Vec::from_iter(
-                holders.iter().map(|user| (*user, self.role_of(user, scope, offered))),
-            );
-            let shared = group.zip(self.role_of(&newcomer, scope, offered)).filter(|(_, role)| {
-                held.iter().all(|(_, own)| own.is_some_and(|own| implies(own, role)))
-            });
-            let mut wanted = Vec::new();
-            wanted.extend(shared.map(|(name, role)| (vec![format!("group:{name}")], role)));
-            for (user, role) in held {
+
+            // Each candidate has its grantee, followed by the groups whose grant would make it needless.
+            let mut candidates = Vec::new();
+            if let Some((name, role)) = self.group_role(subject, holders, scope, offered) {
+                candidates.push((vec![format!("group:{name}")], role));
+            }
+            for user in holders {
+                let role = self.role_of(user, scope, offered);
                 if role != Some(offered_role) {
                     let reason = format!(
                         "other entries restrict {}, who therefore gets fewer privileges",
@@ -105,9 +103,10 @@ impl<'a> Planner<'a> {
                 }
                 let groups = user.groups.iter().map(|group| group.replacen('@', "group:", 1));
                 let names = [format!("user:{}", user.name)].into_iter().chain(groups);
-                wanted.extend(role.map(|role| (names.collect(), role)));
+                candidates.extend(role.map(|role| (names.collect(), role)));
             }
-            for (names, role) in wanted {
+
+            for (names, role) in candidates {
                 if names.iter().any(|name| self.has_grant(name, role, scope)) {
                     continue;
                 }
@@ -120,6 +119,7 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+
         let names = Vec::from_iter(roles.keys().map(String::as_str)).join(", ");
         let privileges = roles.values().filter_map(|role| role.privileges).fold(0, |a, b| a | b);
         if roles.contains_key("NoAccess") {
@@ -129,6 +129,24 @@ impl<'a> Planner<'a> {
         } else if privileges & UNMAPPED != 0 && (privileges != ALL || path != "/") {
             report.skip(&item, &format!("some privileges of {names} have no equivalent"));
         }
+    }
+
+    /// Returns the name and the role of `subject`, if it is a group whose members all had that role.
+    fn group_role<'s>(
+        &self,
+        subject: &'s str,
+        members: &[&Principal],
+        scope: &Scope,
+        offered: Privileges,
+    ) -> Option<(&'s str, &'static TargetRole)> {
+        let name = subject.strip_prefix('@').filter(|name| self.grantees.groups.contains(*name))?;
+        // A group's grant also goes to whoever joins it later.
+        let newcomer = Principal { name: String::new(), groups: vec![subject.to_owned()] };
+        let role = self.role_of(&newcomer, scope, offered)?;
+        let mut member_roles = members.iter().map(|user| self.role_of(user, scope, offered));
+        member_roles
+            .all(|held| held.is_some_and(|held| implies(held, role)))
+            .then_some((name, role))
     }
 
     /// Returns the role for those `offered` privileges that the user has everywhere in `scope`.

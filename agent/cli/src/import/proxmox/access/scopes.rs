@@ -13,27 +13,27 @@ use super::privileges::{
 
 /// What exists to give grants on.
 #[derive(Debug)]
-pub(in crate::import::proxmox) struct Inventory {
+pub(crate) struct Inventory {
     /// The nodes of the Proxmox VE cluster, each with the IDs of its guests.
-    pub(in crate::import::proxmox) nodes: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) nodes: BTreeMap<String, BTreeSet<String>>,
     /// The names of our members.
-    pub(in crate::import::proxmox) members: BTreeSet<String>,
+    pub(crate) members: BTreeSet<String>,
     /// The paths of the imported storages and zones.
-    pub(in crate::import::proxmox) resources: Vec<String>,
+    pub(crate) resources: Vec<String>,
     /// The path for grants on the imported copy of each VM, by VMID.
-    pub(in crate::import::proxmox) copies: BTreeMap<String, String>,
+    pub(crate) copies: BTreeMap<String, String>,
     /// The imported pools, by their names in Proxmox VE.
-    pub(in crate::import::proxmox) pools: BTreeMap<String, ImportedPool>,
+    pub(crate) pools: BTreeMap<String, ImportedPool>,
 }
 
 /// A pool that has been imported.
 #[derive(Debug)]
-pub(in crate::import::proxmox) struct ImportedPool {
+pub(crate) struct ImportedPool {
     /// Its name here.
-    pub(in crate::import::proxmox) name: String,
+    pub(crate) name: String,
     /// The IDs of the guests that are in it, or whose copies will be.
-    pub(in crate::import::proxmox) guests: BTreeSet<String>,
-    pub(in crate::import::proxmox) has_containers: bool,
+    pub(crate) guests: BTreeSet<String>,
+    pub(crate) has_containers: bool,
 }
 
 /// A path to give grants on.
@@ -144,10 +144,8 @@ pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
     let nodes = inventory.nodes.keys().map(String::as_str).chain(named_below(acl, "/nodes/"));
     for node in BTreeSet::from_iter(nodes) {
         let path = format!("/nodes/{node}");
-        scopes.push(
-            Scope::single(path.clone(), path, NODE_ROLES)
-                .with_problem(inventory.node_problem(node)),
-        );
+        let scope = Scope::single(path.clone(), path, NODE_ROLES);
+        scopes.push(scope.with_problem(inventory.node_problem(node)));
     }
 
     // Other members may belong to another Proxmox VE cluster, where the same IDs mean other guests.
@@ -174,6 +172,12 @@ pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
         scopes.push(Scope::of_guest(path.clone(), id, inventory));
     }
 
+    add_resource_scopes(inventory, acl, &mut scopes);
+    scopes
+}
+
+/// Adds the scopes of single storages and zones.
+fn add_resource_scopes(inventory: &Inventory, acl: &Acl, scopes: &mut Vec<Scope>) {
     for (section, parent, roles) in
         [("storage/", "/storage/", STORAGE_ROLES), ("network/", "/sdn/zones/", ZONE_ROLES)]
     {
@@ -198,5 +202,4 @@ pub(super) fn list_scopes(inventory: &Inventory, acl: &Acl) -> Vec<Scope> {
             scopes.push(Scope::single(path, source, roles).with_problem(problem));
         }
     }
-    scopes
 }

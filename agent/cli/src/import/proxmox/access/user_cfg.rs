@@ -70,12 +70,16 @@ impl UserConfig {
         self.groups.contains_key(name)
     }
 
+    /// Like the other `add_` methods, returns whether the record is valid.
     fn add_user(
         &mut self,
         [name, enabled, expires, first, last, mail, comment]: [&str; 7],
     ) -> bool {
         let expires = if expires.is_empty() { Ok(0) } else { expires.parse() };
-        let (Ok(expires), true) = (expires, name.contains('@')) else { return false };
+        let Ok(expires) = expires else { return false };
+        if !name.contains('@') {
+            return false;
+        }
         let mut parts = vec![format!("{first} {last}").trim().to_owned(), comment.to_owned()];
         parts.retain(|part| !part.is_empty());
         let comment = decode_percent(&parts.join(": "));
@@ -95,9 +99,9 @@ impl UserConfig {
             }
             "role" => {
                 let privileges = self.roles.entry(name.to_owned()).or_default();
-                *privileges |= split_list(second)
-                    .map(parse_privilege)
-                    .fold(0, |all, privilege| all | privilege);
+                for name in split_list(second) {
+                    *privileges |= parse_privilege(name);
+                }
                 let unmapped = split_list(second).filter(|name| parse_privilege(name) == UNMAPPED);
                 let unmapped = Vec::from_iter(unmapped).join(", ");
                 let mut reason = "its holders get the roles that match its privileges".to_owned();

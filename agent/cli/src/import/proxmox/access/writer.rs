@@ -155,7 +155,9 @@ impl<'a> AccessWriter<'a> {
             if is_imported {
                 self.history.insert(&item);
             }
-            grantees.users.extend((is_imported && is_active).then(|| name.clone()));
+            if is_imported && is_active {
+                grantees.users.insert(name.clone());
+            }
         }
         Ok(())
     }
@@ -190,7 +192,7 @@ impl<'a> AccessWriter<'a> {
         } else {
             let request =
                 SetUser { user: request.name, enabled: Some(false), ..SetUser::default() };
-            self.call(&item, &request).await?;
+            self.report.send(&item, &request, self.client).await?;
         }
         Ok(true)
     }
@@ -272,6 +274,12 @@ impl<'a> AccessWriter<'a> {
         for item in added {
             self.history.insert(&item);
         }
+        self.report_unplanned_grants(plan);
+        Ok(())
+    }
+
+    /// Reports the grants of earlier imports that the ACL no longer justifies.
+    fn report_unplanned_grants(&mut self, plan: &[PlannedGrant<'_>]) {
         for grant in self.grants.iter().filter(|grant| is_marked(&grant.reason)) {
             if !plan.iter().any(|planned| is_same(planned, grant)) {
                 let item = format!("grant {} {} {}", grant.to, grant.role, grant.path);
@@ -280,7 +288,6 @@ impl<'a> AccessWriter<'a> {
                 self.report.record(Outcome::Kept, &item, &reason);
             }
         }
-        Ok(())
     }
 
     /// Adds a role unless it exists. Returns whether it has the expected privileges.
@@ -311,13 +318,11 @@ impl<'a> AccessWriter<'a> {
 
     /// Returns whether `to` is a group with a member that the plan did not consider.
     fn has_other_members(&self, to: &str, grantees: &Grantees) -> bool {
-        to.strip_prefix("group:").and_then(|name| self.group(name)).is_some_and(|group| {
-            let expected = &self.config.groups[&group.name].users;
-            group
-                .users
-                .iter()
-                .any(|user| !expected.contains(user) || !grantees.users.contains(user))
-        })
+        let Some(group) = to.strip_prefix("group:").and_then(|name| self.group(name)) else {
+            return false;
+        };
+        let expected = &self.config.groups[&group.name].users;
+        group.users.iter().any(|user| !expected.contains(user) || !grantees.users.contains(user))
     }
 
     /// Returns whether an imported grant or group of `to` is gone. A later plan can give the same access
@@ -328,10 +333,7 @@ impl<'a> AccessWriter<'a> {
             return true;
         }
         let Some(user) = to.strip_prefix("user:") else { return false };
-        self.config
-            .groups
-            .iter()
-            .any(|(name, group)| group.users.contains(user) && self.removed_groups.contains(name))
+        self.removed_groups.iter().any(|name| self.config.groups[name].users.contains(user))
     }
 
     /// Reserves a name, or reports why it cannot be used. Unlike Proxmox VE, peerage ignores case.
@@ -365,26 +367,11 @@ impl<'a> AccessWriter<'a> {
         note: &str,
         request: &O,
     ) -> Result<bool, ApiError> {
-        let is_added = self.call(item, request).await?;
+        let is_added = self.report.send(item, request, self.client).await?;
         if is_added {
             self.report.record(Outcome::Added, item, note);
         }
         Ok(is_added)
-    }
-
-    /// Sends a request, except in a dry run, and reports a rejection. Returns whether it succeeded.
-    async fn call<O: Operation<Answer: FiniteResponse>>(
-        &mut self,
-        item: &str,
-        request: &O,
-    ) -> Result<bool, ApiError> {
-        if self.report.is_dry_run() {
-            return Ok(true);
-        }
-        match self.client.call(request).await {
-            Ok(_) => Ok(true),
-            Err(error) => self.report.reject(item, error).map(|()| false),
-        }
     }
 }
 
