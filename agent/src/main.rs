@@ -2,19 +2,21 @@
 
 mod installer;
 
+use std::ffi::OsString;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use peerage::daemon::reexec::{self, ON_STDIN};
-use peerage::daemon::{self};
-use peerage::demo;
+use peerage::{daemon, demo};
 use peerage_api::{ApiError, ErrorCode, Exit};
 use peerage_base::transient_unit;
 use peerage_cli::host::config::{ConfigCommand, Setting};
+use peerage_cli::monitor::doctor;
 use peerage_cli::{
     AgentArgs, ClientEnvironment, Command, CommandLine, Console, DemoArgs, GuideArgs, HelperArgs,
+    RestoreArgs,
 };
 use peerage_guide::{TOPICS, Topic};
 use peerage_host::config::{self, Config, ConfigError, Environment, Flags};
@@ -53,9 +55,6 @@ fn main() -> ExitCode {
 
 /// Runs the internal subprocess that the first argument names, if it names one.
 fn run_subprocess() -> Option<ExitCode> {
-    fn report(result: Result<(), impl std::fmt::Display>) -> bool {
-        result.inspect_err(|error| eprintln!("{error}")).is_ok()
-    }
     let mut arguments = std::env::args_os().skip(1);
     let name = arguments.next()?.into_string().ok()?;
     if LOGGING_SUBPROCESSES.contains(&name.as_str()) {
@@ -95,24 +94,25 @@ fn run_subprocess() -> Option<ExitCode> {
             let step = arguments.next().and_then(|step| step.into_string().ok());
             report(peerage_worker::startup_main(step.as_deref()))
         }
-        peerage_worker::HOOK => {
-            let arguments =
-                Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));
-            report(peerage_worker::hook_main(&arguments))
-        }
+        peerage_worker::HOOK => report(peerage_worker::hook_main(&to_strings(arguments))),
         peerage_worker::REBOOT_WATCHER => {
-            let arguments =
-                Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));
-            report(peerage_worker::reboot_watcher_main(&arguments))
+            report(peerage_worker::reboot_watcher_main(&to_strings(arguments)))
         }
         peerage_worker::USB_WATCHER => {
-            let arguments =
-                Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));
-            report(peerage_worker::usb_watcher_main(&arguments))
+            report(peerage_worker::usb_watcher_main(&to_strings(arguments)))
         }
         _ => return None,
     };
     Some(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Prints the error of a subprocess, and returns whether it has succeeded.
+fn report(result: Result<(), impl std::fmt::Display>) -> bool {
+    result.inspect_err(|error| eprintln!("{error}")).is_ok()
+}
+
+fn to_strings(arguments: impl Iterator<Item = OsString>) -> Vec<String> {
+    arguments.filter_map(|argument| argument.into_string().ok()).collect()
 }
 
 fn run_command(line: CommandLine) -> Exit {
@@ -136,7 +136,7 @@ fn run_command(line: CommandLine) -> Exit {
     }
     match command {
         Command::Agent(args) => {
-            let flags = Flags { socket: line.socket, ..flags_from_args(args) };
+            let flags = flags_from_args(args, line.socket);
             match resolve_join_token(flags).and_then(|flags| run_agent(&flags, &environment)) {
                 Err(error) if log::to_journal() => {
                     let hint = error.hint.map(|hint| format!(": {hint}")).unwrap_or_default();
@@ -146,19 +146,7 @@ fn run_command(line: CommandLine) -> Exit {
                 outcome => console.end_of(outcome),
             }
         }
-        Command::Helper(HelperArgs { config, listen }) => {
-            let file = config.unwrap_or_else(|| peerage_helper::FILE.into());
-            // The helper logs to stderr, which goes to the journal when systemd starts it.
-            let _ = log::begin("info");
-            let agent_config = file.with_file_name("peerage.toml");
-            if let Err(error) = config::former_key::convert_file(&agent_config) {
-                tracing::warn!(%error, "cannot rename the key `hands` in the configuration");
-            }
-            console.end_of(
-                peerage_helper::serve(peerage_helper::Options { file, socket: listen })
-                    .map_err(to_api_error),
-            )
-        }
+        Command::Helper(args) => console.end_of(run_helper(args)),
         Command::Demo(DemoArgs { nodes, once }) => {
             console.end_of(demo::run(demo::Options { nodes, once }).map_err(to_api_error))
         }
@@ -167,19 +155,7 @@ fn run_command(line: CommandLine) -> Exit {
             let config = config
                 .map(|file| if file.as_os_str() == ON_STDIN { "/dev/stdin".into() } else { file });
             let flags = Flags { config, socket: line.socket, ..Flags::default() };
-            let loaded = Config::load(&flags, &environment).map_err(config_error);
-            let loaded = loaded.and_then(|config| {
-                log::check_filter(&config.log)
-                    .map_err(|error| log_filter_error(&config, &error))
-                    .map(|()| config)
-            });
-            if let Some(warning) = loaded.as_ref().ok().and_then(Config::warning) {
-                console.warn(warning);
-            }
-            peerage_cli::host::config::show(
-                loaded.map(|config| config_settings(&config)),
-                &mut console,
-            )
+            show_config(&flags, &environment, &mut console)
         }
         Command::Reset(args) if args.data_dir.is_some() => {
             let folder = args.data_dir.clone().unwrap_or_default();
@@ -191,71 +167,99 @@ fn run_command(line: CommandLine) -> Exit {
             }
         }
         Command::Restore(args) if args.identity && !args.dry_run => {
-            let folder = match args.data_dir.clone() {
-                Some(folder) => Ok(folder),
-                None => Config::load(&Flags::default(), &environment).map(|config| config.data_dir),
-            };
-            let folder = match folder {
-                Ok(folder) => folder,
-                Err(error) => return console.end_of(Err(config_error(error))),
-            };
-            if let Err(exit) = peerage_cli::confirm_identity_restore(&args, &folder, &mut console) {
-                return exit;
-            }
-            // If this switches the user, the new process gets the backup on its stdin.
-            let source = if args.file.as_os_str() == ON_STDIN {
-                Path::new("/dev/stdin")
-            } else {
-                &args.file
-            };
-            let outcome = daemon::become_owner_with(&folder, source).and_then(|()| {
-                let backup = peerage_cli::BackupInput::open(&args.file, &mut console)?;
-                daemon::restore_identity(&folder, backup.path())
-                    .map_err(|error| backup.rename_in(error))
-            });
-            peerage_cli::print_identity_restore(outcome, &mut console)
+            restore_identity(&args, &environment, &mut console)
         }
         Command::Login(args) => {
             let exit = block_on(args.run(&client_environment(), &mut console));
             exit.unwrap_or_else(|error| console.end_of(Err(error)))
         }
         Command::Logout(args) => args.run(&client_environment(), &mut console),
-        command => {
-            if rustix::process::geteuid().is_root() {
-                peerage_helper::change_log::begin_for_command();
-            }
-            let flags = Flags { socket: line.socket.clone(), ..Flags::default() };
-            let client_environment = client_environment().with_socket_flag(line.socket);
-            let client = match client_environment.client() {
-                Ok(client) => client,
-                Err(error) => return console.end_of(Err(error)),
-            };
-            client_environment.announce(&client, &mut console);
-            let client = client.through(line.through.as_deref()).with_backups(daemon::BACKUPS);
-            let client = client.with_secrets_check(peerage_server::api::list_missing_secrets);
-            let client = client.with_allowlist(daemon::open_allowlist);
-            let client = client.with_installer(installer::INSTALLER);
-            let command_future = async {
-                let Command::Doctor(args) = command else {
-                    return peerage_cli::run_command(command, client, &mut console).await;
-                };
-                let config =
-                    Config::load(&Flags { config: args.config.clone(), ..flags }, &environment)
-                        .map_err(doctor_config_error);
-                let host = peerage_cli::monitor::doctor::LocalHost {
-                    settings: config.as_ref().map(config_settings).map_err(Clone::clone),
-                    check: &|agent_runs| {
-                        config
-                            .iter()
-                            .flat_map(|config| daemon::check_host(config, agent_runs))
-                            .collect()
-                    },
-                };
-                peerage_cli::monitor::doctor::run(args, Some(host), &client, &mut console).await
-            };
-            block_on(command_future).unwrap_or_else(|error| console.end_of(Err(error)))
-        }
+        command => run_with_client(
+            command,
+            line.socket,
+            line.through.as_deref(),
+            &environment,
+            &mut console,
+        )
+        .unwrap_or_else(|error| console.end_of(Err(error))),
     }
+}
+
+fn run_helper(HelperArgs { config, listen }: HelperArgs) -> Result<(), ApiError> {
+    let file = config.unwrap_or_else(|| peerage_helper::FILE.into());
+    // The helper logs to stderr, which goes to the journal when systemd starts it.
+    let _ = log::begin("info");
+    let agent_config = file.with_file_name("peerage.toml");
+    if let Err(error) = config::former_key::convert_file(&agent_config) {
+        tracing::warn!(%error, "cannot rename the key `hands` in the configuration");
+    }
+    peerage_helper::serve(peerage_helper::Options { file, socket: listen }).map_err(to_api_error)
+}
+
+fn show_config(flags: &Flags, environment: &Environment, console: &mut Console) -> Exit {
+    let settings = Config::load(flags, environment).map_err(config_error).and_then(|config| {
+        log::check_filter(&config.log).map_err(|error| log_filter_error(&config, &error))?;
+        if let Some(warning) = config.warning() {
+            console.warn(warning);
+        }
+        Ok(config_settings(&config))
+    });
+    peerage_cli::host::config::show(settings, console)
+}
+
+fn restore_identity(args: &RestoreArgs, environment: &Environment, console: &mut Console) -> Exit {
+    let folder = match &args.data_dir {
+        Some(folder) => folder.clone(),
+        None => match Config::load(&Flags::default(), environment) {
+            Ok(config) => config.data_dir,
+            Err(error) => return console.end_of(Err(config_error(error))),
+        },
+    };
+    if let Err(exit) = peerage_cli::confirm_identity_restore(args, &folder, console) {
+        return exit;
+    }
+    // If this switches the user, the new process gets the backup on its stdin.
+    let source =
+        if args.file.as_os_str() == ON_STDIN { Path::new("/dev/stdin") } else { &args.file };
+    let outcome = daemon::become_owner_with(&folder, source).and_then(|()| {
+        let backup = peerage_cli::BackupInput::open(&args.file, console)?;
+        daemon::restore_identity(&folder, backup.path()).map_err(|error| backup.rename_in(error))
+    });
+    peerage_cli::print_identity_restore(outcome, console)
+}
+
+/// Runs a command that talks to an agent, which forwards it to `node` if one is given.
+fn run_with_client(
+    command: Command,
+    socket: Option<PathBuf>,
+    node: Option<&str>,
+    environment: &Environment,
+    console: &mut Console,
+) -> Result<Exit, ApiError> {
+    if rustix::process::geteuid().is_root() {
+        peerage_helper::change_log::begin_for_command();
+    }
+    let client_environment = client_environment().with_socket_flag(socket.clone());
+    let client = client_environment.client()?;
+    client_environment.announce(&client, console);
+    let client = client.through(node).with_backups(daemon::BACKUPS);
+    let client = client.with_secrets_check(peerage_server::api::list_missing_secrets);
+    let client = client.with_allowlist(daemon::open_allowlist);
+    let client = client.with_installer(installer::INSTALLER);
+
+    let Command::Doctor(args) = command else {
+        return block_on(peerage_cli::run_command(command, client, console));
+    };
+    let flags = Flags { config: args.config.clone(), socket, ..Flags::default() };
+    let config = Config::load(&flags, environment).map_err(doctor_config_error);
+    let host = doctor::LocalHost {
+        settings: config.as_ref().map(config_settings).map_err(Clone::clone),
+        check: &|agent_runs| match &config {
+            Ok(config) => daemon::check_host(config, agent_runs),
+            Err(_) => Vec::new(),
+        },
+    };
+    block_on(doctor::run(args, Some(host), &client, console))
 }
 
 /// Runs a CLI command. It does one thing at a time, so a single-threaded runtime is enough.
@@ -332,14 +336,14 @@ fn run_agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
     if let Some(warning) = config.warning() {
         tracing::warn!("{warning}");
     }
-    let mut in_force = config.clone();
+    let mut running_config = config.clone();
     let flags = flags.clone();
     let environment = environment.clone();
     let reload = move || {
         let new = Config::load(&flags, &environment).map_err(|error| error.to_string())?;
         level.change(&new.log).map_err(|error| format!("invalid log = {:?}: {error}", new.log))?;
-        let summary = in_force.reload_message(&new);
-        in_force.log = new.log;
+        let summary = running_config.reload_message(&new);
+        running_config.log = new.log;
         Ok(summary)
     };
     daemon::run(config, Box::new(reload)).map_err(to_api_error)
@@ -353,10 +357,9 @@ fn read_environment() -> Environment {
         .collect()
 }
 
-fn flags_from_args(args: AgentArgs) -> Flags {
+fn flags_from_args(args: AgentArgs, socket: Option<PathBuf>) -> Flags {
     let AgentArgs { config, data_dir, listen, advertise, name, join, join_file, replace, web } =
         args;
-    let socket = None;
     Flags { config, data_dir, socket, listen, advertise, name, join, join_file, replace, web }
 }
 

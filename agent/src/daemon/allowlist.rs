@@ -33,25 +33,23 @@ impl AllowlistFile for LocalAllowlist {
     }
 
     fn entries(&self) -> Vec<AllowlistEntry> {
-        Capability::ALL
-            .into_iter()
-            .map(|capability| {
-                let CapabilityStatus { name, allowed, limited, details, types, .. } =
-                    self.0.status(capability);
-                let section = capability.section();
-                let manual_step = self.0.manual_step(capability);
-                AllowlistEntry { name, allowed, limited, details, types, section, manual_step }
-            })
-            .collect()
+        let entries = Capability::ALL.map(|capability| {
+            let CapabilityStatus { name, allowed, limited, details, types } =
+                self.0.status(capability);
+            let section = capability.section();
+            let manual_step = self.0.manual_step(capability);
+            AllowlistEntry { name, allowed, limited, details, types, section, manual_step }
+        });
+        entries.into()
     }
 
     fn set_allowed(&mut self, name: &str, is_allowed: bool) -> Result<(), ApiError> {
-        let capability =
-            Capability::ALL.into_iter().find(|capability| capability.name() == name).ok_or_else(
-                || ApiError::new(ErrorCode::BadRequest, format!("cannot allow {name:?}")),
-            )?;
-        if is_allowed { self.0.allow(capability) } else { self.0.deny(capability) }
-            .map_err(to_api_error)
+        let Some(capability) = Capability::ALL.into_iter().find(|known| known.name() == name)
+        else {
+            return Err(ApiError::new(ErrorCode::BadRequest, format!("cannot allow {name:?}")));
+        };
+        let edited = if is_allowed { self.0.allow(capability) } else { self.0.deny(capability) };
+        edited.map_err(to_api_error)
     }
 
     fn changed_paths(&self) -> Vec<&Path> {
@@ -70,27 +68,24 @@ impl AllowlistFile for LocalAllowlist {
         let mut allowed = self.entries().into_iter().filter(|entry| entry.allowed);
         let is_allowed = allowed.any(|entry| entry.name == "vms" || entry.name == "containers");
         let configure = if is_allowed { shutdown::install } else { shutdown::remove_if_unused };
-        let path = self.path().to_owned();
-        // It runs programs on a runtime of its own, which cannot be nested in the CLI's.
-        thread::spawn(move || configure(&path)).join().expect("it does not panic")
+        let path = self.path();
+        outside_runtime(|| configure(path))
     }
 
     fn configure_failover(&self) -> std::io::Result<()> {
-        let path = self.path().to_owned();
-        thread::spawn(move || failover::install(&path)).join().expect("it does not panic")
+        let path = self.path();
+        outside_runtime(|| failover::install(path))
     }
 
     fn support_warnings(&self, names: &[&str]) -> Vec<String> {
-        let check = || {
+        let checked = outside_runtime(|| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             std::io::Result::Ok(runtime.block_on(host_support::check(Path::new("/"), names)))
+        });
+        let findings = match checked {
+            Ok(findings) => findings,
+            Err(error) => return vec![format!("cannot check this host: {error}")],
         };
-        // That runtime cannot be nested in the CLI's.
-        let findings =
-            match thread::scope(|scope| scope.spawn(check).join().expect("it does not panic")) {
-                Ok(findings) => findings,
-                Err(error) => return vec![format!("cannot check this host: {error}")],
-            };
 
         let mut warnings = Vec::new();
         for finding in findings {
@@ -160,6 +155,11 @@ impl AllowlistFile for LocalAllowlist {
         })?;
         Ok((id, Box::new(permit)))
     }
+}
+
+/// Runs `work` on another thread, because it starts a runtime, which cannot be nested in the CLI's.
+fn outside_runtime<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    thread::scope(|scope| scope.spawn(work).join().expect("it does not panic"))
 }
 
 fn permit_error(kind: ErrorKind, message: String) -> ApiError {

@@ -107,11 +107,11 @@ pub(crate) async fn assemble_with_queues(
     } = context;
     let bound = underlay.local_address().context("the address for cluster traffic")?;
     let boot = next_boot_number(&image, clock);
-    let remembered = vec![
+    let run_meta = vec![
         Write::Meta { name: META_BOOT, value: boot.to_be_bytes().to_vec() },
         Write::Meta { name: META_PORT, value: bound.port().to_be_bytes().to_vec() },
     ];
-    store.commit(remembered).await?;
+    store.commit(run_meta).await?;
 
     let membership = watch::Sender::new(None);
     let entering = watch::Sender::new(false);
@@ -124,6 +124,8 @@ pub(crate) async fn assemble_with_queues(
         clock,
         refusals: Arc::default(),
     };
+
+    // Each kind of traffic gets a bounded queue, so that a flood of one delays no other.
     let mut router = Router::new();
     let inbound = Inbound {
         datagrams: lend(router.datagrams(DATAGRAMS_MAX)),
@@ -143,16 +145,18 @@ pub(crate) async fn assemble_with_queues(
     let bulk_connections = router.bulk_connections(SESSIONS_MAX);
     let challenges = router.sessions(StreamKind::Challenge, CALLS_MAX);
     let inquiries = router.sessions(StreamKind::Guests, MESSAGES_MAX);
-    let known = membership.subscribe();
-    let lookup = move |peer| {
-        let roster = known.borrow().as_ref().map(|membership| membership.roster());
-        let places = roster.and_then(|roster| {
-            let member = roster.member(&peer)?;
-            Some(RosterAddrs { told: member.addresses.clone(), seen: member.seen.clone() })
-        });
-        places.unwrap_or_default()
+
+    let memberships = membership.subscribe();
+    let find_addresses = move |peer| {
+        let roster = memberships.borrow().as_ref().map(|membership| membership.roster());
+        match roster.as_ref().and_then(|roster| roster.member(&peer)) {
+            Some(member) => {
+                RosterAddrs { told: member.addresses.clone(), seen: member.seen.clone() }
+            }
+            None => RosterAddrs::default(),
+        }
     };
-    let mesh = Mesh::start(&key, underlay, gate, lookup, router).context("the mesh")?;
+    let mesh = Mesh::start(&key, underlay, gate, find_addresses, router).context("the mesh")?;
 
     let (broken, breaks) = mpsc::channel(1);
     let parts = NodeDeps {

@@ -38,9 +38,8 @@ pub fn check_host(config: &Config, agent_runs: bool) -> Vec<Finding> {
     }
     if !agent_runs {
         findings.extend(check_ports(config));
-        if let Some(Err(error)) =
-            std::fs::File::open(FILE).ok().map(|_| AllowlistEditor::open(Path::new(FILE)))
-        {
+        let is_readable = std::fs::File::open(FILE).is_ok();
+        if is_readable && let Err(error) = AllowlistEditor::open(Path::new(FILE)) {
             findings.push(Finding::failed("helper", error.to_string(), format!("correct {FILE}")));
         }
     }
@@ -73,20 +72,17 @@ fn check_data_dir(folder: &Path) -> Option<Finding> {
             "look for disk errors with `dmesg`, then mount it writable",
         ));
     }
-    let is_full = stats.f_blocks > 0
-        && stats.f_bavail.saturating_mul(stats.f_frsize) < FREE_BYTES_MIN
-        || (stats.f_files > 0 && stats.f_favail == 0);
-    is_full.then(|| {
-        Finding::failed(
-            "disk-space",
-            format!("the file system of {name} is full"),
-            "delete files, or enlarge it",
-        )
-    })
+    let free_bytes = stats.f_bavail.saturating_mul(stats.f_frsize);
+    let lacks_space = stats.f_blocks > 0 && free_bytes < FREE_BYTES_MIN;
+    let lacks_inodes = stats.f_files > 0 && stats.f_favail == 0;
+    let message = format!("the file system of {name} is full");
+    (lacks_space || lacks_inodes)
+        .then(|| Finding::failed("disk-space", message, "delete files, or enlarge it"))
 }
 
 fn check_ports(config: &Config) -> Vec<Finding> {
     let candidates = config.listen.candidates();
+    // This is `None` as soon as one candidate can be bound.
     let errors: Option<Vec<_>> = candidates
         .iter()
         .map(|address| Some((*address, UdpSocket::bind(address).err()?.kind())))

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use peerage_node::node::Node;
 use peerage_store::{Label, Store, StoreError};
-use peerage_types::id::DataCenterId;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
@@ -40,16 +39,16 @@ pub(super) async fn keep_label_updated(
         let datacenter = membership
             .as_ref()
             .map(|membership| (membership.datacenter, membership.roster().datacenter_name.clone()));
+
         let mut can_defer = false;
         // Leave the label unchanged if the node has isolated itself because another host uses the
         // same identity. Such a node has no membership, but its label should still name its
         // cluster.
         if membership.is_some() || !node.has_duplicate_identity() {
-            let label = current_label(&node, datacenter);
-            can_defer = !startup_delay.is_elapsed()
-                && stored_label
-                    .as_ref()
-                    .is_some_and(|stored_label| stored_label.has_same_names(&label));
+            let label = Label { name: node.name(), boot: node.boot(), datacenter };
+            let has_same_names =
+                stored_label.as_ref().is_some_and(|old| old.has_same_names(&label));
+            can_defer = has_same_names && !startup_delay.is_elapsed();
             if !can_defer && stored_label.as_ref() != Some(&label) {
                 match store.label(label.clone()).await {
                     Err(StoreError::Closed) => return,
@@ -61,16 +60,13 @@ pub(super) async fn keep_label_updated(
             }
         }
         drop(membership);
+
         tokio::select! {
             changed = memberships.changed() => if changed.is_err() { return },
             () = wait_for_roster_change(roster) => {}
             () = &mut startup_delay, if can_defer => {}
         }
     }
-}
-
-fn current_label(node: &Node, datacenter: Option<(DataCenterId, String)>) -> Label {
-    Label { name: node.name(), boot: node.boot(), datacenter }
 }
 
 /// Waits for the roster to change. Never returns if there is no roster or its sender was dropped.

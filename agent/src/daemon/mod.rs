@@ -119,6 +119,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
     }
 }
 
+/// Starts the components in the order of their dependencies, waits for a reason to stop, and stops them.
 async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
     let started_with = config.clone();
     let history = config.saves_history().then(|| config.data_dir.join(HISTORY_FILE));
@@ -128,12 +129,14 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     // send a leave message instead of killing it.
     let mut signals = Signals::catch(reload).context("the signal handlers cannot be installed")?;
     let clock = Clock::start();
+
+    // Open the data directory, and bind the sockets.
     DataDir::check_format(&config.data_dir)?;
     let folder = Arc::new(Folder::open(&config.data_dir)?);
     let name = default_node_name(&config);
-    let mut home = DataDir::open(folder)?;
-    let repairs = repair_data_dir(&mut home, name.read().ok(), clock.now()).await?;
-    let DataDir { key, store, image, about, .. } = home;
+    let mut data_dir = DataDir::open(folder)?;
+    let repairs = repair_data_dir(&mut data_dir, name.read().ok(), clock.now()).await?;
+    let DataDir { key, store, image, about, .. } = data_dir;
     let socket = http::Socket::bind(&config.socket).await?;
     let underlay = listen::bind_mesh_socket(config.listen, &image)?;
     let bound = underlay.local_address().context("the address for cluster traffic")?;
@@ -142,6 +145,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     let link_sources = LinkInputs { configured: config.links.clone(), kept: stored_links, bound };
     let links = LinksHandle::spawn(link_sources, store.clone(), clock);
 
+    // Start the node: its mesh, its membership and its replica of the settings.
     let addresses = links.addresses();
     let (replaced, mut identity_resets) = mpsc::channel(1);
     let host_env = HostEnv {
@@ -160,18 +164,12 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     };
     let (assembled, assembly::Queues { gossip, copy_requests, bulk_connections }) =
         assembly::assemble_with_queues(host_env).await?;
-    let AssembledAgent {
-        node,
-        calls,
-        dispatches,
-        challenges,
-        inquiries,
-        breaks: mut disk_failures,
-    } = assembled;
+    let AssembledAgent { node, calls, dispatches, challenges, inquiries, mut breaks } = assembled;
     let tasks_dir = config.data_dir.join(TASKS_DIR);
     node.tasks().open(&tasks_dir, Retention { days, bytes }).await;
     let task_copies = TaskCopies::spawn(node.clone(), tasks_dir, copy_requests);
-    let shutdown = CancellationToken::new();
+
+    // Build the features, and the API on top of them.
     let rights = Rights::new(node.clone(), config.group, GROUP_FILE.into());
     let sign_in = SignIn::new(node.clone(), rights);
     let web_address = config.web.listen.address(config.listen, bound);
@@ -214,6 +212,8 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         programs: programs.clone(),
         resources: resources.clone(),
     };
+
+    // Start the background work of the features.
     let rollouts = Rollouts::spawn(node.clone(), guests.clone(), host);
     spawn(overdue_nodes::run(node.clone()));
     spawn(overdue_trials::run(node.clone()));
@@ -223,22 +223,24 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     programs.start(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
     spawn(agent.sign_in().realms().clone().run_syncs());
     spawn(agent.clone().run_host_registration());
-    spawn(agent.vms().clone().run_recovery());
-    spawn(agent.vms().clone().resume_restarts());
-    spawn(agent.vms().clone().protect_images());
-    spawn(agent.vms().clone().run_owner_checks());
-    spawn(agent.vms().clone().run_failover());
-    spawn(agent.vms().clone().run_health_monitor());
-    spawn(agent.vms().clone().run_ballooning());
-    spawn(agent.vms().clone().run_backup_jobs());
-    spawn(agent.vms().clone().run_migrations(bulk_connections));
+    let vms = agent.vms();
+    spawn(vms.clone().run_recovery());
+    spawn(vms.clone().resume_restarts());
+    spawn(vms.clone().protect_images());
+    spawn(vms.clone().run_owner_checks());
+    spawn(vms.clone().run_failover());
+    spawn(vms.clone().run_health_monitor());
+    spawn(vms.clone().run_ballooning());
+    spawn(vms.clone().run_backup_jobs());
+    spawn(vms.clone().run_migrations(bulk_connections));
+
+    // Serve the API and the web UI, and spawn the daemon's own tasks.
+    let shutdown = CancellationToken::new();
     let pages = peerage_web::pages(agent.clone())
         .merge(monitoring::routes(agent.clone(), config.web.metrics_open));
     let router = http::router(agent, pages, shutdown.clone());
     let notices = node.notices().clone();
     let names = node.mesh().names().clone();
-
-    // Spawn the daemon's background tasks and HTTP servers.
     spawn(label::keep_label_updated(node.clone(), store, about.map(|about| about.label)));
     spawn(watch_descriptors(notices.clone(), socket.watch_fd_exhaustion()));
     let serving_web = match web {
@@ -269,11 +271,13 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     }
     log_started(&node, config.name);
 
-    let (ending, cause) = tokio::select! {
+    let (ending, disk_failure) = tokio::select! {
         () = signals.stop() => (ShutdownReason::Stop, None),
         Some(()) = identity_resets.recv() => (ShutdownReason::IdentityReset, None),
-        cause = disk_failures.recv() => (ShutdownReason::Stop, cause),
+        cause = breaks.recv() => (ShutdownReason::Stop, cause),
     };
+
+    // The last tasks are copied before the node stops, because that needs its connections.
     if ending == ShutdownReason::Stop {
         supervision::notify_stopping();
     }
@@ -281,10 +285,8 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     rollouts.stop().await;
     let _ = tokio::join!(guests.stop(), timeout(COPY_TIMEOUT, task_copies.send()));
     node.stop().await;
-    if timeout(SAVE_TIMEOUT, async { tokio::join!(resources.save(), node.tasks().flush()) })
-        .await
-        .is_err()
-    {
+    let saving = async { tokio::join!(resources.save(), node.tasks().flush()) };
+    if timeout(SAVE_TIMEOUT, saving).await.is_err() {
         warn!("the disk is too slow to save the history and the task log");
     }
     shutdown.cancel();
@@ -293,7 +295,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         let _ = serving.await;
     }
     info!("stopped");
-    match cause {
+    match disk_failure {
         None => Ok(ending),
         Some(cause) => anyhow::bail!("the disk has failed permanently: {cause}"),
     }
@@ -304,7 +306,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
 async fn publish_web_port(mut memberships: watch::Receiver<Option<Arc<Membership>>>, port: u16) {
     loop {
         if let Some(membership) = &*memberships.borrow_and_update() {
-            membership.vitals.update(|own| own.web_port = Some(port));
+            membership.vitals.update(|meta| meta.web_port = Some(port));
         }
         if memberships.changed().await.is_err() {
             return;
@@ -317,8 +319,9 @@ async fn publish_web_port(mut memberships: watch::Receiver<Option<Arc<Membership
 fn log_started(node: &Node, configured_name: Option<NodeName>) {
     let addresses: Vec<_> = node.addresses().iter().map(Address::to_string).collect();
     let is_member = node.membership().is_some();
-    if let Some(name) =
-        configured_name.filter(|n| is_member && !is_same_name(n.as_str(), &node.name()))
+    if let Some(name) = configured_name
+        && is_member
+        && !is_same_name(name.as_str(), &node.name())
     {
         let is = node.name();
         warn!(
@@ -358,16 +361,15 @@ fn certificate_names(node: &Node, web_address: Option<SocketAddr>) -> Vec<String
     // and is not valid in a hostname.
     names.retain(|name| !name.contains('~'));
     names.push(config::host_name());
-    names.extend(
-        web_address
-            .map(|web_address| web_address.ip())
-            .filter(|ip| !ip.is_unspecified())
-            .map(|ip| ip.to_string()),
-    );
+    if let Some(address) = web_address
+        && !address.ip().is_unspecified()
+    {
+        names.push(address.ip().to_string());
+    }
     names.extend(node.addresses().iter().map(Address::host));
     names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-    let mut seen = BTreeSet::new();
-    names.retain(|name| !name.is_empty() && name.is_ascii() && seen.insert(name.clone()));
+    let mut unique_names = BTreeSet::new();
+    names.retain(|name| !name.is_empty() && name.is_ascii() && unique_names.insert(name.clone()));
     names
 }
 

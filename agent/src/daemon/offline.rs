@@ -106,7 +106,7 @@ fn invoking_user() -> String {
 /// error than one without data.
 fn check_data_dir(folder: &Path) -> Result<Metadata, ApiError> {
     let display_path = folder.display();
-    let refused = |error: io::Error| match error.kind() {
+    let explain = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => {
             ApiError::new(ErrorCode::NotFound, format!("there is no directory {display_path}"))
                 .hint("`peerage config show` shows an agent's data_dir")
@@ -121,17 +121,18 @@ fn check_data_dir(folder: &Path) -> Result<Metadata, ApiError> {
         }
         _ => ApiError::new(ErrorCode::Failed, format!("cannot read {display_path}: {error}")),
     };
+
     let names = fs::read_dir(folder).and_then(|entries| {
         entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()
     });
-    let names = names.map_err(refused)?;
-    let ours = ["node.key", "journal", "node.about", "node.key.new"];
-    if !names.iter().any(|name| ours.iter().any(|ours| name == *ours)) {
+    let names = names.map_err(explain)?;
+    let agent_files = ["node.key", "journal", "node.about", "node.key.new"];
+    if !names.iter().any(|name| agent_files.iter().any(|file| name == *file)) {
         let message = format!("there is no agent's data in {display_path}");
         return Err(ApiError::new(ErrorCode::NotFound, message)
             .hint("`peerage config show` shows an agent's data_dir"));
     }
-    folder.metadata().map_err(refused)
+    folder.metadata().map_err(explain)
 }
 
 /// Restores the identity from a backup into the data directory of a stopped agent.
@@ -151,12 +152,12 @@ pub fn restore_identity(folder: &Path, file: &Path) -> Result<RestoredIdentity, 
         .map_err(BackupError::from)
         .and_then(|read| Backup::of(read, file)?.require_undamaged(file));
     let backup = backup.map_err(|error| backup_error(&error))?;
-    let returned =
+    let restored =
         restore_identity_offline(folder, &backup, &invoking_user()).map_err(node_error)?;
     Ok(RestoredIdentity {
         backup: backup.contents(),
-        was: returned.was.map(|was| was.to_string()),
-        kept: returned.kept.map(|kept| kept.display().to_string()),
+        was: restored.was.map(|was| was.to_string()),
+        kept: restored.kept.map(|kept| kept.display().to_string()),
     })
 }
 

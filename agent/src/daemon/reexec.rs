@@ -8,7 +8,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -88,16 +88,15 @@ fn create_memory_file(text: &str) -> io::Result<File> {
 
 /// Returns the arguments with the token replaced by [`ON_STDIN`].
 fn arguments_without_token(arguments: &[OsString]) -> Vec<OsString> {
-    let mut is_token = false;
-    let without = |argument: &OsString| {
-        let before = std::mem::replace(&mut is_token, argument == JOIN);
-        match inline_join_token(argument) {
-            _ if before => ON_STDIN.into(),
-            Some(_) => OsString::from_vec([JOIN.as_bytes(), b"=", ON_STDIN.as_bytes()].concat()),
-            None => argument.clone(),
+    let mut masked = arguments.to_vec();
+    for (index, argument) in arguments.iter().enumerate() {
+        if index > 0 && arguments[index - 1] == JOIN {
+            masked[index] = ON_STDIN.into();
+        } else if inline_join_token(argument).is_some() {
+            masked[index] = format!("{JOIN}={ON_STDIN}").into();
         }
-    };
-    arguments.iter().map(without).collect()
+    }
+    masked
 }
 
 fn is_join_option(argument: &OsStr) -> bool {

@@ -25,7 +25,7 @@ pub(super) async fn report_to_systemd(node: Arc<Node>) {
     let every = watchdog.map_or(STATUS_EVERY, |feed| feed.min(STATUS_EVERY));
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut before = String::new();
+    let mut last_status = String::new();
     loop {
         ticks.tick().await;
         if watchdog.is_some() {
@@ -34,10 +34,10 @@ pub(super) async fn report_to_systemd(node: Arc<Node>) {
                 Err(_) => warn!("the replica does not answer; the watchdog is not fed"),
             }
         }
-        let now = status_line(&node);
-        if now != before {
-            notify_systemd(&[NotifyState::Status(&now)]);
-            before = now;
+        let status = status_line(&node);
+        if status != last_status {
+            notify_systemd(&[NotifyState::Status(&status)]);
+            last_status = status;
         }
     }
 }
@@ -60,12 +60,12 @@ fn status_line(node: &Node) -> String {
         return node.notice().map_or_else(|| "standalone".into(), |notice| notice.message);
     };
     let roster = membership.roster();
-    let standings = membership.members.statuses();
+    let statuses = membership.members.statuses();
     let others = roster.current().filter(|member| member.id != membership.me);
     let mut alive = 1;
     let mut not = 0;
     for member in others {
-        match standings.get(&member.id).map(|standing| standing.state) {
+        match statuses.get(&member.id).map(|status| status.state) {
             Some(State::Alive | State::Suspect) => alive += 1,
             _ => not += 1,
         }

@@ -40,23 +40,19 @@ pub(super) async fn add_examples(node: &Node) -> anyhow::Result<String> {
     client.call(&AddGroup { name: GROUP.to_owned(), ..AddGroup::default() }).await?;
     let name = USER.to_owned();
     let groups = vec![GROUP.to_owned()];
-    client
-        .call(&AddUser { name, groups, password: Some(password.clone()), ..AddUser::default() })
-        .await?;
-    let to = format!("group:{GROUP}");
-    let role = "Auditor".to_owned();
-    let path = "/".to_owned();
-    client
-        .call(&AddGrant {
-            to,
-            role,
-            path,
-            propagate: true,
-            until: None,
-            reason: None,
-            forbid: false,
-        })
-        .await?;
+    let user = AddUser { name, groups, password: Some(password.clone()), ..AddUser::default() };
+    client.call(&user).await?;
+
+    let grant = AddGrant {
+        to: format!("group:{GROUP}"),
+        role: "Auditor".to_owned(),
+        path: "/".to_owned(),
+        propagate: true,
+        until: None,
+        reason: None,
+        forbid: false,
+    };
+    client.call(&grant).await?;
     Ok(password)
 }
 

@@ -71,7 +71,9 @@ pub fn run(options: Options) -> anyhow::Result<()> {
         };
         if let Err(error) = &outcome {
             eprintln!("\nThis step failed: {error:#}");
-            demo.nodes.iter().for_each(Node::print_log_tail);
+            for node in &demo.nodes {
+                node.print_log_tail();
+            }
         }
         if matches!(outcome, Ok(true)) {
             demo.print_usage_instructions().await?;
@@ -113,46 +115,41 @@ impl Demo {
             self.folder.path().display()
         ));
 
-        let clock = StepTimer::start();
+        let timer = StepTimer::start();
         for node in &mut self.nodes {
             node.start_process()?;
         }
-        with_step_timeout(
-            "all agents answer",
-            try_join_all(self.nodes.iter_mut().map(Node::wait_ready)),
-        )
-        .await?;
-        let all = node_names(&self.nodes);
-        clock.print_step("start", format_args!("the agents {} answer", format_names(&all)));
+        let ready = try_join_all(self.nodes.iter_mut().map(Node::wait_ready));
+        with_step_timeout("all agents answer", ready).await?;
+        let names = node_names(&self.nodes);
+        timer.print_step("start", format_args!("the agents {} answer", format_names(&names)));
 
         let [founder, others @ ..] = &self.nodes[..] else {
             bail!("a demo needs at least two agents")
         };
-        let clock = StepTimer::start();
-        founder
-            .client()
-            .call(&CreateDataCenter { name: DATA_CENTER.to_owned(), private: false })
-            .await?;
+        let timer = StepTimer::start();
+        let create = CreateDataCenter { name: DATA_CENTER.to_owned(), private: false };
+        founder.client().call(&create).await?;
         let description = format_args!("{} creates the cluster {DATA_CENTER:?}", founder.name());
-        clock.print_step("create", description);
+        timer.print_step("create", description);
 
-        let clock = StepTimer::start();
+        let timer = StepTimer::start();
         let for_all = CreateInvite { uses: Uses::Any, ..CreateInvite::default() };
         let invite = founder.client().call(&for_all).await?;
-        clock.print_step(
+        timer.print_step(
             "invite",
             format_args!("{} makes a token: {}", founder.name(), abbreviate_token(&invite.token)),
         );
 
-        let clock = StepTimer::start();
+        let timer = StepTimer::start();
         let joins = others.iter().map(|node| join_cluster(node, &invite.token));
         with_step_timeout("all join", try_join_all(joins)).await?;
-        clock.print_step(
+        timer.print_step(
             "join",
-            format_args!("{} join with it, all at once", format_names(&all[1..])),
+            format_args!("{} join with it, all at once", format_names(&names[1..])),
         );
-        wait_for_member_state(&self.nodes, &all, MemberState::Alive).await?;
-        clock.print_step("members", "every node sees every node alive");
+        wait_for_member_state(&self.nodes, &names, MemberState::Alive).await?;
+        timer.print_step("members", "every node sees every node alive");
 
         let writer = &others[0];
         self.write_and_await_replication(writer, DOCUMENTS[0], &self.nodes).await?;
@@ -164,37 +161,37 @@ impl Demo {
     /// Kills the first node, waits until the others see it as down, and writes a document without
     /// it.
     async fn kill_founder_and_write(&mut self) -> anyhow::Result<()> {
-        let clock = StepTimer::start();
+        let timer = StepTimer::start();
         self.nodes[0].kill().await?;
         let founder = self.nodes[0].name();
-        clock.print_step("kill", format_args!("{founder}, the founder, is killed (SIGKILL)"));
+        timer.print_step("kill", format_args!("{founder}, the founder, is killed (SIGKILL)"));
         let others = &self.nodes[1..];
         wait_for_member_state(others, &[founder], MemberState::Down).await?;
-        clock.print_step("down", format_args!("{} see it down", format_names(&node_names(others))));
+        timer.print_step("down", format_args!("{} see it down", format_names(&node_names(others))));
         let writer = others.last().expect("a demo has two agents at least");
         self.write_and_await_replication(writer, DOCUMENTS[1], others).await
     }
 
     /// Restarts the first node with its data on disk, and waits until it has caught up.
     async fn restart_founder(&mut self) -> anyhow::Result<()> {
-        let clock = StepTimer::start();
+        let timer = StepTimer::start();
         self.nodes[0].start_process()?;
         with_step_timeout("the founder answers", self.nodes[0].wait_ready()).await?;
         let founder = &self.nodes[0];
-        clock.print_step(
+        timer.print_step(
             "return",
             format_args!("{} is started again, with no token", founder.name()),
         );
-        let found =
+        let expected =
             self.nodes.last().expect("a demo has agents").document_fields(DOCUMENTS[1]).await?;
         poll_until("the founder has caught up", async || {
-            Ok(founder.document_fields(DOCUMENTS[1]).await? == found)
+            Ok(founder.document_fields(DOCUMENTS[1]).await? == expected)
         })
         .await?;
         let description = format_args!("it reads {} that it missed", DOCUMENTS[1]);
-        clock.print_step("caught up", description);
+        timer.print_step("caught up", description);
         wait_for_member_state(&self.nodes, &node_names(&self.nodes), MemberState::Alive).await?;
-        clock.print_step("members", "every node sees every node alive");
+        timer.print_step("members", "every node sees every node alive");
         Ok(())
     }
 
@@ -211,9 +208,9 @@ impl Demo {
         ]);
         let set = SetFields { path: path.to_owned(), set: fields, ..SetFields::default() };
         let wanted = Some(set.set.clone());
-        let clock = StepTimer::start();
+        let timer = StepTimer::start();
         writer.client().call(&set).await?;
-        clock.print_step("set", format_args!("{} sets {path}; it is on its disk", writer.name()));
+        timer.print_step("set", format_args!("{} sets {path}; it is on its disk", writer.name()));
         poll_until("every node reads the document", async || {
             for reader in readers {
                 if reader.document_fields(path).await? != wanted {
@@ -223,7 +220,7 @@ impl Demo {
             Ok(true)
         })
         .await?;
-        clock.print_step(
+        timer.print_step(
             "read",
             format_args!("{} read the same", format_names(&node_names(readers))),
         );
@@ -279,9 +276,10 @@ async fn wait_for_member_state(
     poll_until(&format!("all see {} {state}", format_names(names)), async || {
         for node in nodes {
             let members = node.members().await?;
-            let is = |name: &&str| members.iter().any(|m| m.name == **name && m.state == state);
-            if !names.iter().all(is) {
-                return Ok(false);
+            for name in names {
+                if !members.iter().any(|member| member.name == *name && member.state == state) {
+                    return Ok(false);
+                }
             }
         }
         Ok(true)

@@ -1,6 +1,5 @@
 //! One agent of the demo, as a child process.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
@@ -55,24 +54,14 @@ impl Node {
     /// Makes the agent read the engines of this host, except those that the host's configuration
     /// turns off. If that cannot be read, the agent reads none.
     pub(super) fn show_guests(&mut self) {
-        let Ok(config) = Config::load(
-            &Flags::default(),
-            &std::env::vars_os()
-                .filter_map(|(name, value): (OsString, OsString)| {
-                    name.into_string().ok().zip(value.into_string().ok())
-                })
-                .collect(),
-        ) else {
-            return;
-        };
-        self.guests = config
-            .guests
-            .iter()
-            .map(|(engine, socket): (_, &Option<PathBuf>)| {
-                let socket = socket.as_ref().map_or("off".into(), |path| path.to_string_lossy());
-                format!("guests.{engine} = {}\n", serde_json::Value::from(socket))
-            })
-            .collect();
+        let environment = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let Ok(config) = Config::load(&Flags::default(), &environment.collect()) else { return };
+        self.guests.clear();
+        for (engine, socket) in &config.guests {
+            let socket = socket.as_ref().map_or("off".into(), |path| path.to_string_lossy());
+            self.guests += &format!("guests.{engine} = {}\n", serde_json::Value::from(socket));
+        }
     }
 
     pub(super) fn name(&self) -> &str {
