@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::error::RequestError;
 use crate::program::is_installed;
 use crate::storage::libvirt_pool::Pool;
-use crate::storage::mount::{STATE_DIR, recorded_ids, write_or_remove};
+use crate::storage::records::{STATE_DIR, recorded_ids, write_or_remove};
 use crate::unconfined::HostTask;
 
 use tracing::info;

@@ -10,6 +10,7 @@ pub(crate) mod mount;
 mod mount_errors;
 pub mod pool_status;
 pub(crate) mod probe;
+pub(crate) mod records;
 pub mod seen_mounts;
 pub(crate) mod volume;
 

@@ -12,7 +12,7 @@ use std::{fs, io};
 
 use nix::unistd::User;
 use peerage_base::blocking::run_isolated;
-use peerage_helper_proto::{CommandError, HostResponse, NewFile};
+use peerage_helper_proto::{CommandError, HostResponse};
 use peerage_storage::{Layout, MOUNT_SECONDS, MountMatch, MountUnit, Storage};
 use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
 use serde::Deserialize;
@@ -25,19 +25,15 @@ use super::mount_errors::{with_remedy, without_systemctl_output};
 use super::probe::{
     ProbeReport, StorageProbe, is_mounted, probe_storage, resolve_parent, resolve_storage_dir,
 };
+use super::records::{state_file_path, write_or_remove};
 use crate::allowlist_error::AllowlistError;
 use crate::exec::{Command, RunOptions, run_command};
-use crate::files::write::FileDraft;
 use crate::files::{nofollow, run_blocking};
-use crate::host_config::{install_if_changed, remove_if_exists};
+use crate::host_config::remove_if_exists;
 use crate::program::require_installed;
 
 /// Directory of the mount units. systemd mounts them at boot, even without the agent.
 pub(crate) const UNIT_DIR: &str = "/etc/systemd/system";
-
-/// Directory for credentials, and for the record of the options with which each storage was
-/// mounted.
-pub(crate) const STATE_DIR: &str = "/etc/peerage/storage";
 
 /// Extension of a marker file that keeps a mount point from being removed with its storage. It is
 /// written if root, not peerage, created the mount point.
@@ -433,33 +429,6 @@ fn set_immutable(folder: &OwnedFd, is_on: bool) {
         flags.set(IFlags::IMMUTABLE, is_on);
         let _ = ioctl_setflags(folder, flags);
     }
-}
-
-/// Returns the path of a state file for the mount at `folder`. It is keyed by directory because a
-/// storage that was recreated elsewhere briefly has two mounts.
-pub(crate) fn state_file_path(folder: &str, extension: &str) -> PathBuf {
-    Path::new(STATE_DIR).join(format!("{}.{extension}", folder.trim_matches('/').replace('/', "+")))
-}
-
-/// Returns the IDs of the storages that have a record with this extension, in any order.
-pub(crate) fn recorded_ids(extension: &str) -> Vec<String> {
-    let entries = fs::read_dir(STATE_DIR).into_iter().flatten().flatten();
-    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    names.filter_map(|name| Some(name.strip_suffix(extension)?.to_owned())).collect()
-}
-
-/// Writes `text` to a file, or removes the file if it is `None`. Returns whether anything changed.
-pub(crate) async fn write_or_remove(
-    file: PathBuf,
-    text: Option<String>,
-    mode: u32,
-) -> io::Result<bool> {
-    run_blocking(file, move |path| {
-        let Some(text) = text else { return remove_if_exists(path) };
-        let file = NewFile { path: path.into(), text, mode, ..NewFile::default() };
-        install_if_changed(FileDraft::new(Path::new("/"), file)?)
-    })
-    .await
 }
 
 /// Builds the error message for a failed mount or unmount, with the journal output of `mount` or

@@ -11,8 +11,8 @@ use std::{fs, io};
 use peerage_monitor_proto::resources::mounts::unescape;
 
 use super::StorageError;
-use super::mount::{state_file_path, write_or_remove};
 use super::probe::read_mount_table;
+use super::records::{state_file_path, write_or_remove};
 use crate::files::error_at;
 
 /// The root, and the mounts that systemd adds for the helper's sandbox. Other processes may not

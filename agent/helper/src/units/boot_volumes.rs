@@ -17,7 +17,8 @@ use tracing::info;
 use crate::FILE;
 use crate::allowlist::Allowlist;
 use crate::allowlist_error::AllowlistError;
-use crate::storage::mount::{STATE_DIR, UNIT_DIR, recorded_ids, run_systemctl, write_or_remove};
+use crate::storage::mount::{UNIT_DIR, run_systemctl};
+use crate::storage::records::{STATE_DIR, recorded_ids, write_or_remove};
 use crate::storage::{StorageError, volume};
 
 /// The first argument with which the unit activates the storages.

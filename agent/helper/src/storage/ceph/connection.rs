@@ -11,7 +11,7 @@ use tracing::info;
 
 use super::client::CephClient;
 use crate::files::error_at;
-use crate::storage::mount::{STATE_DIR, recorded_ids, write_or_remove};
+use crate::storage::records::{STATE_DIR, recorded_ids, write_or_remove};
 
 const EXTENSION: &str = ".ceph";
 
