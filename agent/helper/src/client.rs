@@ -31,7 +31,6 @@ use crate::FILE;
 /// Timeout for a response. Commands have their own, shorter timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);
 
-/// Message for when the helper is not listening.
 const NOT_RUNNING_MESSAGE: &str = "the privileged helper is not running on this node, so the \
      agent cannot write files or run commands: as root, run `systemctl enable --now \
      peerage-hands.socket`";

@@ -13,7 +13,6 @@ use tracing::{info, warn};
 /// Default command timeout, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;
 
-/// Search path for programs.
 pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Placeholder in a command's arguments for the file that it validates.
@@ -45,7 +44,6 @@ impl Command {
     }
 }
 
-/// Options for running a command.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RunOptions<'a> {
     /// The file that the command validates.

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-/// Interval between calls to `malloc_trim`.
 const TRIM_EVERY: Duration = Duration::from_secs(20);
 
 /// Calls `malloc_trim` periodically, for as long as the agent runs.

@@ -64,7 +64,6 @@ use crate::daemon::signals::{Reload, Signals};
 /// The functions with which the CLI reads backup files.
 pub const BACKUPS: Backups = Backups { look: inspect_backup, ask: query_backup };
 
-/// The path of the host's group database.
 const GROUP_FILE: &str = "/etc/group";
 
 /// Maximum number of blocking threads, for file I/O and the host's resolver. The task limit in the

@@ -21,12 +21,10 @@ pub type Reload = Box<dyn FnMut() -> Result<String, String> + Send>;
 /// How the agent reacts to a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SignalAction {
-    /// Stop gracefully.
     Stop,
     /// Reload the configuration. If the agent runs on a terminal, stop instead, because there
     /// SIGHUP means that the terminal was closed.
     Hangup,
-    /// Log the signal and continue.
     Log,
     /// Ignore the signal without logging, because the operation that caused it reports its own
     /// error.

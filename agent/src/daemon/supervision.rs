@@ -42,7 +42,6 @@ pub(super) async fn report_to_systemd(node: Arc<Node>) {
     }
 }
 
-/// Notifies systemd that the agent is stopping.
 pub(super) fn notify_stopping() {
     notify_systemd(&[NotifyState::Stopping]);
 }

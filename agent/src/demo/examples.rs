@@ -8,7 +8,6 @@ use serde_json::json;
 use super::DATA_CENTER;
 use super::node::Node;
 
-/// The name of the example user.
 pub(super) const USER: &str = "ada";
 
 const GROUP: &str = "auditors";

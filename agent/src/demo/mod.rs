@@ -33,7 +33,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// times.
 const POLL: Duration = Duration::from_millis(2);
 
-/// The name of the demo cluster.
 const DATA_CENTER: &str = "demo";
 
 /// The paths of the two documents that the demo writes: the first while all nodes run, the second
@@ -107,7 +106,6 @@ impl Demo {
         Ok(Self { nodes, folder })
     }
 
-    /// Runs all steps in order.
     async fn run_steps(&mut self) -> anyhow::Result<()> {
         let count = self.nodes.len();
         print_line(format_args!(
@@ -301,7 +299,6 @@ async fn poll_until(
     .await
 }
 
-/// Awaits `work` with the step timeout.
 async fn with_step_timeout<T>(
     description: &str,
     work: impl Future<Output = anyhow::Result<T>>,
@@ -358,7 +355,6 @@ fn format_names(names: &[&str]) -> String {
     }
 }
 
-/// Abbreviates a token for display.
 fn abbreviate_token(token: &str) -> String {
     let shown: String = token.chars().take(24).collect();
     format!("{shown}... ({} characters)", token.len())

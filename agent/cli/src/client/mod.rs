@@ -63,13 +63,9 @@ pub struct Client {
     endpoint: Endpoint,
     /// The node to forward requests to, if it is not the agent's own.
     node: Option<String>,
-    /// The functions that read backup files.
     backups: Option<Backups>,
-    /// The function that lists the secrets that a backup lacks.
     list_missing_secrets: Option<ListMissingSecrets>,
-    /// The function that opens the helper's allowlist.
     open_allowlist: Option<OpenAllowlist>,
-    /// The functions that install the host's packages.
     installer: Option<Installer>,
     /// The backup file to query instead of an agent.
     file: Option<Arc<BackupInput>>,
@@ -178,12 +174,10 @@ impl Client {
         Self { node: node.map(str::to_owned), ..self }
     }
 
-    /// Returns the node to which requests are forwarded.
     pub(super) fn forwarded_to(&self) -> Option<&str> {
         self.node.as_deref()
     }
 
-    /// Returns whether requests are forwarded to another node.
     pub(super) fn is_forwarding(&self) -> bool {
         self.node.is_some()
     }
@@ -347,7 +341,6 @@ impl Client {
     }
 }
 
-/// Reads a whole response body.
 async fn read_body(body: Incoming, agent: &AgentPeerProcess) -> Result<Bytes, ApiError> {
     let mut body = Limited::new(body, RESPONSE_BYTES_MAX);
     let mut bytes = BytesMut::new();

@@ -9,9 +9,6 @@ use crate::allowlist_error::AllowlistError;
 use crate::files::nofollow::is_trusted_uid;
 
 /// Reads a file that only root can write. A missing file counts as empty.
-///
-/// # Errors
-/// The file cannot be read, or another user can write it.
 pub(super) fn read_root_owned_file(path: &Path) -> Result<String, AllowlistError> {
     match read_with_metadata(path) {
         Ok(None) => Ok(String::new()),

@@ -112,9 +112,6 @@ pub(super) struct AllowedDir {
 
 impl Allowlist {
     /// Reads and validates the allowlist at `path`. A missing file allows nothing.
-    ///
-    /// # Errors
-    /// A message that describes what is wrong with a file.
     pub(super) fn read(path: &Path) -> Result<Self, AllowlistError> {
         Self::parse(&read_converted(path)?, path)
     }

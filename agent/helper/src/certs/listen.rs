@@ -13,7 +13,6 @@ use tracing::info;
 /// The port to which certificate authorities connect (RFC 8555, section 8.3).
 const PORT: u16 = 80;
 
-/// Listen backlog of the socket.
 const BACKLOG: i32 = 1024;
 
 /// The `[http-01]` table of the allowlist.

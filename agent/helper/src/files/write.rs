@@ -106,7 +106,6 @@ impl FileDraft {
         Ok(())
     }
 
-    /// Returns the destination path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -155,9 +154,6 @@ impl FileDraft {
     }
 
     /// Writes the new file under its temporary name.
-    ///
-    /// # Errors
-    /// If the write fails.
     pub(crate) fn write_temp_file(&self) -> io::Result<()> {
         self.replacement().stage(|new| fill(new, &self.contents, &self.attributes))
     }
@@ -172,7 +168,6 @@ impl FileDraft {
         new.sync_all()
     }
 
-    /// Removes the temporary file.
     pub(crate) fn remove_temp_file(&self) -> io::Result<()> {
         self.replacement().discard()
     }
@@ -258,7 +253,6 @@ impl FileDraft {
         Ok(fsync(&self.folder)?)
     }
 
-    /// Removes the backup link.
     pub(crate) fn remove_backup(&self) -> io::Result<()> {
         self.unlink(&self.sibling_name("last"))
     }

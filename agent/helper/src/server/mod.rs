@@ -56,7 +56,6 @@ use crate::host_config::SectionTarget;
 /// request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Timeout for reading a request.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of concurrent requests; further ones wait. It is large enough for one request
@@ -157,7 +156,6 @@ fn bind_socket(socket: &Path) -> io::Result<Listener> {
     Ok(listener)
 }
 
-/// State shared by all requests.
 #[derive(Debug)]
 pub(super) struct HelperServer {
     allowlist_path: PathBuf,
@@ -425,7 +423,6 @@ impl HelperServer {
         Ok(lock)
     }
 
-    /// Acquires the lock with this key.
     async fn lock_resource(&self, key: String) -> ResourceLock {
         let lock = {
             let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);

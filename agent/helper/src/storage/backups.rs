@@ -19,7 +19,6 @@ use super::probe::{StorageProbe, probe_storage, resolve_storage_dir};
 use crate::files::error_at;
 use crate::files::nofollow::{open_descendant_dir, reopen_readable, unlink_if_exists};
 
-/// Maximum size of a backup.
 const BYTES_MAX: u64 = 2 << 30;
 
 /// Writes the backup that `source` delivers, and returns its path.

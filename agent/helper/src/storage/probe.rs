@@ -17,7 +17,6 @@ use crate::files::nofollow::{open_descendant_dir, open_dir_path, resolve_configu
 /// The first argument that selects the probe subprocess.
 pub const PROBE: &str = "@probe";
 
-/// Timeout for a probe, in seconds.
 const PROBE_TIMEOUT_SECONDS: u64 = 10;
 
 /// The type of a Btrfs file system (statfs(2)).
@@ -29,7 +28,6 @@ const ROOT_SQUASH_REMEDY: &str = "; the export probably maps root to nobody (roo
 /// The input of the probe subprocess.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct StorageProbe {
-    /// The storage's directory.
     pub(crate) path: String,
     /// Whether to create the storage's directory if it is missing.
     pub(crate) creates: bool,
@@ -37,7 +35,6 @@ pub(crate) struct StorageProbe {
     pub(crate) mount_point: Option<String>,
     /// Subdirectories to create in the storage.
     pub(crate) folders: Vec<String>,
-    /// The storage's type.
     pub(crate) type_name: String,
 }
 
