@@ -184,10 +184,9 @@ fn group_names() -> Option<Vec<String>> {
 pub(super) fn node_completer() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let members = query_agent(&ListMembers {}).unwrap_or_default();
-        matching_candidates(
-            members.into_iter().map(|member| (member.name, member.state.as_str().to_owned())),
-            current,
-        )
+        let members =
+            members.into_iter().map(|member| (member.name, member.state.as_str().to_owned()));
+        matching_candidates(members, current)
     })
 }
 
@@ -235,10 +234,11 @@ pub(super) fn section_assignment_completer(section: &'static str) -> ArgValueCom
     ArgValueCompleter::new(move |current: &OsStr| {
         let sections =
             query_agent(&ListSections { section: section.to_owned() }).unwrap_or_default();
-        let own = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
-        let all = own.chain(sections.iter().flat_map(|section| &section.fields));
-        let all = all.map(|field| (format!("{}=", field.name), field.about.clone()));
-        matching_candidates(BTreeSet::from_iter(all).into_iter(), current)
+        let type_fields =
+            sections.iter().flat_map(|section| &section.types).flat_map(|kind| &kind.fields);
+        let choices = type_fields.chain(sections.iter().flat_map(|section| &section.fields));
+        let choices = choices.map(|field| (format!("{}=", field.name), field.about.clone()));
+        matching_candidates(BTreeSet::from_iter(choices).into_iter(), current)
     })
 }
 
@@ -246,7 +246,7 @@ pub(super) fn section_assignment_completer(section: &'static str) -> ArgValueCom
 pub(super) fn section_type_completer(section: &'static str) -> ArgValueCompleter {
     name_completer(move || {
         let sections = query_agent(&ListSections { section: section.to_owned() })?.into_iter();
-        Some(sections.flat_map(|section| section.types).map(|one| one.name).collect())
+        Some(sections.flat_map(|section| section.types).map(|kind| kind.name).collect())
     })
 }
 
@@ -285,10 +285,8 @@ fn name_completer(
     list_names: impl Fn() -> Option<Vec<String>> + Send + Sync + 'static,
 ) -> ArgValueCompleter {
     ArgValueCompleter::new(move |current: &OsStr| {
-        matching_candidates(
-            list_names().into_iter().flatten().map(|name| (name, String::new())),
-            current,
-        )
+        let names = list_names().into_iter().flatten();
+        matching_candidates(names.map(|name| (name, String::new())), current)
     })
 }
 
@@ -311,8 +309,8 @@ fn fields_of_document() -> BTreeSet<(String, String)> {
     let Some(section) = section else {
         return fields.into_keys().map(|field| (field, String::new())).collect();
     };
-    let own = section.types.iter().filter(|one| Some(&one.name) == of_type.as_ref());
-    let schema_fields = own.flat_map(|one| &one.fields).chain(&section.fields);
+    let type_fields = section.types.iter().filter(|kind| Some(&kind.name) == of_type.as_ref());
+    let schema_fields = type_fields.flat_map(|kind| &kind.fields).chain(&section.fields);
     let mut schema_fields: BTreeSet<_> =
         schema_fields.map(|field| (field.name.clone(), field.about.clone())).collect();
     if !section.types.is_empty() {
@@ -322,12 +320,12 @@ fn fields_of_document() -> BTreeSet<(String, String)> {
 }
 
 fn matching_candidates(
-    all: impl Iterator<Item = (String, String)>,
+    choices: impl Iterator<Item = (String, String)>,
     current: &OsStr,
 ) -> Vec<CompletionCandidate> {
     let current = current.to_string_lossy();
     let mut candidates = Vec::new();
-    for (value, about) in all.filter(|(value, _)| value.starts_with(&*current)) {
+    for (value, about) in choices.filter(|(value, _)| value.starts_with(&*current)) {
         // Other nodes choose some of the names, and the shell inserts a candidate as it is.
         if value.chars().all(|c| c.is_alphanumeric() || "-_.,:/@+=~".contains(c)) {
             let about = (!about.is_empty()).then(|| about.into());

@@ -60,8 +60,8 @@ pub(super) async fn print_stream_items<T: Restricted>(
     gaps: &GapArgs,
     console: &mut Console,
 ) -> CliResult {
-    while let Some(message_item) = items.next().await? {
-        match message_item {
+    while let Some(entry) = items.next().await? {
+        match entry {
             StreamEntry::Item(item) => print(&item, console)?,
             StreamEntry::Gap(gap) => gaps.report_gap(gap, console)?,
         }

@@ -297,23 +297,7 @@ impl CommandLine {
             }
             Err(error) => Err(habits::point_to_command(error, &mut command)),
         };
-        parsed.map_err(|error| {
-            if !error.use_stderr() {
-                // Help or the version was requested, so this is not a failure. A closed pipe is
-                // ignored.
-                let _ = error.print();
-                return Exit::Done;
-            }
-            if arguments.iter().any(|argument| argument == "--json") {
-                let text = error.render().to_string();
-                let text = text.trim_start_matches("error: ").trim();
-                let (message, hint) = text.split_once("\n\n").unwrap_or((text, "peerage --help"));
-                let error = ApiError::new(ErrorCode::BadRequest, message).hint(hint);
-                return Console::of_this_process(true).report_outcome(Err(CliError::Failed(error)));
-            }
-            let _ = error.print();
-            Exit::Usage
-        })
+        parsed.map_err(|error| print_parse_error(&error, &arguments))
     }
 
     fn from_matches(matches: &mut clap::ArgMatches) -> Result<Self, clap::Error> {
@@ -326,87 +310,94 @@ impl CommandLine {
     }
 }
 
+/// Prints a usage error, or the requested help or version. A closed pipe is ignored.
+fn print_parse_error(error: &clap::Error, arguments: &[OsString]) -> Exit {
+    let is_usage_error = error.use_stderr();
+    if is_usage_error && arguments.iter().any(|argument| argument == "--json") {
+        let text = error.render().to_string();
+        let text = text.trim_start_matches("error: ").trim();
+        let (message, hint) = text.split_once("\n\n").unwrap_or((text, "peerage --help"));
+        let error = ApiError::new(ErrorCode::BadRequest, message).hint(hint);
+        return Console::of_this_process(true).report_outcome(Err(CliError::Failed(error)));
+    }
+    let _ = error.print();
+    if is_usage_error { Exit::Usage } else { Exit::Done }
+}
+
 /// Runs a command against the agent of `client`. Commands that need no agent (`agent`, `demo`,
 /// `config`, `guide`) are rejected.
 pub async fn run_command(command: Command, client: Client, console: &mut Console) -> Exit {
     if let Err(error) = remote::check_command(&command, &client) {
         return console.end_of(Err(error));
     }
+    let client = &client;
     let outcome = match command {
         Command::Network(command) => {
-            objects::run_object_command(objects::NETWORK, command, &client, console).await
+            objects::run_object_command(objects::NETWORK, command, client, console).await
         }
         Command::Notification(command) => {
-            objects::run_notification_command(command, &client, console).await
+            objects::run_notification_command(command, client, console).await
         }
-        Command::Pool(command) => guests::pool::run_pool_command(command, &client, console).await,
+        Command::Pool(command) => guests::pool::run_pool_command(command, client, console).await,
         Command::Failover(command) => {
-            guests::failover::run_failover_command(command, &client, console).await
+            guests::failover::run_failover_command(command, client, console).await
         }
-        Command::Image(command) => images::run_image_command(command, &client, console).await,
+        Command::Image(command) => images::run_image_command(command, client, console).await,
         Command::Archive(command) => {
-            images::archives::run_archive_command(command, &client, console).await
+            images::archives::run_archive_command(command, client, console).await
         }
         Command::Device(command) => {
-            guests::devices::run_device_command(command, &client, console).await
+            guests::devices::run_device_command(command, client, console).await
         }
-        Command::Realm(command) => {
-            access::realm::run_realm_command(command, &client, console).await
-        }
-        Command::Setup(args) => host::setup::run_setup(args, &client, console).await,
-        Command::Create(args) => cluster::create::create_cluster(args, &client, console).await,
-        Command::Invite(args) => cluster::invite::run_invite_command(args, &client, console).await,
-        Command::Join(args) => cluster::join::join_cluster(args, &client, console).await,
+        Command::Realm(command) => access::realm::run_realm_command(command, client, console).await,
+        Command::Setup(args) => host::setup::run_setup(args, client, console).await,
+        Command::Create(args) => cluster::create::create_cluster(args, client, console).await,
+        Command::Invite(args) => cluster::invite::run_invite_command(args, client, console).await,
+        Command::Join(args) => cluster::join::join_cluster(args, client, console).await,
         Command::Reconnect(args) => {
-            cluster::reconnect::reconnect_to_members(args, &client, console).await
+            cluster::reconnect::reconnect_to_members(args, client, console).await
         }
-        Command::Status => cluster::status::print_status(&client, console).await,
-        Command::Members(args) => cluster::members::list_members(args, &client, console).await,
-        Command::Tree(args) => guests::tree::print_tree(args, &client, console).await,
-        Command::Guest(command) => {
-            guests::guest::run_guest_command(command, &client, console).await
-        }
-        Command::WhoHas(args) => guests::list::run_who_has(args, &client, console).await,
-        Command::Node(command) => guests::node::run_node_command(command, &client, console).await,
-        Command::Links(args) => cluster::links::run_links_command(args, &client, console).await,
-        Command::Top(args) => monitor::top::print_usage(args, &client, console).await,
-        Command::Task(command) => monitor::tasks::run_task_command(command, &client, console).await,
-        Command::Logs(args) => monitor::logs::print_agent_log(args, &client, console).await,
-        Command::Doctor(args) => return monitor::doctor::run(args, None, &client, console).await,
-        Command::Updates(args) => rollout::updates::print_updates(args, &client, console).await,
-        Command::Rollout(args) => rollout::run_rollout_command(args, &client, console).await,
+        Command::Status => cluster::status::print_status(client, console).await,
+        Command::Members(args) => cluster::members::list_members(args, client, console).await,
+        Command::Tree(args) => guests::tree::print_tree(args, client, console).await,
+        Command::Guest(command) => guests::guest::run_guest_command(command, client, console).await,
+        Command::WhoHas(args) => guests::list::run_who_has(args, client, console).await,
+        Command::Node(command) => guests::node::run_node_command(command, client, console).await,
+        Command::Links(args) => cluster::links::run_links_command(args, client, console).await,
+        Command::Top(args) => monitor::top::print_usage(args, client, console).await,
+        Command::Task(command) => monitor::tasks::run_task_command(command, client, console).await,
+        Command::Logs(args) => monitor::logs::print_agent_log(args, client, console).await,
+        Command::Doctor(args) => return monitor::doctor::run(args, None, client, console).await,
+        Command::Updates(args) => rollout::updates::print_updates(args, client, console).await,
+        Command::Rollout(args) => rollout::run_rollout_command(args, client, console).await,
         Command::BackupSchedule(command) => {
-            cluster_backups::schedule::run_schedule_command(command, &client, console).await
+            cluster_backups::schedule::run_schedule_command(command, client, console).await
         }
-        Command::Storage(command) => storage::run_storage_command(command, &client, console).await,
-        Command::Reset(args) => cluster::reset::reset_identity(args, &client, console).await,
-        Command::Backup(args) => cluster_backups::run_backup(args, &client, console).await,
+        Command::Storage(command) => storage::run_storage_command(command, client, console).await,
+        Command::Reset(args) => cluster::reset::reset_identity(args, client, console).await,
+        Command::Backup(args) => cluster_backups::run_backup(args, client, console).await,
         Command::Restore(args) => {
-            cluster_backups::restore::restore_cluster(args, &client, console).await
+            cluster_backups::restore::restore_cluster(args, client, console).await
         }
-        Command::Leave(args) => cluster::leave::leave_cluster(args, &client, console).await,
+        Command::Leave(args) => cluster::leave::leave_cluster(args, client, console).await,
         Command::Settings(command) => {
-            settings::run_settings_command(command, &client, console).await
+            settings::run_settings_command(command, client, console).await
         }
-        Command::Import(command) => import::run_import_command(command, &client, console).await,
-        Command::Cert(command) => certs::cert::run_cert_command(command, &client, console).await,
-        Command::Acme(command) => certs::run_acme_command(command, &client, console).await,
-        Command::Ca(command) => certs::ca::run_ca_command(command, &client, console).await,
-        Command::Events(args) => monitor::events::print_events(args, &client, console).await,
-        Command::Ui => ui::print_sign_in_link(&client, console).await,
-        Command::User(command) => access::user::run_user_command(command, &client, console).await,
-        Command::Group(command) => {
-            access::group::run_group_command(command, &client, console).await
-        }
-        Command::Role(command) => access::group::run_role_command(command, &client, console).await,
-        Command::Grant(command) => {
-            access::grant::run_grant_command(command, &client, console).await
-        }
+        Command::Import(command) => import::run_import_command(command, client, console).await,
+        Command::Cert(command) => certs::cert::run_cert_command(command, client, console).await,
+        Command::Acme(command) => certs::run_acme_command(command, client, console).await,
+        Command::Ca(command) => certs::ca::run_ca_command(command, client, console).await,
+        Command::Events(args) => monitor::events::print_events(args, client, console).await,
+        Command::Ui => ui::print_sign_in_link(client, console).await,
+        Command::User(command) => access::user::run_user_command(command, client, console).await,
+        Command::Group(command) => access::group::run_group_command(command, client, console).await,
+        Command::Role(command) => access::group::run_role_command(command, client, console).await,
+        Command::Grant(command) => access::grant::run_grant_command(command, client, console).await,
         Command::Token(command) => {
-            access::api_token::run_token_command(command, &client, console).await
+            access::api_token::run_token_command(command, client, console).await
         }
         Command::Allowlist(command) => {
-            host::allowlist::run_allowlist_command(command, &client, console).await
+            host::allowlist::run_allowlist_command(command, client, console).await
         }
         Command::Agent(_)
         | Command::Helper(_)

@@ -65,8 +65,8 @@ pub(super) async fn warn_of_denial(denied: &[String], client: &Client, console: 
     if effects.is_empty() {
         return;
     }
-    let mut own = match fetch_own_vms(client).await {
-        Ok(own) => own,
+    let mut node_vms = match fetch_own_vms(client).await {
+        Ok(node_vms) => node_vms,
         Err(error) => {
             console.print_info(format_args!("cannot list the affected VMs: {}", error.message));
             return;
@@ -77,9 +77,9 @@ pub(super) async fn warn_of_denial(denied: &[String], client: &Client, console: 
     let mut without_backups = BTreeSet::new();
     for (name, effect) in effects {
         let (kind, guests) = match name {
-            "vms" => ("VMs", &own.vms - &own.containers),
-            "containers" => ("containers", own.containers.clone()),
-            _ => ("VMs", own.vms.clone()),
+            "vms" => ("VMs", &node_vms.vms - &node_vms.containers),
+            "containers" => ("containers", node_vms.containers.clone()),
+            _ => ("VMs", node_vms.vms.clone()),
         };
         let Some(names) = join_names(&guests) else { continue };
         warnings.push(format!("with {name} denied, peerage cannot {effect} these {kind}: {names}"));
@@ -87,10 +87,10 @@ pub(super) async fn warn_of_denial(denied: &[String], client: &Client, console: 
             without_backups.extend(guests);
         }
     }
-    for job in own.jobs.values_mut() {
+    for job in node_vms.jobs.values_mut() {
         job.vms.retain(|vm| without_backups.contains(vm));
     }
-    warnings.extend(own.lost_backup_warnings());
+    warnings.extend(node_vms.lost_backup_warnings());
     print_vm_warnings(&warnings, console);
 }
 

@@ -62,68 +62,11 @@ pub(crate) async fn run_token_command(
     console: &mut Console,
 ) -> CliResult {
     match command {
-        TokenCommand::Create(CreateArgs { names, user, scope, ttl }) => {
-            let (user, name) = match (user, &names[..]) {
-                (Some(user), [name]) => (user, name.clone()),
-                (None, [user, name]) => (user.clone(), name.clone()),
-                _ => {
-                    let error =
-                        ApiError::new(ErrorCode::BadRequest, "a token needs one user and one name");
-                    return Err(error.hint("run `peerage token add USER NAME`").into());
-                }
-            };
-            let ttl = ttl.map(|ttl| ttl.resolve(console));
-            let created =
-                client.call(&CreateToken { name, user, scopes: scope, ttl, current: None }).await?;
-            if console.wants_json() {
-                return console.print_json(&created);
-            }
-            console.print_line(&created.token)?;
-            let about = &created.about;
-            let until = match &about.expires {
-                Some(expires) => format!("until {expires}"),
-                None => "without expiry".to_owned(),
-            };
-            console.print_info(format_args!(
-                "\nThe token has the permissions of {}, limited to its scopes ({}), {until}. It is \
-                 not shown again.\nPrograms send it over HTTPS: curl -H 'Authorization: Bearer \
-                 TOKEN' ...; the page /api of any node documents the API.",
-                about.user,
-                about.scopes.join(", ")
-            ));
-            let users = client.call(&ListUsers {}).await.unwrap_or_default();
-            if users.iter().any(|details| {
-                details.user.name == about.user
-                    && details.realm.as_ref().is_some_and(|realm| realm.tokens_end.is_some())
-            }) {
-                console.warn("warning: it works only within the realm's token lifetime after the user's last sign-in");
-            }
-            Ok(())
-        }
-        TokenCommand::List => {
-            let tokens = client.call(&ListTokens {}).await?;
-            if console.wants_json() {
-                return console.print_json(&tokens);
-            }
-            if tokens.is_empty() {
-                console.print_info("no tokens: `peerage token add USER NAME` creates one");
-                return Ok(());
-            }
-            let mut table = Table::new(&["NAME", "USER", "SCOPES", "EXPIRES", "USED"]);
-            for token in &tokens {
-                table.add_row([
-                    token.name.as_str(),
-                    &token.user,
-                    &token.scopes.join(" "),
-                    or_unknown(token.expires.as_deref()),
-                    or_unknown(token.used.as_deref()),
-                ]);
-            }
-            console.print_table(&table)
-        }
+        TokenCommand::Create(args) => create_token(args, client, console).await,
+        TokenCommand::List => list_tokens(client, console).await,
         TokenCommand::Show { name } => {
-            let all = client.call(&ListTokens {}).await?;
-            let token = find_named("token", &name, all, |token| (&token.name, &token.id))?;
+            let tokens = client.call(&ListTokens {}).await?;
+            let token = find_named("token", &name, tokens, |token| (&token.name, &token.id))?;
             let rows = [
                 ("Name", &*token.name),
                 ("User", &token.user),
@@ -137,22 +80,79 @@ pub(crate) async fn run_token_command(
         TokenCommand::Revoke { mut names, confirmation } => {
             let name = names.pop().unwrap_or_default();
             if let Some(user) = names.pop() {
-                let mut owned = client.call(&ListTokens {}).await?;
-                owned.retain(|token| token.user.to_lowercase() == user.to_lowercase());
-                find_named("token", &name, owned, |token| (&token.name, &token.id)).map_err(
-                    |error| ApiError {
-                        message: format!("the user {user} has no token {name:?}"),
-                        ..error
-                    },
-                )?;
+                let mut tokens = client.call(&ListTokens {}).await?;
+                tokens.retain(|token| token.user.to_lowercase() == user.to_lowercase());
+                if let Err(error) =
+                    find_named("token", &name, tokens, |token| (&token.name, &token.id))
+                {
+                    let message = format!("the user {user} has no token {name:?}");
+                    return Err(ApiError { message, ..error }.into());
+                }
             }
             confirmation.ask(&format!("Revoke the token {name} permanently?"), console)?;
             let token = client.call(&RevokeToken { token: name }).await?;
-            if console.wants_json() {
-                return console.print_json(&token);
-            }
-            console.print_info(format_args!("the token {} is revoked", token.name));
-            Ok(())
+            console.print_result(&token, format!("the token {} is revoked", token.name))
         }
     }
+}
+
+async fn create_token(args: CreateArgs, client: &Client, console: &mut Console) -> CliResult {
+    let CreateArgs { names, user, scope, ttl } = args;
+    let (user, name) = match (user, &names[..]) {
+        (Some(user), [name]) => (user, name.clone()),
+        (None, [user, name]) => (user.clone(), name.clone()),
+        _ => {
+            let error = ApiError::new(ErrorCode::BadRequest, "a token needs one user and one name");
+            return Err(error.hint("run `peerage token add USER NAME`").into());
+        }
+    };
+    let ttl = ttl.map(|ttl| ttl.resolve(console));
+    let created =
+        client.call(&CreateToken { name, user, scopes: scope, ttl, current: None }).await?;
+    if console.wants_json() {
+        return console.print_json(&created);
+    }
+    console.print_line(&created.token)?;
+    let about = &created.about;
+    let until = match &about.expires {
+        Some(expires) => format!("until {expires}"),
+        None => "without expiry".to_owned(),
+    };
+    console.print_info(format_args!(
+        "\nThe token has the permissions of {}, limited to its scopes ({}), {until}. It is \
+         not shown again.\nPrograms send it over HTTPS: curl -H 'Authorization: Bearer \
+         TOKEN' ...; the page /api of any node documents the API.",
+        about.user,
+        about.scopes.join(", ")
+    ));
+    let users = client.call(&ListUsers {}).await.unwrap_or_default();
+    if users.iter().any(|details| {
+        details.user.name == about.user
+            && details.realm.as_ref().is_some_and(|realm| realm.tokens_end.is_some())
+    }) {
+        console.warn("warning: it works only within the realm's token lifetime after the user's last sign-in");
+    }
+    Ok(())
+}
+
+async fn list_tokens(client: &Client, console: &mut Console) -> CliResult {
+    let tokens = client.call(&ListTokens {}).await?;
+    if console.wants_json() {
+        return console.print_json(&tokens);
+    }
+    if tokens.is_empty() {
+        console.print_info("no tokens: `peerage token add USER NAME` creates one");
+        return Ok(());
+    }
+    let mut table = Table::new(&["NAME", "USER", "SCOPES", "EXPIRES", "USED"]);
+    for token in &tokens {
+        table.add_row([
+            token.name.as_str(),
+            &token.user,
+            &token.scopes.join(" "),
+            or_unknown(token.expires.as_deref()),
+            or_unknown(token.used.as_deref()),
+        ]);
+    }
+    console.print_table(&table)
 }

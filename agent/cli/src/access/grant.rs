@@ -216,16 +216,13 @@ fn format_path(grant: &Grant) -> String {
 }
 
 fn print_grant(grant: &Grant, prefix: &str, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(grant);
-    }
     let until = grant.until.as_ref().map_or_else(String::new, |until| format!(" until {until}"));
-    console.print_info(format_args!(
+    let message = format!(
         "{prefix}{}: {} {} on {}{until}",
         short_id(grant),
         grant.to,
         format_role(grant),
         format_path(grant)
-    ));
-    Ok(())
+    );
+    console.print_result(grant, message)
 }

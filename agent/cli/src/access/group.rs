@@ -131,26 +131,19 @@ async fn list_groups(client: &Client, console: &mut Console) -> CliResult {
 }
 
 fn print_group_result(group: &Group, outcome: &str, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(group);
-    }
-    console.print_info(format_args!("the group {} {outcome}", group.name));
-    Ok(())
+    console.print_result(group, format!("the group {} {outcome}", group.name))
 }
 
 /// Prints the name of the removed user, group or role, and how many grants and tokens were removed
 /// with it.
 pub(crate) fn print_removal_result(removal: &Gone, kind: &str, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(removal);
-    }
     let with_it = match removal.ended {
         0 => String::new(),
         1 => ", along with one permission or token".to_owned(),
         ended => format!(", along with {ended} permissions and tokens"),
     };
-    console.print_info(format_args!("the {kind} {} is removed{with_it}", removal.name));
-    Ok(())
+    let message = format!("the {kind} {} is removed{with_it}", removal.name);
+    console.print_result(removal, message)
 }
 
 /// Manage roles, which are sets of privileges.
@@ -252,9 +245,6 @@ pub(crate) async fn run_role_command(
 }
 
 fn print_role_result(role: &Role, outcome: &str, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(role);
-    }
-    console.print_info(format_args!("the role {} {outcome}: {}", role.name, role.rights.join(" ")));
-    Ok(())
+    let message = format!("the role {} {outcome}: {}", role.name, role.rights.join(" "));
+    console.print_result(role, message)
 }

@@ -172,7 +172,7 @@ pub(crate) async fn run_user_command(
             if request == (SetUser { user: request.user.clone(), ..SetUser::default() }) {
                 return nothing_to_change_error("user");
             }
-            update_user(request, "is changed", client, console).await
+            print_user_result(&client.call(&request).await?, "is changed", console)
         }
         UserCommand::Disable { name } => set_user_enabled(name, false, client, console).await,
         UserCommand::Enable { name } => set_user_enabled(name, true, client, console).await,
@@ -180,8 +180,8 @@ pub(crate) async fn run_user_command(
             let question =
                 format!("Remove the user {name}, with their tokens and permissions, permanently?");
             confirmation.ask(&question, console)?;
-            let gone = client.call(&RemoveUser { user: name }).await?;
-            super::group::print_removal_result(&gone, "user", console)
+            let removal = client.call(&RemoveUser { user: name }).await?;
+            super::group::print_removal_result(&removal, "user", console)
         }
         UserCommand::Passwd { name, password_stdin, revoke_tokens } => {
             let password = read_new_password(password_stdin, console)?;
@@ -197,11 +197,8 @@ pub(crate) async fn run_user_command(
         UserCommand::Sessions(args) => list_or_end_sessions(args, client, console).await,
         UserCommand::SignOut { name } => {
             let signed_out = client.call(&SignOut { user: name }).await?;
-            if console.wants_json() {
-                return console.print_json(&signed_out);
-            }
-            console.print_info(format_args!("{} is signed out everywhere", signed_out.name));
-            Ok(())
+            let message = format!("{} is signed out everywhere", signed_out.name);
+            console.print_result(&signed_out, message)
         }
     }
 }
@@ -209,11 +206,11 @@ pub(crate) async fn run_user_command(
 async fn add_user(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
     let AddArgs { name, password_stdin, group, comment, mail, expires } = args;
     let expires = expires.map(|expiry| expiry.resolve(console));
-    let password = match password_stdin || console.can_prompt() {
-        true => Some(read_new_password(password_stdin, console)?)
-            .filter(|password| !password.is_empty()),
-        false => None,
-    };
+    let mut password = None;
+    if password_stdin || console.can_prompt() {
+        password =
+            Some(read_new_password(password_stdin, console)?).filter(|text| !text.is_empty());
+    }
     let request = AddUser { name, password, comment, mail, expires, groups: group };
     let user = client.call(&request).await?;
     let outcome = match user.password {
@@ -236,7 +233,7 @@ async fn ask_to_revoke_tokens(
     client: &Client,
     console: &mut Console,
 ) -> Result<bool, CliError> {
-    // A caller who may not list them is told of them after the change.
+    // A caller who may not list them is shown them after the change.
     let users = client.call(&ListUsers {}).await.unwrap_or_default();
     let name =
         users.iter().find(|other| other.user.id == user).map_or(user, |other| &other.user.name);
@@ -310,20 +307,20 @@ async fn configure_totp(args: TotpArgs, client: &Client, console: &mut Console) 
         request.key = Some(console.read_line()?.unwrap_or_default());
         request.code = console.read_line()?;
     }
-    let mut set = client.call(&request).await?;
-    if let Some(url) = &set.url {
-        let key = set.key.clone().unwrap_or_default();
-        if console.wants_json() || !console.can_prompt() {
-            return match console.wants_json() {
-                true => console.print_json(&set),
-                false => console.print_line(&key),
-            };
+    let mut totp = client.call(&request).await?;
+    if let Some(url) = &totp.url {
+        let key = totp.key.clone().unwrap_or_default();
+        if console.wants_json() {
+            return console.print_json(&totp);
+        }
+        if !console.can_prompt() {
+            return console.print_line(&key);
         }
         console.print_info("scan this with your authenticator app, or enter the key below it:");
         console.print_qr_code(&TerminalQr::encode(url)?);
         console.print_info(&key);
         request.key = Some(key);
-        set = loop {
+        totp = loop {
             request.code = console.prompt_secret("Current TOTP code")?;
             match client.call(&request).await {
                 // Prompt again with the same key after a wrong code, because the user's
@@ -336,18 +333,18 @@ async fn configure_totp(args: TotpArgs, client: &Client, console: &mut Console) 
         };
     }
     if console.wants_json() {
-        return console.print_json(&set);
+        return console.print_json(&totp);
     }
-    if !set.in_force {
-        console.print_info(format_args!("{} now signs in with the password alone", set.name));
+    if !totp.in_force {
+        console.print_info(format_args!("{} now signs in with the password alone", totp.name));
         return Ok(());
     }
     console.print_info(format_args!(
         "{} needs a TOTP code to sign in from now on. Store these recovery codes separately from \
          the app; each can be used once:",
-        set.name
+        totp.name
     ));
-    set.recovery.iter().try_for_each(|code| console.print_line(code))
+    totp.recovery.iter().try_for_each(|code| console.print_line(code))
 }
 
 async fn list_users(client: &Client, console: &mut Console) -> CliResult {
@@ -387,9 +384,8 @@ async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliRes
     let users = client.call(&ListUsers {}).await?;
     let by_name =
         users.iter().find(|details| details.user.name.to_lowercase() == name.to_lowercase());
-    let Some(details @ UserDetails { user, realm }) = by_name.or_else(|| {
-        users.iter().find(|details| name.len() >= 8 && details.user.id.starts_with(name))
-    }) else {
+    let by_id = users.iter().find(|details| name.len() >= 8 && details.user.id.starts_with(name));
+    let Some(details @ UserDetails { user, realm }) = by_name.or(by_id) else {
         let error = ApiError::new(ErrorCode::NotFound, format!("there is no user {name:?}"));
         return Err(error.hint("`peerage user list` shows them").into());
     };
@@ -406,7 +402,7 @@ async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliRes
         table.add_row(["TOTP", &format!("required; {left} recovery codes left")]);
     }
     let groups = details.all_groups().join(" ");
-    table.add_row(["Groups", or_unknown((!groups.is_empty()).then_some(groups.as_str()))]);
+    table.add_row(["Groups", or_unknown(Some(&groups))]);
     table.add_row(["Email", or_unknown(user.mail.as_deref())]);
     table.add_row(["Expires", or_unknown(user.expires.as_deref())]);
     table.add_row(["Comment", or_unknown(user.comment.as_deref())]);
@@ -420,24 +416,12 @@ async fn set_user_enabled(
     console: &mut Console,
 ) -> CliResult {
     let request = SetUser { user, enabled: Some(enabled), ..SetUser::default() };
-    update_user(request, if enabled { "is enabled" } else { "is disabled" }, client, console).await
-}
-
-async fn update_user(
-    request: SetUser,
-    outcome: &str,
-    client: &Client,
-    console: &mut Console,
-) -> CliResult {
+    let outcome = if enabled { "is enabled" } else { "is disabled" };
     print_user_result(&client.call(&request).await?, outcome, console)
 }
 
 fn print_user_result(user: &User, outcome: &str, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(user);
-    }
-    console.print_info(format_args!("{} {outcome}", user.name));
-    Ok(())
+    console.print_result(user, format!("{} {outcome}", user.name))
 }
 
 async fn check_user_privilege(
@@ -451,11 +435,8 @@ async fn check_user_privilege(
     if console.wants_json() {
         return console.print_json(&verdict);
     }
-    console.print_line(&format!(
-        "{}: {}",
-        if verdict.allowed { "yes" } else { "no" },
-        verdict.reason
-    ))?;
+    let answer = if verdict.allowed { "yes" } else { "no" };
+    console.print_line(&format!("{}: {}", answer, verdict.reason))?;
     if let Some(hint) = &verdict.hint {
         console.print_info(format_args!("  {hint}"));
     }
@@ -470,15 +451,9 @@ async fn list_or_end_sessions(
     let SessionsArgs { name: user, end } = args;
     if let Some(id) = end {
         let ended = client.call(&EndSession { id, user }).await?;
-        if console.wants_json() {
-            return console.print_json(&ended);
-        }
-        console.print_info(format_args!(
-            "the session {} of {} is ended",
-            abbreviate_id(&ended.id),
-            ended.name
-        ));
-        return Ok(());
+        let message =
+            format!("the session {} of {} is ended", abbreviate_id(&ended.id), ended.name);
+        return console.print_result(&ended, message);
     }
     let sessions = client.call(&ListSessions { user }).await?;
     if console.wants_json() {

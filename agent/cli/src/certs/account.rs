@@ -9,8 +9,8 @@ use peerage_api::certs::{
     RolloverAccount, UpdateAccount,
 };
 
+use super::require_confirmation;
 use super::show::{format_time, state_name};
-use super::{print_json_or_message, require_confirmation};
 use crate::client::source::read_text_file;
 use crate::completion::{account_completer, acme_directory_completer};
 use crate::output::confirm::Confirmation;
@@ -108,21 +108,15 @@ pub(super) async fn run_account_command(
             let account = console
                 .with_progress(CONTACTING_CA, client.call(&UpdateAccount { name, contact }))
                 .await?;
-            print_json_or_message(
-                &account,
-                format!("the account's contact is now {}", account.contact.join(", ")),
-                console,
-            )
+            let message = format!("the account's contact is now {}", account.contact.join(", "));
+            console.print_result(&account, message)
         }
         AccountCommand::Rollover(AccountNameArg { name }) => {
             let account = console
                 .with_progress(CONTACTING_CA, client.call(&RolloverAccount { name }))
                 .await?;
-            print_json_or_message(
-                &account,
-                format!("the account {} has a new key", account.name),
-                console,
-            )
+            let message = format!("the account {} has a new key", account.name);
+            console.print_result(&account, message)
         }
         AccountCommand::Deactivate { account: AccountNameArg { name }, yes } => {
             if !yes {
@@ -133,21 +127,14 @@ pub(super) async fn run_account_command(
             let account = console
                 .with_progress(CONTACTING_CA, client.call(&DeactivateAccount { name }))
                 .await?;
-            print_json_or_message(
-                &account,
-                format!("the account {} is deactivated", account.name),
-                console,
-            )
+            let message = format!("the account {} is deactivated", account.name);
+            console.print_result(&account, message)
         }
         AccountCommand::Remove { account: AccountNameArg { name }, confirmation } => {
             confirmation
                 .ask(&format!("Remove the account {name} and its key permanently?"), console)?;
             let dropped = client.call(&RemoveAccount { name }).await?;
-            print_json_or_message(
-                &dropped,
-                format!("the account {} is removed", dropped.name),
-                console,
-            )
+            console.print_result(&dropped, format!("the account {} is removed", dropped.name))
         }
     }
 }
@@ -181,7 +168,7 @@ async fn add_account(args: AddArgs, client: &Client, console: &mut Console) -> C
          once one node has validated a name, any node can get a certificate for that name.",
         account.name, account.directory
     );
-    print_json_or_message(&account, message, console)
+    console.print_result(&account, message)
 }
 
 /// Reads the external account binding key from stdin, a file or the argument itself.
@@ -199,11 +186,8 @@ fn read_eab_key(argument: String, console: &mut Console) -> Result<String, CliEr
 
 fn print_accounts(accounts: &[AcmeAccount], console: &mut Console) -> CliResult {
     if console.wants_json() || accounts.is_empty() {
-        return print_json_or_message(
-            &accounts,
-            "no accounts: `peerage acme account add NAME` registers one",
-            console,
-        );
+        return console
+            .print_result(&accounts, "no accounts: `peerage acme account add NAME` registers one");
     }
     let mut table = Table::new(&["NAME", "STATE", "CERTS", "CONTACT", "DIRECTORY"]);
     for account in accounts {

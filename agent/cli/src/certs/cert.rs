@@ -7,7 +7,7 @@ use peerage_api::certs::{
 
 use super::progress::{CertWaitArgs, wait_for_order};
 use super::spec_args::CertSpecArgs;
-use super::{import, print_json_or_message, require_confirmation, show};
+use super::{import, require_confirmation, show};
 use crate::completion::{cert_completer, node_completer};
 use crate::output::confirm::Confirmation;
 use crate::{CliResult, Client, Console};
@@ -123,26 +123,23 @@ pub(crate) async fn run_cert_command(
         CertCommand::Revoke { target: Target { name, on }, reason, yes } => {
             let which = format!("{name} on {}", on.as_deref().unwrap_or("all its nodes"));
             if !yes {
-                require_confirmation(
-                    &format!("this revokes {which} permanently"),
-                    "Revoke it?",
-                    console,
-                )?;
+                let consequence = format!("this revokes {which} permanently");
+                require_confirmation(&consequence, "Revoke it?", console)?;
             }
             let request = RevokeCert { name, reason, on };
             let cert = console.with_progress("contacting the CA", client.call(&request)).await?;
-            let words = format!(
+            let message = format!(
                 "{which} is revoked: `peerage cert show {}` shows its replacement",
                 cert.name
             );
-            print_json_or_message(&cert, words, console)
+            console.print_result(&cert, message)
         }
         CertCommand::Remove { name, confirmation } => {
             confirmation
                 .ask(&format!("Remove the certificate {name}, and stop renewing it?"), console)?;
-            let words =
+            let message =
                 format!("{name} is no longer renewed; its files are kept, and it is not revoked");
-            print_json_or_message(&client.call(&RemoveCert { name }).await?, words, console)
+            console.print_result(&client.call(&RemoveCert { name }).await?, message)
         }
         CertCommand::Import(args) => import::run_import(args, client, console).await,
     }
@@ -159,11 +156,8 @@ async fn add_cert(args: AddArgs, client: &Client, console: &mut Console) -> CliR
     {
         console.print_info(show::plan_table(&plan));
         if console.can_prompt() && !args.yes {
-            require_confirmation(
-                "the nodes will order as fast as the CA's limits allow",
-                "Continue?",
-                console,
-            )?;
+            let consequence = "the nodes will order as fast as the CA's limits allow";
+            require_confirmation(consequence, "Continue?", console)?;
         }
     }
     let cert = client.call(&SetCert { name, fields, unset: args.unset }).await?;

@@ -11,7 +11,7 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
-use super::{print_json_or_message, show};
+use super::show;
 use crate::client::source::read_text_file;
 use crate::completion::section_assignment_completer;
 use crate::output::table::Table;
@@ -64,18 +64,14 @@ pub(super) async fn run_import(
     let fields = read_assignments("certs", args.fields, false, client, console).await?;
     match (found.as_mut_slice(), args.name) {
         ([], _) => {
-            let error = ApiError::new(
-                ErrorCode::NotFound,
-                format!("{folder} contains no certificate with its key"),
-            );
-            return Err(error
-                .hint("name a directory of certbot, acme.sh or Proxmox VE: see --help")
-                .into());
+            let message = format!("{folder} contains no certificate with its key");
+            let hint = "name a directory of certbot, acme.sh or Proxmox VE: see --help";
+            return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint).into());
         }
-        ([one], Some(name)) => one.name = name,
-        (all @ [_, _, ..], name) if name.is_some() || fields.contains_key("folder") => {
+        ([cert], Some(name)) => cert.name = name,
+        (several @ [_, _, ..], name) if name.is_some() || fields.contains_key("folder") => {
             let message =
-                format!("{} certificates cannot share one name or one directory", all.len());
+                format!("{} certificates cannot share one name or one directory", several.len());
             let hint = "import them one by one; --dry-run alone lists their directories";
             return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
         }
@@ -86,12 +82,12 @@ pub(super) async fn run_import(
     }
     if !console.wants_json() {
         let mut table = Table::new(&["NAME", "FROM", "CHAIN"]);
-        for one in &found {
-            table.add_row([one.name.as_str(), one.program, &one.chain]);
+        for cert in &found {
+            table.add_row([cert.name.as_str(), cert.program, &cert.chain]);
         }
         console.print_table(&table)?;
     }
-    print_json_or_message(&found, "nothing was imported", console)
+    console.print_result(&found, "nothing was imported")
 }
 
 /// Imports the certificates. Continues after a rejected one, since old directories often contain
@@ -104,11 +100,11 @@ async fn import_all(
 ) -> CliResult {
     let mut certs = Vec::new();
     let mut errors = Vec::new();
-    for one in found {
-        match one.send_to_agent(fields, client, console).await {
-            Ok(cert) => certs.push(cert),
+    for cert in found {
+        match cert.send_to_agent(fields, client, console).await {
+            Ok(imported) => certs.push(imported),
             Err(mut error) => {
-                error.message = format!("{} was not imported: {}", one.name, error.message);
+                error.message = format!("{} was not imported: {}", cert.name, error.message);
                 errors.push(error);
             }
         }
@@ -121,11 +117,13 @@ async fn import_all(
             false => "peerage renews only those that are imported with account=NAME",
         });
     }
-    let all = errors.into_iter().reduce(|mut all, next| {
-        all.message += &format!("\n  {}", next.message);
-        all
-    });
-    all.map_or(Ok(()), |error| Err(error.into()))
+    // The first error carries the messages of all.
+    let mut errors = errors.into_iter();
+    let Some(mut error) = errors.next() else { return Ok(()) };
+    for next in errors {
+        error.message += &format!("\n  {}", next.message);
+    }
+    Err(error.into())
 }
 
 impl DiscoveredCert {
@@ -172,21 +170,24 @@ impl DiscoveredCert {
 /// Finds the certificate in a directory, or those in its immediate subdirectories, and gives each a
 /// unique name. In /etc/pve this reads only `local`, so the keys of other hosts are not copied.
 fn find_certs(folder: &Path) -> io::Result<Vec<DiscoveredCert>> {
-    if let Some(one) = DiscoveredCert::find_in_directory(folder) {
-        return Ok(vec![one]);
+    if let Some(cert) = DiscoveredCert::find_in_directory(folder) {
+        return Ok(vec![cert]);
     }
     let live = folder.join("live");
     let entries = fs::read_dir(if live.is_dir() { &live } else { folder })?;
-    let below = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<BTreeSet<_>>>()?;
-    let mut found: Vec<_> =
-        below.iter().filter_map(|folder| DiscoveredCert::find_in_directory(folder)).collect();
+    let subdirectories =
+        entries.map(|entry| Ok(entry?.path())).collect::<io::Result<BTreeSet<_>>>()?;
+    let mut found: Vec<_> = subdirectories
+        .iter()
+        .filter_map(|folder| DiscoveredCert::find_in_directory(folder))
+        .collect();
     let mut taken = BTreeSet::new();
-    for one in &mut found {
-        let plain = one.name.clone();
+    for cert in &mut found {
+        let plain = cert.name.clone();
         let mut number = 1;
-        while !taken.insert(one.name.clone()) {
+        while !taken.insert(cert.name.clone()) {
             number += 1;
-            one.name = format!("{plain}-{number}");
+            cert.name = format!("{plain}-{number}");
         }
     }
     Ok(found)

@@ -9,13 +9,11 @@ mod progress;
 mod show;
 mod spec_args;
 
-use std::fmt::Display;
-
 use clap::Subcommand;
 use peerage_api::{ApiError, ErrorCode};
-use serde::Serialize;
 
 use super::{CliResult, Client, Console};
+use crate::output::confirm::declined_error;
 use crate::output::table::Table;
 
 /// Manage ACME accounts and plugins.
@@ -42,19 +40,6 @@ pub(super) async fn run_acme_command(
     }
 }
 
-/// Prints `answer` as JSON if `--json` was given, and otherwise prints `message`.
-fn print_json_or_message(
-    answer: &impl Serialize,
-    message: impl Display,
-    console: &mut Console,
-) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(answer);
-    }
-    console.print_info(message);
-    Ok(())
-}
-
 /// Asks the user to confirm an irreversible action. Without a terminal, returns an error that
 /// suggests `--yes`.
 fn require_confirmation(consequence: &str, question: &str, console: &mut Console) -> CliResult {
@@ -65,8 +50,5 @@ fn require_confirmation(consequence: &str, question: &str, console: &mut Console
     }
     let mut about = Table::default();
     about.add_row([consequence]);
-    match console.confirm(&about, question)? {
-        true => Ok(()),
-        false => Err(ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into()),
-    }
+    if console.confirm(&about, question)? { Ok(()) } else { Err(declined_error().into()) }
 }

@@ -10,7 +10,7 @@ use peerage_api::certs::{
 use peerage_api::{ApiError, ErrorCode};
 use serde_json::Value;
 
-use super::{print_json_or_message, show};
+use super::show;
 use crate::completion::{plugin_completer, section_assignment_completer, section_type_completer};
 use crate::output::confirm::Confirmation;
 use crate::output::details::{find_named, print_details};
@@ -87,11 +87,7 @@ pub(super) async fn run_plugin_command(
             let message = format!(
                 "the plugin {name} is saved: test it with `peerage acme plugin test {name} DOMAIN`"
             );
-            print_json_or_message(
-                &client.call(&SetPlugin { name, fields, unset }).await?,
-                message,
-                console,
-            )
+            console.print_result(&client.call(&SetPlugin { name, fields, unset }).await?, message)
         }
         PluginCommand::List => print_plugins(&client.call(&ListPlugins {}).await?, console),
         PluginCommand::Test { name, domain } => {
@@ -111,11 +107,7 @@ pub(super) async fn run_plugin_command(
         PluginCommand::Remove { name, confirmation } => {
             confirmation.ask(&format!("Remove the plugin {name} and its credentials?"), console)?;
             let dropped = client.call(&RemovePlugin { name }).await?;
-            print_json_or_message(
-                &dropped,
-                format!("the plugin {} is removed", dropped.name),
-                console,
-            )
+            console.print_result(&dropped, format!("the plugin {} is removed", dropped.name))
         }
     }
 }
@@ -152,11 +144,8 @@ async fn complete_credentials(
 
 fn print_plugins(plugins: &[AcmePlugin], console: &mut Console) -> CliResult {
     if console.wants_json() || plugins.is_empty() {
-        return print_json_or_message(
-            &plugins,
-            "no plugins: `peerage acme plugin add NAME TYPE` adds one",
-            console,
-        );
+        return console
+            .print_result(&plugins, "no plugins: `peerage acme plugin add NAME TYPE` adds one");
     }
     let mut table = Table::new(&["NAME", "CHALLENGE", "CERTS", "FIELDS"]);
     for AcmePlugin { name, challenge, fields, certs } in plugins {

@@ -9,7 +9,6 @@ use peerage_api::cluster::members::ListMembers;
 use peerage_api::{ApiError, ErrorCode, Span};
 use tokio::time::{Instant, sleep};
 
-use super::print_json_or_message;
 use super::show::{format_time, state_name, step_description};
 use crate::{CliResult, Client, Console};
 
@@ -40,11 +39,8 @@ pub(super) async fn wait_for_order(
     let name = cert.name.clone();
     let details_hint = format!("`peerage cert show {name}` shows the details");
     if wait_args.no_wait {
-        return print_json_or_message(
-            &cert,
-            format!("{name} is {}: {details_hint}", state_name(cert.state)),
-            console,
-        );
+        return console
+            .print_result(&cert, format!("{name} is {}: {details_hint}", state_name(cert.state)));
     }
     let on = match on {
         Some(node) => Some(resolve_node_name(node, client).await),
@@ -78,7 +74,7 @@ pub(super) async fn wait_for_order(
     message.extend(why.map(|why| format!(": {why}")));
     let error = match state {
         CertState::Valid | CertState::Disabled => {
-            return print_json_or_message(&cert, message, console);
+            return console.print_result(&cert, message);
         }
         _ if state.needs_attention() => ApiError::new(ErrorCode::Failed, message)
             .hint(format!("{details_hint}, and `peerage cert order {name}` tries again now")),

@@ -7,7 +7,6 @@ use peerage_api::settings::Fields;
 use peerage_api::{HumanDuration, Since};
 use serde::Serialize;
 
-use super::print_json_or_message;
 use crate::output::table::Table;
 use crate::output::text::{format_count, format_unquoted, format_value, or_unknown};
 use crate::{CliResult, Console};
@@ -18,11 +17,8 @@ const INSTANCES_MAX: usize = 5;
 
 pub(super) fn print_certs(certs: &[Cert], console: &mut Console) -> CliResult {
     if console.wants_json() || certs.is_empty() {
-        return print_json_or_message(
-            &certs,
-            "no certificates: `peerage cert add NAME DOMAIN` adds one",
-            console,
-        );
+        return console
+            .print_result(&certs, "no certificates: `peerage cert add NAME DOMAIN` adds one");
     }
     let mut table = Table::new(&["NAME", "STATE", "EXPIRES", "DEPLOYED", "CA", "NAMES", "MESSAGE"]);
     for cert in certs {
@@ -66,10 +62,10 @@ pub(super) fn print_cert(cert: &Cert, console: &mut Console) -> CliResult {
         false => &[Step::Key, Step::Issued, Step::Deployed],
     };
     let mut tables = vec![head];
-    for one in cert.instances.iter().take(INSTANCES_MAX) {
-        tables.push(instance_table(one, steps));
-        if !one.findings.is_empty() {
-            tables.push(findings_table(&one.findings).indented(2));
+    for instance in cert.instances.iter().take(INSTANCES_MAX) {
+        tables.push(instance_table(instance, steps));
+        if !instance.findings.is_empty() {
+            tables.push(findings_table(&instance.findings).indented(2));
         }
     }
     tables.push(deployments_table(&cert.instances));
@@ -103,12 +99,10 @@ fn instance_table(instance: &CertInstance, steps: &[Step]) -> Table {
         table.add_row(["  Steps", "all done"]);
         return table;
     }
-    for &one in steps {
-        let mark = if Some(one) <= instance.step { 'x' } else { ' ' };
-        table.add_row([
-            if one == Step::Key { "  Steps" } else { "" },
-            &format!("[{mark}] {}", step_description(one)),
-        ]);
+    for &step in steps {
+        let mark = if Some(step) <= instance.step { 'x' } else { ' ' };
+        let label = if step == Step::Key { "  Steps" } else { "" };
+        table.add_row([label, &format!("[{mark}] {}", step_description(step))]);
     }
     table
 }

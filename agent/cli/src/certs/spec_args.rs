@@ -70,13 +70,9 @@ impl CertSpecArgs {
         let mut fields = read_assignments(&path, assignments, false, client, console).await?;
         for (field, value) in implied {
             if fields.insert(field.to_owned(), value).is_some() {
-                let error = ApiError::new(
-                    ErrorCode::BadRequest,
-                    format!("the field {field:?} is set twice"),
-                );
-                return Err(error
-                    .hint("DOMAIN already sets names, and --ca already sets type and account")
-                    .into());
+                let message = format!("the field {field:?} is set twice");
+                let hint = "DOMAIN already sets names, and --ca already sets type and account";
+                return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
             }
         }
         Ok((self.name, fields))

@@ -8,6 +8,7 @@ use peerage_api::{ApiError, ErrorCode};
 
 use super::inspect::{InspectArgs, inspect_join_information};
 use crate::output::confirm::Confirmation;
+use crate::output::details::find_named;
 use crate::output::local_time::LifetimeArg;
 use crate::output::qr::TerminalQr;
 use crate::output::table::Table;
@@ -73,13 +74,8 @@ enum InviteCommand {
 impl NewInvitationArgs {
     fn into_request(self, console: &mut Console) -> CreateInvite {
         let Self { ttl, uses, node_name, strict, no_secret, qr: _ } = self;
-        CreateInvite {
-            ttl: ttl.map(|ttl| ttl.resolve(console)),
-            uses,
-            node_name,
-            strict,
-            no_secret,
-        }
+        let ttl = ttl.map(|ttl| ttl.resolve(console));
+        CreateInvite { ttl, uses, node_name, strict, no_secret }
     }
 }
 
@@ -98,10 +94,8 @@ pub(crate) async fn run_invite_command(
         InviteCommand::Add(new) => create_invitation(new, client, console).await,
         InviteCommand::List => list_invitations(client, console).await,
         InviteCommand::Show { id } => {
-            let all = client.call(&ListInvites {}).await?;
-            let invite = crate::output::details::find_named("invite", &id, all, |invite| {
-                (&invite.id, &invite.id)
-            })?;
+            let invites = client.call(&ListInvites {}).await?;
+            let invite = find_named("invite", &id, invites, |invite| (&invite.id, &invite.id))?;
             match console.wants_json() {
                 true => console.print_json(&invite),
                 false => console.print_table(&invites_table(&[invite])),
@@ -198,15 +192,8 @@ fn format_use_count(invite: &Invite) -> String {
 
 async fn revoke_invitation(id: String, client: &Client, console: &mut Console) -> CliResult {
     let invite = client.call(&RevokeInvite { id }).await?;
-    if console.wants_json() {
-        return console.print_json(&invite);
-    }
-    console.print_info(format_args!(
-        "invitation {} is {}",
-        abbreviate_id(&invite.id),
-        invite.state
-    ));
-    Ok(())
+    let message = format!("invitation {} is {}", abbreviate_id(&invite.id), invite.state);
+    console.print_result(&invite, message)
 }
 
 #[cfg(test)]

@@ -66,17 +66,15 @@ pub(crate) async fn join_cluster(
         true => None,
         false => Some(read_password(console)?),
     };
-    let doing = format!("contacting {}", format_seed_addresses(&inspection));
+    let activity = format!("contacting {}", format_seed_addresses(&inspection));
     if args.check {
-        let name = args.name;
-        let replace = args.replace;
-        let addresses = Vec::new();
-        let request = CheckJoin { token, name, password, replace, addresses };
-        let results = console.with_progress(&doing, client.call(&request)).await?;
+        let JoinArgs { name, replace, .. } = args;
+        let request = CheckJoin { token, name, password, replace, addresses: Vec::new() };
+        let results = console.with_progress(&activity, client.call(&request)).await?;
         return print_checks(&results, console);
     }
     let request = Join { token, name: args.name, password, replace: args.replace };
-    let joined = console.with_progress(&doing, client.call(&request)).await?;
+    let joined = console.with_progress(&activity, client.call(&request)).await?;
     let printed = print_joined(&joined, console);
     print_vm_warnings(&joined.vm_warnings, console);
     if args.replace {

@@ -2,8 +2,9 @@
 
 use clap::Args;
 use peerage_api::cluster::node::{GetStatus, Leave};
-use peerage_api::{ApiError, ErrorCode, Named};
+use peerage_api::{ErrorCode, Named};
 
+use crate::output::confirm::declined_error;
 use crate::output::table::Table;
 use crate::output::text::abbreviate_id;
 use crate::vm_warnings::VmWarnings;
@@ -31,27 +32,28 @@ pub(crate) async fn leave_cluster(
     };
     let datacenter = status.as_ref().and_then(|status| status.datacenter.as_ref());
     let mut warnings = VmWarnings::default();
-    if let (Some(status), Some(Named { name, id }), false) = (&status, datacenter, args.yes) {
+    if !args.yes
+        && let Some(status) = &status
+        && let Some(Named { name, id }) = datacenter
+    {
         warnings.preview_departure(&status.node.id, client, console).await;
         let mut about = Table::default();
         about.add_row(["Cluster", &format!("{name} ({})", abbreviate_id(id))]);
-        about.add_row([
-            "Node",
-            &format!("{} ({})", status.node.name, abbreviate_id(&status.node.id)),
-        ]);
+        let node = &status.node;
+        about.add_row(["Node", &format!("{} ({})", node.name, abbreviate_id(&node.id))]);
         if !console.confirm(&about, "Leave?")? {
-            return Err(declined_error());
+            return Err(declined_error().into());
         }
     }
-    let left = console.with_progress("leaving", client.call(&Leave { force: args.force })).await;
-    let departure = match (left, datacenter) {
+    let result = console.with_progress("leaving", client.call(&Leave { force: args.force })).await;
+    let departure = match (result, datacenter) {
         (Err(error), Some(Named { name, .. })) if error.code == ErrorCode::NeedsForce => {
             if !console.confirm_by_name(&error, name)? {
-                return Err(declined_error());
+                return Err(declined_error().into());
             }
             console.with_progress("leaving", client.call(&Leave { force: true })).await?
         }
-        (left, _) => left?,
+        (result, _) => result?,
     };
     warnings.print(&departure.vm_warnings, console);
     if console.wants_json() {
@@ -73,8 +75,4 @@ pub(crate) async fn leave_cluster(
     }
     console.print_info(format_args!("its old data is archived in {}", departure.backup));
     Ok(())
-}
-
-fn declined_error() -> crate::CliError {
-    ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into()
 }

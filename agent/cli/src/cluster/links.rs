@@ -134,14 +134,15 @@ fn print_node_links(links: &PeerLinks, console: &mut Console) -> CliResult {
     // The address in use can be missing from the table: the peer connected from behind NAT or from
     // another port, or its link is a DNS name that was resolved. Print the address separately in
     // that case.
-    let listed =
-        |used: &&String| links.addresses.iter().chain(&links.seen_at).any(|at| at == *used);
-    if let Some(address) = links.address.as_ref().filter(|used| !listed(used)) {
+    if let Some(address) = &links.address
+        && !links.addresses.contains(address)
+        && !links.seen_at.contains(address)
+    {
         if links.dialled == Some(true) {
             console.print_info(format_args!("{} is reached at {address}", links.name));
-            return Ok(());
+        } else {
+            console.print_info(format_args!("{} is connected from {address}", links.name));
         }
-        console.print_info(format_args!("{} is connected from {address}", links.name));
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::client::sse::Subscription;
 use crate::completion::node_completer;
 use crate::follow::send_or_retry;
-use crate::output::confirm::Confirmation;
+use crate::output::confirm::{Confirmation, declined_error};
 use crate::output::details::{find_named, print_details};
 use crate::output::table::Table;
 use crate::output::text::{NOT_MEASURED, UNKNOWN, abbreviate_id, format_count, or_unknown};
@@ -155,12 +155,8 @@ pub(crate) fn parse_member_filter(terms: &[String]) -> Result<Target, ApiError> 
 async fn accept_member(node: String, client: &Client, console: &mut Console) -> CliResult {
     let request = AcceptMember { node };
     let accepted = console.with_progress("accepting", client.call(&request)).await?;
-    if console.wants_json() {
-        return console.print_json(&accepted);
-    }
     let now = if accepted.was.is_some() { "accepted" } else { "accepted already" };
-    console.print_info(format_args!("{} is {now}", accepted.name));
-    Ok(())
+    console.print_result(&accepted, format!("{} is {now}", accepted.name))
 }
 
 fn members_table(members: &[Member]) -> Table {
@@ -216,15 +212,15 @@ async fn watch_members(
     let refresh = if redraws_periodically { REFRESH_TERMINAL } else { REFRESH_PIPED };
     let mut trigger = RefreshTrigger::default();
     loop {
-        let fresh = Vec::from_iter(members.iter().map(watched_fields));
-        if redraws_periodically || last_printed.as_ref() != Some(&fresh) {
+        let fields = Vec::from_iter(members.iter().map(watched_fields));
+        if redraws_periodically || last_printed.as_ref() != Some(&fields) {
             if console.wants_json() {
                 console.print_json_line(&members)?;
             } else {
                 console.clear_screen()?;
                 console.print_table(&members_table(&members))?;
             }
-            last_printed = Some(fresh);
+            last_printed = Some(fields);
         }
         // Whether an event arrived or the timeout expired, fetch the list again.
         let _ = timeout(refresh, trigger.wait_for_events(client)).await;
@@ -257,27 +253,22 @@ impl RefreshTrigger {
 
     /// Opens the event stream unless it is already open. Returns `false` on failure.
     async fn ensure_stream_open(&mut self, client: &Client) -> bool {
-        if self.events.is_none() {
-            if self.ended {
-                sleep(REOPEN_AFTER).await;
-                self.ended = false;
-            }
-            let from = FollowEvents {
-                last_event_id: self.last_event_id.clone(),
-                ..FollowEvents::default()
-            };
-            match client.follow(&from).await {
-                Ok(events) => self.events = Some(events),
-                Err(_) => {
-                    // The agent might have restarted and no longer know the last event id, so
-                    // reopen the stream without it. Missed events do not matter, because the whole
-                    // list is fetched again.
-                    self.last_event_id = None;
-                    return false;
-                }
-            }
+        if self.events.is_some() {
+            return true;
         }
-        true
+        if self.ended {
+            sleep(REOPEN_AFTER).await;
+            self.ended = false;
+        }
+        let last_event_id = self.last_event_id.clone();
+        let request = FollowEvents { last_event_id, ..FollowEvents::default() };
+        self.events = client.follow(&request).await.ok();
+        if self.events.is_none() {
+            // The agent might have restarted and no longer know the last event id, so reopen the
+            // stream without it. Missed events do not matter, because the whole list is fetched again.
+            self.last_event_id = None;
+        }
+        self.events.is_some()
     }
 
     /// Waits for the next event. Returns `false` if the stream has ended.
@@ -290,7 +281,8 @@ impl RefreshTrigger {
                 true
             }
             _ => {
-                (self.events, self.ended) = (None, true);
+                self.events = None;
+                self.ended = true;
                 false
             }
         }
@@ -326,24 +318,16 @@ pub(crate) async fn rename_member_or_cluster(
     if let Some(name) = args.datacenter {
         let request = RenameDataCenter { name };
         let renamed = console.with_progress("renaming", client.call(&request)).await?;
-        if console.wants_json() {
-            return console.print_json(&renamed);
-        }
-        console
-            .print_info(format_args!("{} was renamed to {}", renamed.was, renamed.datacenter.name));
-        return Ok(());
+        let message = format!("{} was renamed to {}", renamed.was, renamed.datacenter.name);
+        return console.print_result(&renamed, message);
     }
     let node = args.node.unwrap_or_default();
     let name = args.new.unwrap_or_default();
     let request = RenameMember { node, name };
     let renamed = console.with_progress("renaming", client.call(&request)).await?;
     print_vm_warnings(&renamed.vm_warnings, console);
-    if console.wants_json() {
-        return console.print_json(&renamed);
-    }
-    console
-        .print_info(format_args!("{} was renamed to {}", renamed.result.was, renamed.result.name));
-    Ok(())
+    let message = format!("{} was renamed to {}", renamed.result.was, renamed.result.name);
+    console.print_result(&renamed, message)
 }
 
 /// Remove a member from the cluster permanently.
@@ -378,7 +362,8 @@ pub(crate) async fn remove_member(
     // An error in listing the secrets that the node knew is ignored, because the removal has
     // already succeeded.
     let exposed = client.call(&ListExposed {}).await.unwrap_or_default();
-    let exposed_count = exposed.iter().filter(|one| one.known_to.contains(&removed.name)).count();
+    let exposed_count =
+        exposed.iter().filter(|secret| secret.known_to.contains(&removed.name)).count();
     if exposed_count > 0 {
         console.print_info(format_args!(
             "{} knows {}: `peerage settings secrets` lists what to rotate",
@@ -425,7 +410,7 @@ async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> 
     if console.confirm(&about, question)? {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into())
+    Err(declined_error().into())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use clap::Args;
 use peerage_api::cluster::node::{GetStatus, IdentityReset, ResetIdentity};
 use peerage_api::{ApiError, ErrorCode, Exit};
 
+use crate::output::confirm::declined_error;
 use crate::output::table::Table;
 use crate::output::text::abbreviate_id;
 use crate::{CliResult, Client, Console};
@@ -39,16 +40,7 @@ pub(crate) async fn reset_identity(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let status =
-        client.call(&GetStatus {}).await.map_err(|error| match (error.code, &error.hint) {
-            (ErrorCode::Unreachable, Some(first)) => {
-                let hint = format!(
-                    "{first}; for a stopped agent, use `peerage reset --identity --data-dir DIR`"
-                );
-                error.hint(hint)
-            }
-            _ => error,
-        })?;
+    let status = client.call(&GetStatus {}).await.map_err(suggest_data_dir)?;
     let mut about = Table::default();
     about.add_row(["Node", &format!("{} ({})", status.node.name, abbreviate_id(&status.node.id))]);
     about.add_row(["State", &status.node.state]);
@@ -63,6 +55,17 @@ pub(crate) async fn reset_identity(
         return Err(ApiError::new(ErrorCode::Failed, message).hint("check its journal").into());
     }
     Ok(())
+}
+
+/// Extends the hint of an unreachable agent, whose identity can still be reset in its directory.
+fn suggest_data_dir(mut error: ApiError) -> ApiError {
+    if error.code == ErrorCode::Unreachable
+        && let Some(first) = &mut error.hint
+    {
+        *first =
+            format!("{first}; for a stopped agent, use `peerage reset --identity --data-dir DIR`");
+    }
+    error
 }
 
 /// Asks for confirmation, then calls `act` to reset the identity in the data directory of a stopped
@@ -88,7 +91,7 @@ fn confirm_reset(args: &ResetArgs, about: &Table, console: &mut Console) -> CliR
     if console.confirm(about, "Reset the identity?")? {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into())
+    Err(declined_error().into())
 }
 
 fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult {
@@ -114,13 +117,10 @@ fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult
 
 /// Waits for the agent to restart with its new identity. Returns `false` on timeout.
 async fn wait_for_restart(client: &Client, id: &str) -> bool {
-    let coming = async {
-        loop {
-            if client.call(&GetStatus {}).await.is_ok_and(|status| status.node.id == id) {
-                return;
-            }
+    let restarted = async {
+        while !client.call(&GetStatus {}).await.is_ok_and(|status| status.node.id == id) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(START_MAX, coming).await.is_ok()
+    tokio::time::timeout(START_MAX, restarted).await.is_ok()
 }

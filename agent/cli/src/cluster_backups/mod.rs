@@ -122,34 +122,7 @@ pub(super) async fn run_backup(
     }
     check_destination(&file, force)?;
     let request = BackupRequest::read(&args, console)?;
-    let folder = match file.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-
-    // Catch signals, so that the temporary file is removed on exit.
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(write_error(&file))?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(write_error(&file))?;
-    // The temporary file is created with owner-only permissions, so other users cannot read the
-    // backup.
-    let partial = NamedTempFile::with_prefix_in(".peerage-", folder);
-    let mut partial = partial.map_err(write_error(&file))?;
-    let mut to = BufWriter::new(partial.as_file_mut());
-    let saving = request.save(client, &mut to);
-    let saved = tokio::select! {
-        saved = console.with_progress("backing up", saving) => saved,
-        _ = interrupt.recv() => Err(interrupted_error()),
-        _ = terminate.recv() => Err(interrupted_error()),
-    };
-    saved?;
-    to.flush().map_err(write_error(&file))?;
-    drop(to);
-    partial.as_file().sync_all().map_err(write_error(&file))?;
-
-    let contents = request.verify(partial.path(), client, console)?;
-    let replacement = Replacement::new(&file).temp_path(partial.path()).overwrite(force);
-    partial.disable_cleanup(true);
-    replacement.durability(Durability::BestEffort).commit().map_err(write_error(&file))?;
+    let contents = back_up_to_file(&file, force, &request, client, console).await?;
 
     if console.wants_json() {
         return console.print_json(&contents);
@@ -164,6 +137,45 @@ pub(super) async fn run_backup(
         console.print_info("it is encrypted and contains the secrets: do not lose the passphrase");
     }
     Ok(())
+}
+
+/// Writes a backup to a temporary file, and moves it to `file` only once it is synced and verified.
+async fn back_up_to_file(
+    file: &Path,
+    force: bool,
+    request: &BackupRequest,
+    client: &Client,
+    console: &mut Console,
+) -> Result<BackupContents, CliError> {
+    let folder = match file.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+
+    // Catch signals, so that the temporary file is removed on exit.
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(write_error(file))?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(write_error(file))?;
+    // The temporary file is created with owner-only permissions, so other users cannot read the
+    // backup.
+    let partial = NamedTempFile::with_prefix_in(".peerage-", folder);
+    let mut partial = partial.map_err(write_error(file))?;
+    let mut to = BufWriter::new(partial.as_file_mut());
+    let saving = request.save(client, &mut to);
+    let saved = tokio::select! {
+        saved = console.with_progress("backing up", saving) => saved,
+        _ = interrupt.recv() => Err(interrupted_error()),
+        _ = terminate.recv() => Err(interrupted_error()),
+    };
+    saved?;
+    to.flush().map_err(write_error(file))?;
+    drop(to);
+    partial.as_file().sync_all().map_err(write_error(file))?;
+
+    let contents = request.verify(partial.path(), client, console)?;
+    let replacement = Replacement::new(file).temp_path(partial.path()).overwrite(force);
+    partial.disable_cleanup(true);
+    replacement.durability(Durability::BestEffort).commit().map_err(write_error(file))?;
+    Ok(contents)
 }
 
 fn write_error<E: std::fmt::Display>(file: &Path) -> impl Fn(E) -> ApiError {
@@ -205,19 +217,12 @@ async fn back_up_to_stream(
     };
     // Unlike for a listing, a reader that stops early is a failure.
     if matches!(written, Err(CliError::PipeClosed)) {
-        return Err(ApiError::new(
-            ErrorCode::Failed,
-            "the pipe closed before the backup was complete",
-        )
-        .into());
+        let message = "the pipe closed before the backup was complete";
+        return Err(ApiError::new(ErrorCode::Failed, message).into());
     }
     written?;
-    if console.wants_json() {
-        return console.print_json(&contents);
-    }
-    console
-        .print_info(format_args!("a verified backup of {} was written", ByteSize(contents.bytes)));
-    Ok(())
+    let message = format!("a verified backup of {} was written", ByteSize(contents.bytes));
+    console.print_result(&contents, message)
 }
 
 fn interrupted_error() -> ApiError {

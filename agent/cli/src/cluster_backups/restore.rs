@@ -14,6 +14,7 @@ use peerage_api::{ApiError, ErrorCode, Exit};
 
 use super::contents_table;
 use crate::client::source::BackupInput;
+use crate::output::confirm::declined_error;
 use crate::output::text::{abbreviate_id, format_count};
 use crate::settings::impact;
 use crate::{CliResult, Client, Console};
@@ -214,11 +215,11 @@ pub fn print_identity_restore(
     outcome: Result<RestoredIdentity, ApiError>,
     console: &mut Console,
 ) -> Exit {
-    let shown = outcome.map_err(Into::into).and_then(|back| {
+    let shown = outcome.map_err(Into::into).and_then(|restored| {
         if console.wants_json() {
-            return console.print_json(&back);
+            return console.print_json(&restored);
         }
-        let RestoredIdentity { backup, was, kept } = &back;
+        let RestoredIdentity { backup, was, kept } = &restored;
         console.print_info(format_args!(
             "this host is {} ({}) of {} again",
             backup.node,
@@ -236,8 +237,4 @@ pub fn print_identity_restore(
         Ok(())
     });
     console.report_outcome(shown)
-}
-
-fn declined_error() -> ApiError {
-    ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed")
 }

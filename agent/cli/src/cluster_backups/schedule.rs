@@ -68,12 +68,12 @@ pub(crate) async fn run_schedule_command(
         ScheduleCommand::Remove(confirmation) => {
             confirmation.ask("Stop making scheduled backups?", console)?;
             let removed = client.call(&RemoveBackupSchedule {}).await?;
-            if let Some(removed) = removed.as_ref().filter(|_| !console.wants_json()) {
-                console.print_info(format_args!(
+            if let Some(schedule) = &removed {
+                let message = format!(
                     "backups are no longer scheduled; the files stay on {}",
-                    removed.storage
-                ));
-                return Ok(());
+                    schedule.storage
+                );
+                return console.print_result(&removed, message);
             }
             removed
         }
@@ -91,43 +91,28 @@ pub(crate) async fn run_schedule_command(
 }
 
 fn schedule_table(schedule: &ScheduledBackups) -> Table {
-    let ScheduledBackups {
-        storage,
-        every_s,
-        at,
-        keep,
-        next,
-        due,
-        last,
-        problem,
-        keep_within_s,
-        missing,
-    } = schedule;
     let mut table = Table::default();
-    table.add_row(["storage", storage]);
-    table.add_row([
-        "every",
-        &format!("{}, from {at} UTC", HumanDuration::ms(every_s.saturating_mul(1000))),
-    ]);
-    let keep = match keep_within_s {
+    table.add_row(["storage", &schedule.storage]);
+    let at = &schedule.at;
+    let interval = HumanDuration::ms(schedule.every_s.saturating_mul(1000));
+    table.add_row(["every", &format!("{}, from {at} UTC", interval)]);
+    let keep = schedule.keep;
+    let keep_within = HumanDuration::ms(schedule.keep_within_s.saturating_mul(1000));
+    let retention = match schedule.keep_within_s {
         0 => keep.to_string(),
-        seconds => format!(
-            "{keep}, and all of the last {}",
-            HumanDuration::ms(seconds.saturating_mul(1000))
-        ),
+        _ => format!("{keep}, and all of the last {}", keep_within),
     };
-    table.add_row(["keep", &keep]);
-    table.add_row(["next", if *due { "due" } else { next }]);
-    table.add_row([
-        "last",
-        &last.as_ref().map_or("none yet".to_owned(), |backup| {
-            format!("{}, {} on {}", backup.time, backup.file, backup.node)
-        }),
-    ]);
-    for secret in missing {
+    table.add_row(["keep", &retention]);
+    table.add_row(["next", if schedule.due { "due" } else { &schedule.next }]);
+    let last = match &schedule.last {
+        Some(backup) => format!("{}, {} on {}", backup.time, backup.file, backup.node),
+        None => "none yet".to_owned(),
+    };
+    table.add_row(["last", &last]);
+    for secret in &schedule.missing {
         table.add_row(["lacks", secret]);
     }
-    if let Some(problem) = problem {
+    if let Some(problem) = &schedule.problem {
         table.add_row(["problem", problem]);
     }
     table

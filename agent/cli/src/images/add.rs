@@ -89,12 +89,9 @@ pub(super) async fn add_image(
     let checksum = match checksum_text {
         // The text of a checksum file is too long for the address of an upload.
         Some(text) if text.contains('\n') => {
-            let checksum = Checksum::find_in_file(&text, &listed_name);
-            Some(
-                checksum
-                    .map_err(|why| ApiError::new(ErrorCode::BadRequest, why.to_string()))?
-                    .to_string(),
-            )
+            let checksum = Checksum::find_in_file(&text, &listed_name)
+                .map_err(|why| ApiError::new(ErrorCode::BadRequest, why.to_string()))?;
+            Some(checksum.to_string())
         }
         other => other,
     };

@@ -91,10 +91,8 @@ pub(crate) async fn run_archive_command(
             upload_file(file, &request, client, console).await?.task
         }
         ArchiveCommand::Remove { archive: (storage, name), confirmation } => {
-            confirmation.require(
-                &format!("this deletes the archive {}/{name}", storage.as_str()),
-                console,
-            )?;
+            let risk = format!("this deletes the archive {}/{name}", storage.as_str());
+            confirmation.require(&risk, console)?;
             client.call(&RemoveArchive { node, storage, name }).await?.task
         }
     };
@@ -119,15 +117,13 @@ async fn list_archives(
     let responses: Vec<_> = console.with_progress("querying the nodes", responses.collect()).await;
 
     let is_complete = responses.iter().all(Result::is_ok);
-    let mut all = Vec::new();
+    let mut all_archives = Vec::new();
     for (ListArchives { node, storage }, response) in requests.iter().zip(responses) {
         match response {
             Ok(ArchiveList { location, archives }) => {
-                all.extend(
-                    archives
-                        .into_iter()
-                        .map(|archive| StoredArchive { location: location.clone(), archive }),
-                );
+                for archive in archives {
+                    all_archives.push(StoredArchive { location: location.clone(), archive });
+                }
             }
             Err(error) if requests.len() == 1 => return Err(error.into()),
             Err(error) => {
@@ -138,9 +134,9 @@ async fn list_archives(
     }
 
     if console.wants_json() {
-        console.print_json(&all)?;
-    } else if !all.is_empty() {
-        console.print_table(&to_table(&all))?;
+        console.print_json(&all_archives)?;
+    } else if !all_archives.is_empty() {
+        console.print_table(&to_table(&all_archives))?;
     } else if is_complete {
         console.print_info(
             "no archives: vzdump's are listed if their storage has the content type backup, and \

@@ -67,51 +67,52 @@ async fn report_until_end<T: DeserializeOwned>(
     client: &Client,
     console: &mut Console,
 ) -> Result<T, CliError> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut cursor = OutputCursor::default();
     loop {
         let request = FollowTask::after(id, cursor.lines());
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let polled = poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await;
-        let details = polled.map_err(|error| {
+        let task = polled.map_err(|error| {
             error.hint(format!("the result is unknown; see `peerage task follow {id}`"))
         })?;
         console.set_progress_line("");
-        let outcome = details.outcome();
-        let line_count = details.job.as_ref().map(|job| job.lines);
+        let outcome = task.outcome();
+        let line_count = task.job.as_ref().map(|job| job.lines);
         // The caller prints the error, with which the output of a failed job ends.
         let error = outcome.as_ref().and_then(|outcome| outcome.as_ref().err());
-        let first_of_error = error.and_then(|error| error.message.lines().next());
-        let lines = cursor.advance(&details.record.output, line_count).1.into_iter();
-        for line in
-            lines.take_while(|line| first_of_error.is_none_or(|first| !line.starts_with(first)))
-        {
+        let error_start = error.and_then(|error| error.message.lines().next());
+        let (_, lines) = cursor.advance(&task.record.output, line_count);
+        for line in lines {
+            if error_start.is_some_and(|first| line.starts_with(first)) {
+                break;
+            }
             console.print_info(line);
         }
         if let Some(outcome) = outcome {
             return Ok(outcome?);
         }
-        show_progress(&details, begun, console);
-        sleep_until(asked + JOB_INTERVAL).await;
+        show_progress(&task, started_at, console);
+        sleep_until(requested_at + JOB_INTERVAL).await;
     }
 }
 
-fn show_progress(details: &Task, begun: Instant, console: &mut Console) {
-    let bar = details.job.as_ref().and_then(|job| job.progress).map(format_bar);
-    let passed = HumanDuration(Duration::from_secs(begun.elapsed().as_secs()));
+fn show_progress(task: &Task, started_at: Instant, console: &mut Console) {
+    let bar = task.job.as_ref().and_then(|job| job.progress).map(format_bar);
+    let passed = HumanDuration(Duration::from_secs(started_at.elapsed().as_secs()));
     console.set_progress_line(&format!("{} ... {passed}", bar.as_deref().unwrap_or("running")));
 }
 
 async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> CliResult {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut cursor = OutputCursor::default();
     let mut is_first = true;
     loop {
         let request = FollowTask::after(id, cursor.lines());
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let polled = poll(&request, client).await;
         console.set_progress_line("");
-        let details = match polled {
+        let task = match polled {
             Err(error) if is_first && error.code == ErrorCode::Unreachable => Err(error),
             Err(error) if is_outage(&error) => {
                 let limit = HumanDuration(FOLLOW_OUTAGE_MAX);
@@ -121,8 +122,8 @@ async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> Cl
             polled => polled,
         }?;
         is_first = false;
-        let line_count = details.job.as_ref().map(|job| job.lines);
-        let (missed, lines) = cursor.advance(&details.record.output, line_count);
+        let line_count = task.job.as_ref().map(|job| job.lines);
+        let (missed, lines) = cursor.advance(&task.record.output, line_count);
         if missed > 0 {
             console.print_info(format_args!(
                 "skipped {} that the task log no longer has",
@@ -132,17 +133,18 @@ async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> Cl
         if !console.wants_json() {
             lines.iter().try_for_each(|line| console.print_line(&to_single_line(line)))?;
         }
-        if let Some(outcome) = details.outcome::<IgnoredAny>() {
+        if let Some(outcome) = task.outcome::<IgnoredAny>() {
             if console.wants_json() {
-                console.print_json(&details)?;
+                console.print_json(&task)?;
             }
             // The other exit codes are about this command, such as for a task that does not exist.
             outcome.map_err(|error| ApiError { code: ErrorCode::Failed, ..error })?;
             console.print_info(format_args!("the task {id} has succeeded"));
             return Ok(());
         }
-        show_progress(&details, begun, console);
-        sleep_until(asked + line_count.map_or(RETRY_INTERVAL, |_| JOB_INTERVAL)).await;
+        show_progress(&task, started_at, console);
+        let interval = if task.job.is_some() { JOB_INTERVAL } else { RETRY_INTERVAL };
+        sleep_until(requested_at + interval).await;
     }
 }
 
@@ -172,15 +174,15 @@ pub(super) async fn wait_for_end<T: DeserializeOwned>(
 ) -> Result<(Result<T, ApiError>, String), ApiError> {
     let request = FollowTask::until_end(id);
     loop {
-        let details = poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await?;
+        let task = poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await?;
         let has_agent_stopped =
-            details.record.status == TaskStatus::Interrupted && details.cancelled_by().is_none();
-        match details.outcome() {
+            task.record.status == TaskStatus::Interrupted && task.cancelled_by().is_none();
+        match task.outcome() {
             Some(Err(error)) if has_agent_stopped => {
                 return Err(ApiError { code: ErrorCode::NodeUnreachable, ..error });
             }
             Some(outcome) => {
-                let summary = details.record.output.lines().next_back();
+                let summary = task.record.output.lines().next_back();
                 return Ok((outcome, summary.unwrap_or_default().to_owned()));
             }
             None => sleep(JOB_INTERVAL).await,
@@ -195,12 +197,12 @@ pub(super) fn format_bar(progress: Progress) -> String {
 
 /// Returns the current state of a task.
 async fn poll(request: &FollowTask, client: &Client) -> Result<Task, ApiError> {
-    let details = client.call(request).await?;
-    if details.record.status == TaskStatus::Unknown {
-        let message = format!("{} does not answer", details.node);
+    let task = client.call(request).await?;
+    if task.record.status == TaskStatus::Unknown {
+        let message = format!("{} does not answer", task.node);
         return Err(ApiError::new(ErrorCode::NodeUnreachable, message));
     }
-    Ok(details)
+    Ok(task)
 }
 
 async fn poll_through_outage(

@@ -25,7 +25,8 @@ impl OutputCursor {
             None => (lines.len() - self.overlap(&lines)) as u64,
         };
         let available = new.min(lines.len() as u64);
-        (self.lines, self.previous) = (self.lines.saturating_add(new), output.to_owned());
+        self.lines = self.lines.saturating_add(new);
+        self.previous = output.to_owned();
         (new - available, lines.split_off(lines.len() - available as usize))
     }
 

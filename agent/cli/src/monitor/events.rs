@@ -27,14 +27,8 @@ pub(crate) async fn print_events(
             client.follow(&FollowEvents { follow: false, ..FollowEvents::default() }).await?;
         return print_stream_items(&mut items, &print_event, &args.gaps, console).await;
     }
-    follow_stream(
-        |last_event_id| FollowEvents { last_event_id, ..FollowEvents::default() },
-        print_event,
-        &args.gaps,
-        client,
-        console,
-    )
-    .await
+    let request = |last_event_id| FollowEvents { last_event_id, ..FollowEvents::default() };
+    follow_stream(request, print_event, &args.gaps, client, console).await
 }
 
 fn print_event(event: &Event, console: &mut Console) -> CliResult {

@@ -48,13 +48,8 @@ pub(crate) async fn print_agent_log(
         Some(name) => name,
         None => client.call(&GetStatus {}).await?.node.id,
     };
-    print_log(
-        |tail, since, after| GetAgentLog { node: node.clone(), tail, since, after },
-        args.lines,
-        client,
-        console,
-    )
-    .await
+    let request = |tail, since, after| GetAgentLog { node: node.clone(), tail, since, after };
+    print_log(request, args.lines, client, console).await
 }
 
 pub(crate) async fn print_guest_log(
@@ -84,7 +79,9 @@ async fn print_log<O: Operation<Answer = JsonResponse<LogPage>>>(
     let mut page = client.call(&request(args.tail, since, None)).await?;
     let mut is_waiting = false;
     loop {
-        page.note.take().into_iter().for_each(|note| console.print_info(note));
+        if let Some(note) = page.note.take() {
+            console.print_info(note);
+        }
         let is_burst = page.lines.len() >= BURST_LINES;
         for line in page.lines.drain(..) {
             let time = line.time_ms.map(|ms| {
@@ -105,11 +102,15 @@ async fn print_log<O: Operation<Answer = JsonResponse<LogPage>>>(
         }
         let since = since.filter(|_| page.cursor.is_none());
         match client.call(&request(Some(LINES_MAX as u32), since, page.cursor.clone())).await {
-            Ok(next) => (page, is_waiting) = (next, false),
+            Ok(next) => {
+                page = next;
+                is_waiting = false;
+            }
             Err(error) if is_transient(&error) || error.code == ErrorCode::NodeUnreachable => {
-                if !std::mem::replace(&mut is_waiting, true) {
+                if !is_waiting {
                     console.print_info(format_args!("{}; still trying", error.message));
                 }
+                is_waiting = true;
             }
             Err(error) => return Err(error.into()),
         }

@@ -127,17 +127,20 @@ async fn fetch(
     mut request: ListTasks,
     limit: usize,
 ) -> Result<TaskPage, ApiError> {
-    let mut all = TaskPage::default();
+    let mut merged = TaskPage::default();
     loop {
         request.limit =
-            NonZeroU32::new((limit - all.tasks.len()).min(ListTasks::LIMIT_MAX as usize) as u32);
+            NonZeroU32::new((limit - merged.tasks.len()).min(ListTasks::LIMIT_MAX as usize) as u32);
         let page = client.call(&request).await?;
-        all.tasks.extend(page.tasks);
-        all.missing.retain(|known| page.missing.iter().all(|missing| missing.node != known.node));
-        all.missing.extend(page.missing);
-        (request.before, all.next) = (page.next.clone(), page.next);
-        if all.next.is_none() || all.tasks.len() >= limit {
-            return Ok(all);
+        merged.tasks.extend(page.tasks);
+        merged
+            .missing
+            .retain(|known| page.missing.iter().all(|missing| missing.node != known.node));
+        merged.missing.extend(page.missing);
+        request.before = page.next.clone();
+        merged.next = page.next;
+        if merged.next.is_none() || merged.tasks.len() >= limit {
+            return Ok(merged);
         }
     }
 }
@@ -161,14 +164,19 @@ async fn follow_tasks(
         warned = page.missing.into_iter().map(|missing| missing.node).collect();
         for task in page.tasks.iter().rev().filter(|task| task.record.id >= oldest) {
             let state = (task.record.time_ms(), task.record.status);
-            match printed.insert(task.record.id.clone(), state) {
-                Some(before) if before == state => {}
-                _ if status.is_some_and(|status| status != state.1) => {}
-                _ if console.wants_json() => console.print_json_line(&json_row(task))?,
-                _ => console.print_line(&to_single_line(&cells(task).join("  ")))?,
+            let previous_state = printed.insert(task.record.id.clone(), state);
+            let is_selected = status.is_none_or(|status| status == task.record.status);
+            if previous_state == Some(state) || !is_selected {
+                continue;
+            }
+            if console.wants_json() {
+                console.print_json_line(&json_row(task))?;
+            } else {
+                console.print_line(&to_single_line(&cells(task).join("  ")))?;
             }
         }
 
+        // The next round reaches back to the oldest task that is still running.
         let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let running = page
             .tasks
@@ -231,7 +239,6 @@ async fn show_task(id: String, client: &Client, console: &mut Console) -> CliRes
         table.add_row(["cancelled by", user]);
     }
     console.print_table(&table)?;
-    [""].into_iter()
-        .chain(task.record.output.lines())
-        .try_for_each(|line| console.print_line(&to_single_line(line)))
+    console.print_line("")?;
+    task.record.output.lines().try_for_each(|line| console.print_line(&to_single_line(line)))
 }

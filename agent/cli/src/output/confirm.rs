@@ -34,6 +34,11 @@ impl Confirmation {
         {
             return Ok(());
         }
-        Err(ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into())
+        Err(declined_error().into())
     }
+}
+
+/// Returns the error for a question to which the user has said no.
+pub(crate) fn declined_error() -> ApiError {
+    ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed")
 }

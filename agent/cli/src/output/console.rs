@@ -110,6 +110,19 @@ impl Console {
         self.print_line(&text.expect("API responses are maps with string keys"))
     }
 
+    /// Prints `data` with `--json`, and otherwise `message`.
+    pub(crate) fn print_result(
+        &mut self,
+        data: &impl Serialize,
+        message: impl Display,
+    ) -> Result<(), CliError> {
+        if self.json {
+            return self.print_json(data);
+        }
+        self.print_info(message);
+        Ok(())
+    }
+
     /// Prints data as indented JSON even if stdout is not a terminal, for output that is stored and
     /// diffed.
     pub(crate) fn print_json_pretty(&mut self, data: &impl Serialize) -> Result<(), CliError> {
@@ -155,13 +168,16 @@ impl Console {
     /// it.
     pub(crate) fn print_qr_code(&mut self, qr_code: &TerminalQr) {
         let _ = writeln!(self.err, "{qr_code}");
-        let size = self.terminal.err.then(|| tcgetwinsize(io::stderr()).ok()).flatten();
-        // A terminal that does not know its size reports 0.
-        let size = size.map(|size| (usize::from(size.ws_col), usize::from(size.ws_row)));
-        let size = size.filter(|(columns, rows)| *columns > 0 && *rows > 0);
+        if !self.terminal.err {
+            return;
+        }
+        let Ok(size) = tcgetwinsize(io::stderr()) else { return };
+        let wide = usize::from(size.ws_col);
+        let high = usize::from(size.ws_row);
         let columns = qr_code.columns();
         let rows = qr_code.rows();
-        if let Some((wide, high)) = size.filter(|(wide, high)| *wide < columns || *high < rows) {
+        // A terminal that does not know its size reports 0.
+        if wide > 0 && high > 0 && (wide < columns || high < rows) {
             self.warn(format_args!(
                 "the QR code needs {columns} columns and {rows} lines, but this terminal has \
                  {wide} and {high}: enlarge the window, or use a smaller font"

@@ -14,12 +14,12 @@ const ID_PREFIX_MIN: usize = 4;
 pub(crate) fn find_named<T>(
     noun: &str,
     wanted: &str,
-    all: Vec<T>,
+    objects: Vec<T>,
     name_and_id: impl Fn(&T) -> (&str, &str),
 ) -> Result<T, ApiError> {
     let text = wanted.trim().to_lowercase();
     let (mut found, mut others): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|item| name_and_id(item).0.to_lowercase() == text);
+        objects.into_iter().partition(|item| name_and_id(item).0.to_lowercase() == text);
     if found.is_empty() && text.len() >= ID_PREFIX_MIN {
         others.retain(|item| name_and_id(item).1.starts_with(&text));
         found = others;
@@ -46,7 +46,7 @@ pub(crate) fn print_details(
     }
     let mut table = Table::default();
     for (label, value) in rows {
-        table.add_row([*label, or_unknown(Some(*value).filter(|text| !text.is_empty()))]);
+        table.add_row([*label, or_unknown(Some(value))]);
     }
     console.print_table(&table)
 }

@@ -22,10 +22,8 @@ pub(crate) fn print_rows(rows: &[Row], console: &mut Console) -> CliResult {
     for Row { node, finding } in rows {
         let level = ["ok", "WARNING", "FAILED"][finding.level as usize];
         let place = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-        console.print_line(&format!(
-            "{level:<8} {}",
-            to_single_line(&format!("{}{place}: {}", finding.check, finding.message))
-        ))?;
+        let text = to_single_line(&format!("{}{place}: {}", finding.check, finding.message));
+        console.print_line(&format!("{level:<8} {}", text))?;
         if let Some(remedy) = &finding.remedy {
             console.print_line(&format!("{:<8} remedy: {}", "", to_single_line(remedy)))?;
         }
@@ -34,12 +32,10 @@ pub(crate) fn print_rows(rows: &[Row], console: &mut Console) -> CliResult {
 }
 
 pub(crate) fn fail_on_failures(rows: &[Row]) -> CliResult {
-    match rows.iter().filter(|row| row.finding.level == Level::Failed).count() {
-        0 => Ok(()),
-        failed => Err(ApiError::new(
-            ErrorCode::Failed,
-            format!("{failed} of {} checks failed", rows.len()),
-        )
-        .into()),
+    let failed = rows.iter().filter(|row| row.finding.level == Level::Failed).count();
+    if failed == 0 {
+        return Ok(());
     }
+    let message = format!("{failed} of {} checks failed", rows.len());
+    Err(ApiError::new(ErrorCode::Failed, message).into())
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use peerage_api::rollout::{
     CancelRollout, ContinueRollout, GetRollout, PauseRollout, RolloutState, RolloutStatus,
-    StartRollout, StepPhase, StoppedRollout,
+    RolloutStep, StartRollout, StepPhase, StoppedRollout,
 };
 use peerage_api::text::list_names;
 use peerage_api::{ApiError, ErrorCode};
@@ -118,13 +118,9 @@ pub(super) async fn power_node(
     console: &mut Console,
 ) -> CliResult {
     if node.contains([':', ',', ' ']) {
-        let error = ApiError::new(
-            ErrorCode::BadRequest,
-            format!("{node:.80?} is not the name of one node"),
-        );
-        return Err(error
-            .hint("`peerage rollout reboot --on TARGET` reboots several, one at a time")
-            .into());
+        let message = format!("{node:.80?} is not the name of one node");
+        let hint = "`peerage rollout reboot --on TARGET` reboots several, one at a time";
+        return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
     }
     let request = StartRollout {
         command: command.to_owned(),
@@ -143,81 +139,50 @@ pub(super) async fn run_rollout_command(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let RolloutArgs {
-        name,
-        on,
-        drain,
-        migrate,
-        reboot,
-        allow_removals,
-        dry_run,
-        force,
-        detach,
-        yes,
-        action,
-    } = args;
-    if action.is_some()
-        && (name.is_some()
-            || on.is_some()
-            || drain
-            || migrate
-            || reboot
-            || allow_removals
-            || dry_run
-            || force
-            || detach)
-    {
-        let error = ApiError::new(
-            ErrorCode::BadRequest,
-            "the options for starting a rollout do not apply here",
-        );
-        return Err(error.hint("put the subcommand directly after `peerage rollout`").into());
-    }
-    let (status, follows) = match action {
-        None => {
-            let command = name.unwrap_or_default();
-            let on = on.unwrap_or_default();
-            super::habits::hint_if_verb(
-                &command,
-                "a command to run on the nodes",
-                "rollout status",
-                console,
-            );
-            let request = StartRollout {
-                command,
-                on,
-                drain,
-                migrate,
-                reboot,
-                allow_removals,
-                force,
-                dry_run,
-            };
-            return start(request, yes, detach, client, console).await;
-        }
-        Some(RolloutAction::Status { follow }) => match client.call(&GetRollout {}).await? {
-            Some(status) => (status, follow),
-            None if console.wants_json() => return console.print_json(&()),
-            None => {
-                console.print_info(
-                    "there has been no rollout: `peerage guide updates` shows how to start one",
-                );
-                return Ok(());
-            }
-        },
-        Some(RolloutAction::Pause) => {
-            return print_stopped(&client.call(&PauseRollout {}).await?, console);
-        }
-        Some(RolloutAction::Continue { skip, force, detach }) => {
-            (client.call(&ContinueRollout { skip, force }).await?, !detach)
-        }
-        Some(RolloutAction::Cancel) => {
-            return print_stopped(&client.call(&CancelRollout {}).await?, console);
-        }
+    let has_selection = args.name.is_some() || args.on.is_some();
+    let request = StartRollout {
+        command: args.name.unwrap_or_default(),
+        on: args.on.unwrap_or_default(),
+        drain: args.drain,
+        migrate: args.migrate,
+        reboot: args.reboot,
+        allow_removals: args.allow_removals,
+        force: args.force,
+        dry_run: args.dry_run,
     };
-    if follows { follow(status, client, console).await } else { print_status(&status, console) }
+    let Some(action) = args.action else {
+        let meaning = "a command to run on the nodes";
+        super::habits::hint_if_verb(&request.command, meaning, "rollout status", console);
+        return start(request, args.yes, args.detach, client, console).await;
+    };
+    if has_selection || args.detach || request != StartRollout::default() {
+        let message = "the options for starting a rollout do not apply here";
+        let hint = "put the subcommand directly after `peerage rollout`";
+        return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
+    }
+
+    match action {
+        RolloutAction::Status { follow: follows } => match client.call(&GetRollout {}).await? {
+            Some(status) if follows => follow(status, client, console).await,
+            Some(status) => print_status(&status, console),
+            None => console.print_result(
+                &(),
+                "there has been no rollout: `peerage guide updates` shows how to start one",
+            ),
+        },
+        RolloutAction::Pause => print_stopped(&client.call(&PauseRollout {}).await?, console),
+        RolloutAction::Continue { skip, force, detach } => {
+            let status = client.call(&ContinueRollout { skip, force }).await?;
+            if detach {
+                return print_status(&status, console);
+            }
+            follow(status, client, console).await
+        }
+        RolloutAction::Cancel => print_stopped(&client.call(&CancelRollout {}).await?, console),
+    }
 }
 
+/// Starts a rollout, on a terminal after showing its plan and asking. Follows it unless `detach` is set.
 async fn start(
     request: StartRollout,
     yes: bool,
@@ -239,14 +204,9 @@ async fn start(
         if plan.command == "shutdown" {
             console.warn("peerage cannot power the host on again");
         }
-        if !console.confirm(
-            &steps_table(&plan),
-            &format!(
-                "run {}{}?",
-                describe(&plan),
-                if request.migrate { ", migrating the VMs" } else { "" }
-            ),
-        )? {
+        let migration = if request.migrate { ", migrating the VMs" } else { "" };
+        let question = format!("run {}{}?", describe(&plan), migration);
+        if !console.confirm(&steps_table(&plan), &question)? {
             return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
         }
     }
@@ -254,6 +214,7 @@ async fn start(
     if request.dry_run || detach {
         return print_status(&status, console);
     }
+    // The plan in the question has shown these notes already.
     for step in status.steps.iter().filter(|step| !asks && !step.message.is_empty()) {
         console.warn(to_single_line(&format!("{}: {}", step.node, step.message)));
     }
@@ -294,17 +255,7 @@ async fn follow(mut status: RolloutStatus, client: &Client, console: &mut Consol
             ApiError::new(ErrorCode::Failed, "another rollout has replaced this one")
         })?;
         for (step, old) in latest.steps.iter().zip(&status.steps) {
-            let is_at_work =
-                !matches!(step.phase, StepPhase::Waiting | StepPhase::Done | StepPhase::Failed);
-            let is_news = is_at_work && step.message != old.message && !step.message.is_empty();
-            if step.phase != old.phase || is_news {
-                let message = if is_news { format!(" ({})", step.message) } else { String::new() };
-                console.print_info(to_single_line(&format!(
-                    "{}: {}{message}",
-                    step.node,
-                    step.phase.as_str()
-                )));
-            }
+            print_step_change(old, step, console);
         }
         status = latest;
     }
@@ -326,6 +277,18 @@ async fn follow(mut status: RolloutStatus, client: &Client, console: &mut Consol
         }
     };
     Err(error.into())
+}
+
+/// Prints a node's phase if it has changed, or if the node is at work and has a new message.
+fn print_step_change(old: &RolloutStep, step: &RolloutStep, console: &mut Console) {
+    let is_at_work =
+        !matches!(step.phase, StepPhase::Waiting | StepPhase::Done | StepPhase::Failed);
+    let has_new_message = is_at_work && step.message != old.message && !step.message.is_empty();
+    if step.phase != old.phase || has_new_message {
+        let message = if has_new_message { format!(" ({})", step.message) } else { String::new() };
+        let line = format!("{}: {}{message}", step.node, step.phase.as_str());
+        console.print_info(to_single_line(&line));
+    }
 }
 
 fn print_status(status: &RolloutStatus, console: &mut Console) -> CliResult {

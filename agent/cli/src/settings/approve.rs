@@ -33,7 +33,7 @@ pub(super) async fn approve_destination(
     let ApproveArgs { path, yes, wait: WaitArgs { wait, timeout } } = args;
     let Some(path) = path else { return list_pending_approvals(client, console).await };
     let pending = find_pending_approval(&path, client).await?;
-    if let Some(pending) = pending.as_ref().filter(|_| !yes) {
+    if !yes && let Some(pending) = &pending {
         let question = to_single_line(&format!("Send {} there?", pending.secrets.join(" and ")));
         if !console.can_prompt() {
             let message = format!("there is no terminal to confirm the destination of {path}");
@@ -44,7 +44,10 @@ pub(super) async fn approve_destination(
             return Err(ApiError::new(ErrorCode::Refused, "nothing was approved").into());
         }
     }
-    if let Some(pending) = pending.as_ref().filter(|_| yes && !console.wants_json()) {
+    if yes
+        && !console.wants_json()
+        && let Some(pending) = &pending
+    {
         console.print_table(&destination_table(pending))?;
     }
     // Send the document's ETag, so that the approval fails if the destination changed after it was
@@ -79,8 +82,8 @@ pub(super) async fn warn_if_approval_pending(path: &str, client: &Client, consol
 /// Warns about every document whose secrets are withheld until its destination is approved. Called
 /// after a write to many documents.
 pub(super) async fn warn_of_all_pending_approvals(client: &Client, console: &mut Console) {
-    let all = client.call(&ListPendingApprovals::default()).await.unwrap_or_default();
-    all.iter().for_each(|pending| print_approval_warning(pending, console));
+    let approvals = client.call(&ListPendingApprovals::default()).await.unwrap_or_default();
+    approvals.iter().for_each(|pending| print_approval_warning(pending, console));
 }
 
 fn print_approval_warning(
@@ -98,24 +101,21 @@ async fn find_pending_approval(
     client: &Client,
 ) -> Result<Option<PendingApproval>, ApiError> {
     let prefix = to_nfc(path).into_owned();
-    let all = client.call(&ListPendingApprovals { prefix: prefix.clone() }).await?;
-    Ok(all.into_iter().find(|pending| pending.path == prefix))
+    let approvals = client.call(&ListPendingApprovals { prefix: prefix.clone() }).await?;
+    Ok(approvals.into_iter().find(|pending| pending.path == prefix))
 }
 
 async fn list_pending_approvals(client: &Client, console: &mut Console) -> CliResult {
-    let all = client.call(&ListPendingApprovals::default()).await?;
+    let approvals = client.call(&ListPendingApprovals::default()).await?;
     if console.wants_json() {
-        return console.print_json(&all);
+        return console.print_json(&approvals);
     }
-    for pending in &all {
-        console.print_line(&to_single_line(&format!(
-            "{}: {}",
-            pending.path,
-            pending.secrets.join(", ")
-        )))?;
+    for pending in &approvals {
+        let heading = format!("{}: {}", pending.path, pending.secrets.join(", "));
+        console.print_line(&to_single_line(&heading))?;
         console.print_table(&destination_table(pending))?;
     }
-    console.print_info(match all.is_empty() {
+    console.print_info(match approvals.is_empty() {
         true => "no secret waits for an approval",
         false => "`peerage settings approve PATH` lets the secrets go to that destination",
     });

@@ -1,7 +1,6 @@
 //! `FIELD=VALUE` arguments, whose value may also come from a file, stdin or a prompt.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -75,11 +74,9 @@ fn read_file_value(file: &Path, console: &mut Console) -> Result<String, ApiErro
 fn prompt_secret(field: &str, console: &mut Console) -> Result<String, CliError> {
     let typed = console.prompt_secret(field)?.unwrap_or_default();
     if ["", "{"].contains(&typed.trim()) || typed.starts_with("-----BEGIN") {
-        let error = ApiError::new(
-            ErrorCode::BadRequest,
-            format!("{field} was not set: type it in one line"),
-        );
-        return Err(error.hint(format!("pass a multi-line secret as {field}=@FILE")).into());
+        let message = format!("{field} was not set: type it in one line");
+        let hint = format!("pass a multi-line secret as {field}=@FILE");
+        return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
     }
     Ok(typed)
 }
@@ -109,10 +106,11 @@ pub(crate) async fn read_assignments(
             AssignmentSource::File(file) if is_standard_stream(&file) => {
                 if is_secret && console.can_prompt() {
                     prompt_secret(&field, console)?.into()
-                } else if mem::replace(&mut stdin_is_read, true) {
+                } else if stdin_is_read {
                     let message = "stdin can be the value of one field only";
                     return Err(ApiError::new(ErrorCode::BadRequest, message).into());
                 } else {
+                    stdin_is_read = true;
                     read_file_value(&file, console)?.into()
                 }
             }
@@ -139,7 +137,7 @@ pub(super) async fn secret_fields(path: &str, client: &Client) -> BTreeSet<Strin
     // and most fields are not secret.
     let sections = client.call(&ListSections { section: path.to_owned() }).await;
     let sections = sections.unwrap_or_default();
-    let types = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
+    let types = sections.iter().flat_map(|section| &section.types).flat_map(|kind| &kind.fields);
     let fields = types.chain(sections.iter().flat_map(|section| &section.fields));
     let of_section = fields.filter(|field| field.secret).map(|field| field.name.clone());
     let stored =

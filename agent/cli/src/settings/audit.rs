@@ -35,22 +35,17 @@ pub(super) async fn list_audit_entries(
 fn audit_table(entries: &[AuditEntry]) -> Table {
     let mut table = Table::new(&["AT", "ACTOR", "CURRENT", "CHANGE", "REVERT WITH"]);
     for entry in entries {
-        let AuditEntry { change: wrote, path, .. } = entry;
-        let did = match entry.kind {
+        let AuditEntry { change, path, .. } = entry;
+        let description = match entry.kind {
             AuditEntryKind::Settings => {
-                let wrote = describe_change(&wrote.set, &wrote.unset, wrote.removed);
-                to_single_line(&format!("{path}: {wrote}"))
+                let wrote = describe_change(&change.set, &change.unset, change.removed);
+                format!("{path}: {wrote}")
             }
-            _ => to_single_line(&entry.message),
+            _ => entry.message.clone(),
         };
-        let holds = if entry.current { "yes" } else { "no" };
-        table.add_row([
-            &*entry.at,
-            &entry.actor,
-            holds,
-            &did,
-            or_unknown(entry.command.as_deref()),
-        ]);
+        let is_current = if entry.current { "yes" } else { "no" };
+        let command = or_unknown(entry.command.as_deref());
+        table.add_row([&*entry.at, &entry.actor, is_current, &description, command]);
     }
     table
 }
@@ -64,9 +59,9 @@ pub(super) async fn revert_node_changes(
     if console.wants_json() {
         console.print_json(&outcome)?;
     } else {
-        revert_report_lines(&outcome)
-            .iter()
-            .for_each(|line| console.print_info(to_single_line(line)));
+        for line in revert_report_lines(&outcome) {
+            console.print_info(to_single_line(&line));
+        }
     }
     if outcome.dry_run {
         return Ok(());
@@ -86,10 +81,10 @@ pub(super) async fn revert_node_changes(
 
 /// Describes the revert of one document in one line.
 pub(super) fn describe_revert(RevertedDocument { path, set, unset }: &RevertedDocument) -> String {
-    let back = (!set.is_empty()).then(|| format!("{} restored", set.join(", ")));
-    let gone = (!unset.is_empty()).then(|| format!("{} unset", unset.join(", ")));
-    let what: Vec<_> = back.into_iter().chain(gone).collect();
-    format!("{path}: {}", what.join("; "))
+    let restored = (!set.is_empty()).then(|| format!("{} restored", set.join(", ")));
+    let removed = (!unset.is_empty()).then(|| format!("{} unset", unset.join(", ")));
+    let parts: Vec<_> = restored.into_iter().chain(removed).collect();
+    format!("{path}: {}", parts.join("; "))
 }
 
 /// Formats the result of `settings revert --by`: one line per affected document, field, invitation

@@ -1,4 +1,8 @@
 //! `settings edit`: edits a document as TOML in the user's editor, with help for each field.
+//!
+//! The editor reopens until the document is saved or the user gives up. [`EditorContent`] is the
+//! state of that loop. Each save is a compare-and-swap on the document's ETag, and a concurrent
+//! change leads to a three-way merge. Text that cannot be saved is kept in a file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -46,12 +50,12 @@ pub(super) async fn edit_document(
     let section = client.call(&ListSections { section: path.clone() }).await;
     let section = section.ok().and_then(|mut found| found.pop());
     let mut editor_text = render_toml(&path, &last_read.fields, section.as_ref())?;
-    let mut last = EditorContent::Stored;
-    let mut offered = last_read.fields.get("type").cloned();
+    let mut content = EditorContent::Stored;
+    let mut rendered_type = last_read.fields.get("type").cloned();
     loop {
         let edited = run_editor(&editor_text).await?;
         if edited == editor_text {
-            match last {
+            match content {
                 EditorContent::Stored => {
                     console.print_info(format_args!("{path}: nothing was changed"));
                     return Ok(());
@@ -63,17 +67,15 @@ pub(super) async fn edit_document(
                 EditorContent::Merged => {}
             }
         }
+
+        // Try to save.
         let mut written = Fields::new();
         let saved = match parse_toml_fields(&path, &edited) {
             Ok(edited_fields) => {
                 written.clone_from(&edited_fields);
                 written.retain(|field, value| last_read.fields.get(field) != Some(value));
-                lag::with_replication_progress(
-                    save_edit(&mut last_read, edited_fields, &wait, client),
-                    client,
-                    console,
-                )
-                .await
+                let saving = save_edit(&mut last_read, edited_fields, &wait, client);
+                lag::with_replication_progress(saving, client, console).await
             }
             Err(error) => Err(EditSaveError { error, merged: None }),
         };
@@ -90,13 +92,15 @@ pub(super) async fn edit_document(
             }
             Err(unsaved) => unsaved,
         };
+
+        // Reopen the editor, with the error at the top.
         let text = match &merged {
             Some(merged) => render_toml(&path, merged, section.as_ref()),
             // If the user has changed the document's `type`, render the document again to list the
             // fields of the new type.
             None => match parse_toml_fields(&path, &edited) {
-                Ok(fields) if fields.get("type") != offered.as_ref() => {
-                    offered = fields.get("type").cloned();
+                Ok(fields) if fields.get("type") != rendered_type.as_ref() => {
+                    rendered_type = fields.get("type").cloned();
                     render_toml(&path, &fields, section.as_ref())
                 }
                 _ => Ok(edited.clone()),
@@ -107,7 +111,8 @@ pub(super) async fn edit_document(
             return Err(save_rejected_text(error, &text).into());
         }
         editor_text = with_error_note(&error, &text);
-        last = if merged.is_some() { EditorContent::Merged } else { EditorContent::Refused(error) };
+        content =
+            if merged.is_some() { EditorContent::Merged } else { EditorContent::Refused(error) };
     }
 }
 
@@ -167,21 +172,19 @@ async fn save_edit(
             Err(error) if error.code == ErrorCode::Changed && tries < TRIES_MAX => {}
             outcome => return Ok(Some(outcome?)),
         }
-        let now = read_document_or_empty(&last_read.path, client).await?;
-        let merged = merge_fields(&last_read.fields, &edited_fields, &now.fields);
-        *last_read = now;
+        let current = read_document_or_empty(&last_read.path, client).await?;
+        let merged = merge_fields(&last_read.fields, &edited_fields, &current.fields);
+        *last_read = current;
         if !merged.conflicts.is_empty() {
-            return Err(EditSaveError {
-                error: conflict_error(&merged.conflicts, &last_read.fields),
-                merged: Some(merged.fields),
-            });
+            let error = conflict_error(&merged.conflicts, &last_read.fields);
+            return Err(EditSaveError { error, merged: Some(merged.fields) });
         }
         edited_fields = merged.fields;
     }
 }
 
-fn conflict_error(conflicts: &BTreeSet<String>, now: &Fields) -> ApiError {
-    let states = conflicts.iter().map(|field| match now.get(field) {
+fn conflict_error(conflicts: &BTreeSet<String>, current: &Fields) -> ApiError {
+    let states = conflicts.iter().map(|field| match current.get(field) {
         Some(value) => format!("{field} is now {value}"),
         None => format!("{field} is now unset"),
     });
@@ -227,14 +230,14 @@ async fn run_editor(initial_text: &str) -> Result<String, CliError> {
     let ended = Command::new("sh").args(["-c", &command, "sh"]).arg(file.path()).status().await;
     let ended = ended.map_err(editor_error)?;
     let bytes = std::fs::read(file.path())?;
-    let is_new = bytes != initial_text.as_bytes();
+    let is_edited = bytes != initial_text.as_bytes();
     let text = match ended.success() {
         true => text::decode_text(&bytes).map_err(editor_error),
         false => Err(editor_error(format_args!("{editor} ended with {ended}"))
             .hint("set EDITOR to an editor, such as nano; nothing was changed")),
     };
     match text {
-        Err(error) if is_new => {
+        Err(error) if is_edited => {
             let (_, saved_path) = file.keep().map_err(|error| error.error)?;
             Err(with_file_hint(error, &saved_path).into())
         }
@@ -290,8 +293,8 @@ fn render_toml(
     {
         page += "\n# The document's type. The other fields depend on it: save, and open it again to \
              see them.\n";
-        for one in &section.types {
-            page += &format!("#type = \"{}\"    # {}\n", one.name, one.about);
+        for kind in &section.types {
+            page += &format!("#type = \"{}\"    # {}\n", kind.name, kind.about);
         }
     }
     for info in schema_fields.iter().filter(|info| !fields.contains_key(&info.name)) {
@@ -304,8 +307,8 @@ fn render_toml(
 }
 
 fn field_infos<'s>(section: &'s SectionInfo, of_type: Option<&str>) -> Vec<&'s FieldInfo> {
-    let own = section.types.iter().filter(|one| Some(one.name.as_str()) == of_type);
-    own.flat_map(|one| &one.fields).chain(&section.fields).collect()
+    let kinds = section.types.iter().filter(|kind| Some(kind.name.as_str()) == of_type);
+    kinds.flat_map(|kind| &kind.fields).chain(&section.fields).collect()
 }
 
 fn field_help(info: &FieldInfo) -> String {

@@ -36,16 +36,16 @@ pub(crate) fn document_type(fields: &Fields) -> Option<&str> {
 }
 
 /// Returns whether a document should take effect on a node: it is not disabled, stored only or for
-/// other nodes, and neither are its vnet and zone, which are looked up in `all`.
+/// other nodes, and neither are its vnet and zone, which are looked up in `documents`.
 pub(crate) fn is_meant_for_node(
     document: &Document,
-    all: &[Document],
+    documents: &[Document],
     marks: &StoredOnly,
     (name, id): (&str, &str),
 ) -> bool {
     let chain = std::iter::successors(Some(document), |child| {
         let parent = child.fields.get("vnet").or(child.fields.get("zone"))?.as_str()?;
-        all.iter().find(|document| document.path.strip_prefix("network/") == Some(parent))
+        documents.iter().find(|document| document.path.strip_prefix("network/") == Some(parent))
     });
     chain.take(NETWORK_DEPTH_MAX).all(|Document { path, fields, .. }| {
         let nodes = fields.get("nodes").and_then(Value::as_array);
@@ -74,7 +74,9 @@ impl StoredOnly {
     }
 
     fn has_type(&self, path: &str, of_type: Option<&str>) -> bool {
-        self.marks_at(path).zip(of_type).is_some_and(|(marks, name)| lists(&marks["types"], name))
+        self.marks_at(path)
+            .zip(of_type)
+            .is_some_and(|(marks, name)| contains_name(&marks["types"], name))
     }
 
     /// Warns if the document's type, or any of the `written` fields, is stored only, or if its path
@@ -86,10 +88,8 @@ impl StoredOnly {
         client: &Client,
         console: &mut Console,
     ) {
-        if let Some(meant) = likely_path(
-            path,
-            self.0.iter().map(|section| (section.name.as_str(), section.id.is_some())),
-        ) {
+        let sections = self.0.iter().map(|section| (section.name.as_str(), section.id.is_some()));
+        if let Some(meant) = likely_path(path, sections) {
             console.warn(to_single_line(&format!(
                 "{path} is not in a built-in section, so peerage only stores it: did you mean {meant}?"
             )));
@@ -109,9 +109,9 @@ impl StoredOnly {
         let of_type = of_type.unwrap_or_default();
         let fields = written.keys().map(String::as_str);
         let fields =
-            Vec::from_iter(fields.filter(|field| lists(&marks["fields"][&of_type], field)));
+            Vec::from_iter(fields.filter(|field| contains_name(&marks["fields"][&of_type], field)));
         let subject = match &fields[..] {
-            _ if lists(&marks["types"], &of_type) => format!("the type {of_type} is"),
+            _ if contains_name(&marks["types"], &of_type) => format!("the type {of_type} is"),
             [] => return,
             [field] => format!("{field} is"),
             _ => format!("{} are", fields.join(", ")),
@@ -167,7 +167,7 @@ fn split_like<'p>(path: &'p str, section: &str) -> (&'p str, &'p str) {
     path.split_at(end.map_or(path.len(), |(at, _)| at))
 }
 
-fn lists(list: &Value, name: &str) -> bool {
+fn contains_name(list: &Value, name: &str) -> bool {
     list.as_array().is_some_and(|list| list.iter().any(|listed| listed == name))
 }
 
@@ -220,19 +220,19 @@ async fn await_warnings(
     client: &Client,
 ) -> Option<Vec<String>> {
     let request = ListDocuments { prefix: section.to_owned(), ..ListDocuments::default() };
-    let all = timeout_at(deadline, client.call(&request)).await.ok()?.ok()?;
-    let document = all.iter().find(|document| document.path == path)?;
+    let documents = timeout_at(deadline, client.call(&request)).await.ok()?.ok()?;
+    let document = documents.iter().find(|document| document.path == path)?;
     let marks = timeout_at(deadline, StoredOnly::fetch(path, client)).await.ok()?;
     let request = ListApplyStatus { path: path.to_owned() };
     let mut warnings = vec![format!(
         "whether {path} is in effect is not known yet: `peerage settings status {path}`"
     )];
     while let Ok(statuses) = timeout_at(deadline + QUERY_GRACE, client.call(&request)).await {
-        let progress = statuses.ok()?;
-        let latest = progress.iter().filter_map(|node| node.stamp.as_ref()).max();
+        let statuses = statuses.ok()?;
+        let latest = statuses.iter().filter_map(|node| node.stamp.as_ref()).max();
         let mut nodes_by_problem = BTreeMap::<NodeProblem, Vec<&str>>::new();
-        for status in &progress {
-            if is_meant_for_node(document, &all, &marks, (&status.name, &status.id))
+        for status in &statuses {
+            if is_meant_for_node(document, &documents, &marks, (&status.name, &status.id))
                 && let Some(problem) = node_problem(status, path, latest)
             {
                 nodes_by_problem.entry(problem).or_default().push(&status.name);
@@ -251,7 +251,7 @@ async fn await_warnings(
                 }
             }
         }));
-        let statuses = progress;
+
         warnings.extend(warnings_of(path, &statuses));
         if !is_pending || Instant::now() + POLL_INTERVAL >= deadline {
             break;

@@ -94,20 +94,20 @@ pub(super) async fn apply_documents(
     if !dry_run {
         super::approve::warn_of_all_pending_approvals(client, console).await;
     }
+    // The changed paths come before the removed ones.
+    let (changed, removed) = applied.paths.split_at(applied.changed.min(applied.paths.len()));
     if console.wants_json() {
         console.print_json(&applied)?;
     } else {
-        let (changed, removed) = applied.paths.split_at(applied.changed.min(applied.paths.len()));
-        let verbs = match dry_run {
-            true => ["would change", "would be removed"],
-            false => ["changed", "removed"],
-        };
+        let verbs =
+            if dry_run { ["would change", "would be removed"] } else { ["changed", "removed"] };
         for (paths, verb) in [changed, removed].into_iter().zip(verbs) {
-            paths.iter().for_each(|path| console.print_info(format!("{path}: {verb}")));
+            for path in paths {
+                console.print_info(format!("{path}: {verb}"));
+            }
         }
         console.print_info(summarize_apply_result(&applied));
     }
-    let changed = &applied.paths[..applied.changed.min(applied.paths.len())];
     let changed_paths = BTreeSet::from_iter(changed);
     let marks = effect::StoredOnly::fetch("", client).await;
     for document in documents.iter().filter(|document| changed_paths.contains(&document.path)) {
@@ -164,13 +164,9 @@ pub(super) async fn print_diff(
         let fields = set.keys().chain(unset).chain(was.keys().filter(|_| *removed));
         for field in fields.collect::<BTreeSet<_>>() {
             for (sign, values) in [('-', was), ('+', set)] {
-                if let Some(shown) = values.get(field) {
-                    console.print_line(&format!(
-                        "  {sign} {}={}",
-                        to_single_line(field),
-                        format_value(shown)
-                    ))?;
-                }
+                let Some(value) = values.get(field) else { continue };
+                let line = format!("  {sign} {}={}", to_single_line(field), format_value(value));
+                console.print_line(&line)?;
             }
         }
     }

@@ -19,7 +19,7 @@ pub(super) async fn print_replication_lag(client: &Client, console: &mut Console
     let mut table = Table::new(&["NAME", "SETTINGS", "BEHIND", "SINCE", "REPORTED", "REASON"]);
     for member in &members {
         let Lag { name, digest, in_sync, age_s, since, message, .. } = member;
-        let holds = match (in_sync, digest) {
+        let settings = match (in_sync, digest) {
             (true, _) => "the same".to_owned(),
             (false, Some(digest)) => format!("other settings ({})", abbreviate_id(digest)),
             (false, None) => UNKNOWN.to_owned(),
@@ -31,7 +31,7 @@ pub(super) async fn print_replication_lag(client: &Client, console: &mut Console
         });
         table.add_row([
             name.as_str(),
-            &holds,
+            &settings,
             &behind,
             or_unknown(since.as_deref()),
             &reported,

@@ -18,23 +18,27 @@ pub(super) async fn apply(
     client: &Client,
     console: &mut Console,
 ) -> Result<Applied, ApiError> {
-    let with = |documents: Vec<Document>| ApplyDocuments { documents, ..request.clone() };
-    if let Some(len) = part_len.filter(|_| !documents.is_empty()) {
-        let requests = documents.chunks(len.get()).map(|part| with(part.to_vec()));
+    if let Some(len) = part_len
+        && !documents.is_empty()
+    {
+        let requests =
+            documents.chunks(len.get()).map(|part| with_documents(request, part.to_vec()));
         return send_all(requests.collect(), client, console).await;
     }
+
+    // Try one commit first: only the agent knows how many documents differ, and so whether they fit.
     let parts = apply_parts::split(documents);
-    // Only the agent knows how many documents differ, and so whether they fit into one commit.
-    let whole = with(documents.to_vec());
+    let whole = with_documents(request, documents.to_vec());
     let fits_one_request = check_size(&whole).is_ok();
     match send_all(vec![whole], client, console).await {
         Err(error) if error.code == ErrorCode::TooLarge && parts.len() > 1 => {}
-        whole => return whole,
+        result => return result,
     }
+
     let part_count = parts.len();
     let mut requests = Vec::new();
     for part in parts {
-        let part = with(part.into_iter().cloned().collect());
+        let part = with_documents(request, part.into_iter().cloned().collect());
         requests.push(ApplyDocuments { prune: None, prune_fields: request.prune.clone(), ..part });
     }
 
@@ -43,26 +47,40 @@ pub(super) async fn apply(
     if let Some(prune) = &request.prune {
         let prefix = to_nfc(prune.trim_end_matches('/'));
         let kept = documents.iter().filter(|document| to_nfc(&document.path).starts_with(&*prefix));
-        let kept =
-            kept.map(|document| Document { path: document.path.clone(), ..Document::default() });
-        let kept = Vec::from_iter(kept);
+        let kept = Vec::from_iter(
+            kept.map(|document| Document { path: document.path.clone(), ..Document::default() }),
+        );
         named_twice = kept.len();
-        requests.push(with(kept));
+        requests.push(with_documents(request, kept));
     }
-    // The agent gives the same code for one name or document that is too long, which no split helps.
-    for part in requests.iter().filter(|_| fits_one_request && !request.dry_run) {
-        match client.call(&ApplyDocuments { dry_run: true, ..part.clone() }).await {
-            Err(error) if error.code == ErrorCode::TooLarge => return Err(error),
-            _ => {}
-        }
-    }
+
     if !request.dry_run {
+        if fits_one_request {
+            check_parts_fit(&requests, client).await?;
+        }
         console.print_info(format_args!(
             "the documents are too large for one commit, and are written in {part_count} parts"
         ));
     }
     let applied = send_all(requests, client, console).await?;
     Ok(Applied { unchanged: applied.unchanged.saturating_sub(named_twice), ..applied })
+}
+
+fn with_documents(request: &ApplyDocuments, documents: Vec<Document>) -> ApplyDocuments {
+    ApplyDocuments { documents, ..request.clone() }
+}
+
+/// Fails if a dry run finds a part too large. The agent gives that code also for one name or
+/// document that is too long, which no split helps.
+async fn check_parts_fit(parts: &[ApplyDocuments], client: &Client) -> Result<(), ApiError> {
+    for part in parts {
+        if let Err(error) = client.call(&ApplyDocuments { dry_run: true, ..part.clone() }).await
+            && error.code == ErrorCode::TooLarge
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// Sends one or more requests in order, and adds up their results.
@@ -74,10 +92,10 @@ async fn send_all(
     // Check the size of every part before writing any, so that an oversized part does not leave the
     // file half applied.
     requests.iter().try_for_each(check_size)?;
-    let mut all: Option<Applied> = None;
+    let mut total: Option<Applied> = None;
     for request in requests {
         let done = lag::with_replication_progress(client.call(&request), client, console).await;
-        all = Some(match all {
+        total = Some(match total {
             Some(before) => {
                 let done = done.map_err(|error| with_partial_result(&before, error))?;
                 combine(before, done)
@@ -85,7 +103,7 @@ async fn send_all(
             None => done?,
         });
     }
-    Ok(all.expect("there is at least one request"))
+    Ok(total.expect("there is at least one request"))
 }
 
 fn check_size(request: &ApplyDocuments) -> Result<(), ApiError> {
@@ -124,13 +142,8 @@ pub(super) fn summarize_apply_result(applied: &Applied) -> String {
     let Applied { changed, unchanged, removed, dry_run, .. } = applied;
     let done = if *dry_run { "would be " } else { "" };
     if *changed + *removed == 0 {
-        return format!(
-            "nothing to change: {unchanged} {} up to date",
-            match unchanged {
-                1 => "document is",
-                _ => "documents are",
-            }
-        );
+        let subject = if *unchanged == 1 { "document is" } else { "documents are" };
+        return format!("nothing to change: {unchanged} {} up to date", subject);
     }
     let noun = if *changed == 1 { "document" } else { "documents" };
     let mut summary = format!("{changed} {noun} {done}changed, {unchanged} unchanged");

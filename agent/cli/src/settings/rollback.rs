@@ -21,9 +21,9 @@ pub(super) async fn roll_back_settings(
         console.print_json(&outcome)?;
     } else {
         let RollbackOutcome { documents, lost, dry_run, .. } = &outcome;
-        documents
-            .iter()
-            .for_each(|back| console.print_info(to_single_line(&describe_revert(back))));
+        for document in documents {
+            console.print_info(to_single_line(&describe_revert(document)));
+        }
         for LostField { path, field } in lost {
             console.print_info(to_single_line(&format!(
                 "{path}: {field} is unchanged: its value at that time is no longer stored"

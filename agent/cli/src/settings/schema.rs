@@ -25,13 +25,13 @@ pub(super) async fn print_schema(
     console: &mut Console,
 ) -> CliResult {
     let SchemaArgs { section, of_type } = args;
-    let all = section.is_none();
+    let lists_all = section.is_none();
     let sections =
         client.call(&ListSections { section: section.clone().unwrap_or_default() }).await?;
     if console.wants_json() {
         return console.print_json(&sections);
     }
-    if all {
+    if lists_all {
         let mut table = Table::new(&["SECTION", "DESCRIPTION"]);
         sections.iter().for_each(|section| table.add_row([&section.name, &section.about]));
         console.print_table(&table)?;
@@ -53,7 +53,7 @@ fn print_section(section: &SectionInfo, of_type: Option<&str>, console: &mut Con
     let Some(wanted) = of_type else {
         if !types.is_empty() {
             let mut table = Table::new(&["TYPE", "DESCRIPTION"]).indented(2);
-            types.iter().for_each(|one| table.add_row([&one.name, &one.about]));
+            types.iter().for_each(|kind| table.add_row([&kind.name, &kind.about]));
             console.print_table(&table)?;
             console.print_info(format!(
                 "`peerage settings schema {name} TYPE` shows the fields of a type"
@@ -61,8 +61,8 @@ fn print_section(section: &SectionInfo, of_type: Option<&str>, console: &mut Con
         }
         return console.print_table(&fields_table(section.fields.iter()));
     };
-    let Some(found) = types.iter().find(|one| one.name == wanted) else {
-        let names: Vec<_> = types.iter().map(|one| one.name.as_str()).collect();
+    let Some(found) = types.iter().find(|kind| kind.name == wanted) else {
+        let names: Vec<_> = types.iter().map(|kind| kind.name.as_str()).collect();
         let hint = match &names[..] {
             [] => "this section has no types: leave the type out".to_owned(),
             names => format!("it has: {}", names.join(", ")),

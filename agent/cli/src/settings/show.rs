@@ -11,7 +11,7 @@ use peerage_api::settings::secrets::{
 };
 use peerage_api::settings::{
     Conflict, Edit, FieldMeta, Fields, GetDocument, GetHistory, ListConflicts, ListDocuments,
-    LosingEdit,
+    LosingEdit, StampedDocument,
 };
 use peerage_api::{ApiError, ErrorCode, is_sealed, to_nfc};
 
@@ -170,14 +170,12 @@ impl GetArgs {
 
 /// Fails if requested secrets could not be decrypted, naming each field and the reason.
 fn check_decrypted<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> CliResult {
-    let reasons = Vec::from_iter(
-        unopened.map(|(field, why)| to_single_line(&format!("cannot decrypt {field}: {why}"))),
-    );
+    let reasons = unopened.map(|(field, why)| format!("cannot decrypt {field}: {why}"));
+    let reasons = Vec::from_iter(reasons).join("; ");
     if reasons.is_empty() {
-        Ok(())
-    } else {
-        Err(ApiError::new(ErrorCode::Refused, reasons.join("; ")).into())
+        return Ok(());
     }
+    Err(ApiError::new(ErrorCode::Refused, to_single_line(&reasons)).into())
 }
 
 pub(super) async fn print_document(
@@ -189,40 +187,46 @@ pub(super) async fn print_document(
         GetDocument { path: args.path, at: args.at, full: args.full, reveal: args.reveal };
     let is_current = args.backup.file.is_none() && request.at.is_none();
     let document = client_for_backup_or_agent(args.backup, client, console)?.call(&request).await?;
-    let Some(field) = args.field else {
-        if console.wants_json() {
-            return console
-                .print_json(&document)
-                .and_then(|()| check_decrypted(document.unopened.iter()));
-        }
-        console.print_table(&fields_table(&document.fields, document.meta.as_ref()))?;
-        warn_of_schema_violations(&document.path, &document.faults, console);
-        if is_current {
-            warn_if_approval_pending(&document.path, client, console).await;
-        }
-        for tried in &document.tried {
-            let fields = tried.fields.join(", ");
-            console.print_info(format_args!(
-                "{fields} changed as a trial by {} on {} until {}; to keep it: peerage settings \
-                 confirm {}",
-                tried.actor, tried.writer, tried.until, document.path
-            ));
-        }
-        if let Some(fields) = &document.in_force {
-            console.print_info(match describe_change(fields, &[], false) {
-                fields if fields.is_empty() => "no valid state is known".to_owned(),
-                fields => format!("the last valid state: {fields}"),
-            });
-        }
+    if let Some(field) = &args.field {
+        return print_field(&document, field, console);
+    }
+    if console.wants_json() {
+        console.print_json(&document)?;
         return check_decrypted(document.unopened.iter());
-    };
-    let Some(found) = document.fields.get(&*to_nfc(&field)) else {
+    }
+
+    console.print_table(&fields_table(&document.fields, document.meta.as_ref()))?;
+    warn_of_schema_violations(&document.path, &document.faults, console);
+    if is_current {
+        warn_if_approval_pending(&document.path, client, console).await;
+    }
+    for tried in &document.tried {
+        let fields = tried.fields.join(", ");
+        console.print_info(format_args!(
+            "{fields} changed as a trial by {} on {} until {}; to keep it: peerage settings \
+             confirm {}",
+            tried.actor, tried.writer, tried.until, document.path
+        ));
+    }
+    if let Some(fields) = &document.in_force {
+        console.print_info(match describe_change(fields, &[], false) {
+            fields if fields.is_empty() => "no valid state is known".to_owned(),
+            fields => format!("the last valid state: {fields}"),
+        });
+    }
+    check_decrypted(document.unopened.iter())
+}
+
+/// Prints the bare value of one field.
+fn print_field(document: &StampedDocument, field: &str, console: &mut Console) -> CliResult {
+    let name = to_nfc(field);
+    let Some(found) = document.fields.get(&*name) else {
         let message = format!("there is no field {field:?} in {}", document.path);
         let fields: Vec<&str> = document.fields.keys().map(String::as_str).collect();
         let hint = format!("it has: {}", fields.join(", "));
         return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint).into());
     };
-    check_decrypted(document.unopened.get_key_value(&*to_nfc(&field)).into_iter())?;
+    check_decrypted(document.unopened.get_key_value(&*name).into_iter())?;
     if is_sealed(found) && !console.wants_json() {
         let message = format!("{field} is a secret");
         let hint = format!("`peerage settings get {} {field} --reveal` shows it", document.path);
@@ -296,6 +300,10 @@ pub(super) async fn list_exposed_secrets(client: &Client, console: &mut Console)
     if console.wants_json() {
         return console.print_json(&exposed);
     }
+    if exposed.is_empty() {
+        console.print_info("no former member knows a secret");
+        return Ok(());
+    }
     let mut table = Table::new(&["DOCUMENT", "FIELD", "KNOWN TO"]);
     for ExposedSecret { path, field, known_to } in &exposed {
         let known_to = match known_to.as_slice() {
@@ -304,39 +312,39 @@ pub(super) async fn list_exposed_secrets(client: &Client, console: &mut Console)
         };
         table.add_row([&to_single_line(path), field, &known_to]);
     }
-    match exposed.len() {
-        0 => console.print_info("no former member knows a secret"),
-        secrets => {
-            console.print_table(&table)?;
-            console.print_info(format_args!(
-                "{} to rotate: change each where it is used, then here with `peerage settings set`",
-                format_count(secrets as u64, "secret")
-            ));
-            if exposed.iter().any(|secret| secret.path.starts_with(USER_PATH_PREFIX)) {
-                console.print_info("`peerage user totp NAME` gives a user a new TOTP key");
-            }
-            if exposed.iter().any(|secret| secret.path == BACKUP_SCHEDULE_PATH) {
-                console.print_info("`peerage backup-schedule set --passphrase-stdin` changes the passphrase of backups");
-            }
-            for name in exposed.iter().filter_map(|secret| secret.path.strip_prefix(REALM_RECORDS))
-            {
-                console.print_info(format_args!(
-                    "`peerage realm set {name} --secret-stdin` stores a new secret"
-                ));
-            }
-            if exposed.iter().any(|secret| secret.path == "ca") {
-                console
-                    .print_info("`peerage ca rotate`, and then --finish, gives the CA a new key");
-            }
-            let keys = exposed.iter().filter(|secret| secret.field == "key");
-            for name in keys.filter_map(|secret| secret.path.strip_prefix("acme/accounts/")) {
-                console.print_info(format_args!(
-                    "`peerage acme account rollover {name}` gives that account a new key"
-                ));
-            }
-        }
-    }
+    console.print_table(&table)?;
+    console.print_info(format_args!(
+        "{} to rotate: change each where it is used, then here with `peerage settings set`",
+        format_count(exposed.len() as u64, "secret")
+    ));
+    print_rotation_hints(&exposed, console);
     Ok(())
+}
+
+/// Names the commands that rotate the secrets which `settings set` cannot change.
+fn print_rotation_hints(exposed: &[ExposedSecret], console: &mut Console) {
+    if exposed.iter().any(|secret| secret.path.starts_with(USER_PATH_PREFIX)) {
+        console.print_info("`peerage user totp NAME` gives a user a new TOTP key");
+    }
+    if exposed.iter().any(|secret| secret.path == BACKUP_SCHEDULE_PATH) {
+        console.print_info(
+            "`peerage backup-schedule set --passphrase-stdin` changes the passphrase of backups",
+        );
+    }
+    for name in exposed.iter().filter_map(|secret| secret.path.strip_prefix(REALM_RECORDS)) {
+        console.print_info(format_args!(
+            "`peerage realm set {name} --secret-stdin` stores a new secret"
+        ));
+    }
+    if exposed.iter().any(|secret| secret.path == "ca") {
+        console.print_info("`peerage ca rotate`, and then --finish, gives the CA a new key");
+    }
+    let keys = exposed.iter().filter(|secret| secret.field == "key");
+    for name in keys.filter_map(|secret| secret.path.strip_prefix("acme/accounts/")) {
+        console.print_info(format_args!(
+            "`peerage acme account rollover {name}` gives that account a new key"
+        ));
+    }
 }
 
 pub(super) async fn list_conflicts(client: &Client, console: &mut Console) -> CliResult {

@@ -21,13 +21,12 @@ pub(super) async fn print_apply_status(
     console: &mut Console,
 ) -> CliResult {
     let request = ListApplyStatus { path: args.path };
-    let progress = console.with_progress("querying the nodes", client.call(&request)).await?;
+    let statuses = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
-        return console.print_json(&progress);
+        return console.print_json(&statuses);
     }
-    let statuses = progress;
     console.print_table(&apply_status_table(&statuses))?;
-    console.print_info(format_args!("{}", summarize(&statuses)));
+    console.print_info(summarize(&statuses));
     effect::warnings_of(&request.path, &statuses).iter().for_each(|warning| console.warn(warning));
     if let Ok(document) =
         client.call(&GetDocument { path: request.path, ..GetDocument::default() }).await
@@ -87,35 +86,26 @@ pub(super) async fn send_test(
     console: &mut Console,
 ) -> CliResult {
     let tested = console.with_progress("sending", client.call(request)).await?;
-    if console.wants_json() {
-        return console.print_json(&tested);
-    }
-    console.print_info(format_args!("{} sent a test to {}", tested.node, tested.path));
-    Ok(())
+    console.print_result(&tested, format!("{} sent a test to {}", tested.node, tested.path))
 }
 
 fn apply_status_table(statuses: &[NodeApplyStatus]) -> Table {
     let mut table = Table::new(&["NAME", "STORED", "APPLIED", "USED BY", "WHERE", "WHY"]);
-    for effect in statuses {
-        let set = match (effect.answered, &effect.stamp) {
+    for status in statuses {
+        let name = status.name.as_str();
+        let stored = match (status.answered, &status.stamp) {
             (false, _) => UNKNOWN,
             (true, None) => "nothing",
             (true, Some(stamp)) => stamp,
         };
-        if effect.uses.is_empty() {
-            let why = if effect.answered { UNKNOWN } else { "it does not answer" };
-            table.add_row([effect.name.as_str(), set, UNKNOWN, UNKNOWN, UNKNOWN, why]);
+        if status.uses.is_empty() {
+            let why = if status.answered { UNKNOWN } else { "it does not answer" };
+            table.add_row([name, stored, UNKNOWN, UNKNOWN, UNKNOWN, why]);
         }
-        for one in effect.uses.iter().filter(|usage| usage.by != Use::WARNING) {
-            let has = one.stamp.as_deref().unwrap_or("nothing");
-            table.add_row([
-                effect.name.as_str(),
-                set,
-                has,
-                &one.by,
-                &one.at,
-                or_unknown(one.why.as_deref()),
-            ]);
+        for usage in status.uses.iter().filter(|usage| usage.by != Use::WARNING) {
+            let applied = usage.stamp.as_deref().unwrap_or("nothing");
+            let why = or_unknown(usage.why.as_deref());
+            table.add_row([name, stored, applied, &usage.by, &usage.at, why]);
         }
     }
     table

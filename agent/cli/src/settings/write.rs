@@ -138,12 +138,8 @@ pub(super) async fn confirm_trial(
     console: &mut Console,
 ) -> CliResult {
     let ConfirmArgs { path, wait: WaitArgs { wait, timeout } } = args;
-    write_and_check_replication(
-        &ConfirmTrial { path, wait, timeout: Some(timeout), if_match: None },
-        client,
-        console,
-    )
-    .await
+    let request = ConfirmTrial { path, wait, timeout: Some(timeout), if_match: None };
+    write_and_check_replication(&request, client, console).await
 }
 
 /// Remove fields of a document, or the whole document.
@@ -305,7 +301,7 @@ where
     if console.wants_json() {
         console.print_json(&outcome)?;
     } else if O::METHOD == Method::Delete && outcome.changed {
-        console.print_info(describe_change(&outcome, "removed"));
+        console.print_info(describe_outcome(&outcome, "removed"));
     } else {
         console.print_info(describe_write(&outcome));
     }
@@ -317,10 +313,10 @@ where
 
 /// Describes the outcome of a write.
 pub(super) fn describe_write(outcome: &WriteOutcome) -> String {
-    describe_change(outcome, "written")
+    describe_outcome(outcome, "written")
 }
 
-fn describe_change(outcome: &WriteOutcome, done: &str) -> String {
+fn describe_outcome(outcome: &WriteOutcome, done: &str) -> String {
     let WriteOutcome { path, wait, .. } = outcome;
     match (outcome.changed, wait.of) {
         (false, _) => format!("{path}: nothing to change"),

@@ -10,7 +10,6 @@ use peerage_api::access::realms::{
     UnlinkUser,
 };
 use peerage_api::{ApiError, ErrorCode};
-use serde::Serialize;
 
 use self::options::{RealmArgs, parse_rule};
 use self::output::{find_realm, print_problems, print_realm, print_realms};
@@ -158,7 +157,7 @@ pub(crate) async fn run_realm_command(
                 "the realm {} was synced: `peerage user list` shows its users",
                 synced.realm
             );
-            print_result(&synced, &message, console)
+            console.print_result(&synced, message)
         }
         RealmCommand::Link(args) => link::link_users(args, client, console).await,
         RealmCommand::Unlink { realm, user, confirmation } => {
@@ -168,27 +167,17 @@ pub(crate) async fn run_realm_command(
                 "{0} is a local user now: `peerage user passwd {0}` sets a password",
                 details.user.name
             );
-            print_result(&details, &message, console)
+            console.print_result(&details, message)
         }
         RealmCommand::Remove { realm, confirmation } => {
-            confirmation.ask(
-                &format!("Remove the realm {realm}, and revoke the tokens of its users?"),
-                console,
-            )?;
+            let question = format!("Remove the realm {realm}, and revoke the tokens of its users?");
+            confirmation.ask(&question, console)?;
             let removed = client.call(&RemoveRealm { realm }).await?;
             let message =
                 format!("the realm {} was removed; its users stay, without access", removed.realm);
-            print_result(&removed, &message, console)
+            console.print_result(&removed, message)
         }
     }
-}
-
-fn print_result(result: &impl Serialize, message: &str, console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(result);
-    }
-    console.print_info(message);
-    Ok(())
 }
 
 fn is_option(word: &str) -> bool {

@@ -42,37 +42,15 @@ pub(super) async fn write_bundle(
         ("status", to_json(&status)),
     ];
     if let Ok(node) = status.map(|status| status.node.id) {
-        files.extend([
-            ("members", to_json(&client.call(&ListMembers {}).await)),
-            ("links", to_json(&client.call(&GetLinks {}).await)),
-            (
-                "host",
-                to_json(&client.call(&GetHost { node: node.clone(), check_disks: false }).await),
-            ),
-            (
-                "tasks",
-                to_json(
-                    &client
-                        .call(&ListTasks {
-                            limit: NonZeroU32::new(ListTasks::LIMIT_MAX),
-                            ..ListTasks::default()
-                        })
-                        .await,
-                ),
-            ),
-            (
-                "log",
-                to_json(
-                    &client
-                        .call(&GetAgentLog {
-                            node,
-                            tail: Some(LOG_LINES),
-                            ..GetAgentLog::default()
-                        })
-                        .await,
-                ),
-            ),
-        ]);
+        files.push(("members", to_json(&client.call(&ListMembers {}).await)));
+        files.push(("links", to_json(&client.call(&GetLinks {}).await)));
+        let host = GetHost { node: node.clone(), check_disks: false };
+        files.push(("host", to_json(&client.call(&host).await)));
+        let limit = NonZeroU32::new(ListTasks::LIMIT_MAX);
+        let tasks = ListTasks { limit, ..ListTasks::default() };
+        files.push(("tasks", to_json(&client.call(&tasks).await)));
+        let log = GetAgentLog { node, tail: Some(LOG_LINES), ..GetAgentLog::default() };
+        files.push(("log", to_json(&client.call(&log).await)));
     }
 
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);

@@ -62,30 +62,26 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
         client.call(&ListFormerNodes {})
     );
 
+    let unapproved = approvals.map(|approvals| {
+        approvals.iter().map(|approval| unapproved_finding(&approval.path)).collect()
+    });
+    let schedule = schedule.map(|schedule| schedule.map(check_schedule).unwrap_or_default());
+    let former_nodes =
+        former_nodes.map(|documents| documents.iter().map(former_nodes_finding).collect());
     let results = [
         ("members", members.map(|members| check_members(&members))),
         ("certificates", certs.map(|certs| check_certs(&certs))),
-        (
-            "secrets",
-            approvals.map(|approvals| {
-                approvals.iter().map(|approval| unapproved_finding(&approval.path)).collect()
-            }),
-        ),
+        ("secrets", unapproved),
         ("backup", backups.map(|page| vec![check_backup(&page)])),
         ("the backup jobs", check_backup_jobs(client).await),
         ("failover", check_failover(client).await),
-        (
-            "the schedule of backups",
-            schedule.map(|schedule| schedule.map(check_schedule).unwrap_or_default()),
-        ),
-        (
-            "the nodes of documents",
-            former_nodes.map(|all| all.iter().map(former_nodes_finding).collect()),
-        ),
+        ("the schedule of backups", schedule),
+        ("the nodes of documents", former_nodes),
     ];
-    let mut findings = results
-        .map(|(what, result)| result.unwrap_or_else(|error| vec![not_checked(what, &error)]))
-        .concat();
+    let mut findings = Vec::new();
+    for (what, result) in results {
+        findings.extend(result.unwrap_or_else(|error| vec![not_checked(what, &error)]));
+    }
     findings.extend(check_vm_settings(client).await);
     if let conflicts @ 1.. = status.settings.conflicts {
         findings.push(Finding::warning(
@@ -110,114 +106,113 @@ fn former_nodes_finding(former: &FormerNodes) -> Finding {
 }
 
 fn check_members(members: &[Member]) -> Vec<Finding> {
-    let current = members.iter().filter(|member| !member.state.is_gone());
-    let mut findings = Vec::new();
-    let mut versions = BTreeMap::<&str, Vec<&str>>::new();
-    for member @ Member { name, .. } in current.clone() {
-        if member.is_overdue(now_ms()) {
-            findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage node remove {name}`")));
-        } else if let Some(by) = member.shut_down_by() {
-            findings.push(Finding::warning(
-                "members",
-                format!("{name} was shut down by {by}"),
-                format!(
-                    "power it on again; if it is gone for good, run `peerage node remove {name}`"
-                ),
-            ));
-        } else if member.maintenance.is_some() && member.state != MemberState::Alive {
-            findings.push(Finding::warning(
-                "members",
-                format!("{name} is offline, and in maintenance mode"),
-                "if it is not being rebooted or repaired, look at its console",
-            ));
-        } else if member.maintenance.is_some() {
-            findings.push(Finding::warning(
-                "members",
-                format!("{name} is in maintenance mode"),
-                format!("when the work is done, run `peerage node resume {name}`"),
-            ));
-        } else if member.state != MemberState::Alive {
-            findings.push(Finding::failed("members", format!("{name} is {}", member.state), format!("run `peerage doctor` on {name}; if it is gone for good, run `peerage node remove {name}`")));
-        } else if member.path.starts_with("via") {
-            findings.push(Finding::warning(
-                "members",
-                format!("{name} is only reached {}", member.path),
-                "allow UDP between the two nodes; `peerage node reachability` shows all paths",
-            ));
-        }
-        if let Some(version) = &member.version {
-            versions.entry(version).or_default().push(name);
-        }
-    }
+    let current = Vec::from_iter(members.iter().filter(|member| !member.state.is_gone()));
+    let mut findings = Vec::from_iter(current.iter().copied().filter_map(check_member_state));
     if findings.is_empty() {
         findings.push(Finding::ok("members", "all members are online"));
     }
     // This node's own checks report its notices.
-    for details in current.filter(|details| !details.is_self) {
-        let name = &details.name;
-        if details.notice(NoticeTopic::VmBackups).is_some() {
-            findings.push(Finding::warning(
-                "backups",
-                format!("{BACKUP_NOTICE} on {name}"),
-                "`peerage guest backup status` shows which VM, and why",
-            ));
-        }
-        if let Some(notice) = details.notice(NoticeTopic::VmOwner) {
-            let message = format!("{name}: {}", notice.message);
-            let remedy = "`peerage task list --action guest.check-owner` names the VM, and \
-                `peerage task show ID` says what to do";
-            findings.push(Finding::failed("vm-owner", message, remedy));
-        }
-        if let Some(notice) = details.notice(NoticeTopic::VmHealth) {
-            let message = format!("{name}: {}", notice.message);
-            findings.push(Finding::failed("vm-health", message, VM_HEALTH_HINT));
-        }
-        if details.notice(NoticeTopic::Migration).is_some() {
-            findings.push(Finding::failed(
-                "migration",
-                format!("{IN_DOUBT_NOTICE} on {name}"),
-                "`peerage guest migration list` shows what it waits for, and what to do",
-            ));
+    for member in current.iter().filter(|member| !member.is_self) {
+        findings.extend(check_member_notices(member));
+    }
+    findings.extend(check_versions(&current));
+    findings
+}
+
+/// Returns a finding unless the member is online, in service and reached directly.
+fn check_member_state(member: &Member) -> Option<Finding> {
+    let name = &member.name;
+    let is_online = member.state == MemberState::Alive;
+    if member.is_overdue(now_ms()) {
+        let message = format!("{name} is down, and has not come back from maintenance");
+        let remedy = format!(
+            "look at the console of {name}; if it is gone for good, run `peerage node remove {name}`"
+        );
+        Some(Finding::failed("members", message, remedy))
+    } else if let Some(by) = member.shut_down_by() {
+        let remedy =
+            format!("power it on again; if it is gone for good, run `peerage node remove {name}`");
+        Some(Finding::warning("members", format!("{name} was shut down by {by}"), remedy))
+    } else if member.maintenance.is_some() && !is_online {
+        let message = format!("{name} is offline, and in maintenance mode");
+        let remedy = "if it is not being rebooted or repaired, look at its console";
+        Some(Finding::warning("members", message, remedy))
+    } else if member.maintenance.is_some() {
+        let remedy = format!("when the work is done, run `peerage node resume {name}`");
+        Some(Finding::warning("members", format!("{name} is in maintenance mode"), remedy))
+    } else if !is_online {
+        let remedy = format!(
+            "run `peerage doctor` on {name}; if it is gone for good, run `peerage node remove {name}`"
+        );
+        Some(Finding::failed("members", format!("{name} is {}", member.state), remedy))
+    } else if member.path.starts_with("via") {
+        let remedy = "allow UDP between the two nodes; `peerage node reachability` shows all paths";
+        Some(Finding::warning("members", format!("{name} is only reached {}", member.path), remedy))
+    } else {
+        None
+    }
+}
+
+/// Reports the member's notices about VMs.
+fn check_member_notices(member: &Member) -> Vec<Finding> {
+    let name = &member.name;
+    let mut findings = Vec::new();
+    if member.notice(NoticeTopic::VmBackups).is_some() {
+        let remedy = "`peerage guest backup status` shows which VM, and why";
+        findings.push(Finding::warning("backups", format!("{BACKUP_NOTICE} on {name}"), remedy));
+    }
+    if let Some(notice) = member.notice(NoticeTopic::VmOwner) {
+        let message = format!("{name}: {}", notice.message);
+        let remedy = "`peerage task list --action guest.check-owner` names the VM, and \
+            `peerage task show ID` says what to do";
+        findings.push(Finding::failed("vm-owner", message, remedy));
+    }
+    if let Some(notice) = member.notice(NoticeTopic::VmHealth) {
+        let message = format!("{name}: {}", notice.message);
+        findings.push(Finding::failed("vm-health", message, VM_HEALTH_HINT));
+    }
+    if member.notice(NoticeTopic::Migration).is_some() {
+        let remedy = "`peerage guest migration list` shows what it waits for, and what to do";
+        findings.push(Finding::failed("migration", format!("{IN_DOUBT_NOTICE} on {name}"), remedy));
+    }
+    findings
+}
+
+fn check_versions(members: &[&Member]) -> Option<Finding> {
+    let mut names_by_version = BTreeMap::<&str, Vec<&str>>::new();
+    for member in members {
+        if let Some(version) = &member.version {
+            names_by_version.entry(version).or_default().push(&member.name);
         }
     }
-    let listed = Vec::from_iter(
-        versions.iter().map(|(version, names)| format!("{version} on {:.200}", names.join(", "))),
-    );
-    findings.extend(match versions.len() {
-        0 | 1 => versions
-            .keys()
-            .next()
-            .map(|version| Finding::ok("versions", format!("all members run version {version}"))),
-        _ => Some(Finding::warning(
-            "versions",
-            format!("the versions differ: {}", listed.join("; ")),
-            "upgrade the older nodes: see `peerage guide upgrading`",
-        )),
-    });
-    findings
+    if names_by_version.len() <= 1 {
+        let version = names_by_version.keys().next()?;
+        return Some(Finding::ok("versions", format!("all members run version {version}")));
+    }
+    let groups = names_by_version
+        .iter()
+        .map(|(version, names)| format!("{version} on {:.200}", names.join(", ")));
+    let message = format!("the versions differ: {}", Vec::from_iter(groups).join("; "));
+    let remedy = "upgrade the older nodes: see `peerage guide upgrading`";
+    Some(Finding::warning("versions", message, remedy))
 }
 
 fn check_cert_expiry(cert: &Cert) -> Option<Finding> {
     let name = &cert.name;
-    let days = cert.until_ms?.checked_sub(now_ms()).map(|left_ms| left_ms / DAY_MS);
     let remedy = format!(
         "`peerage cert show {name}` shows why it is not renewed; if it was imported, import a new one"
     );
-    match days {
-        None => Some(Finding::failed(
-            "certificates",
-            format!("the certificate {name} has expired"),
-            remedy,
-        )),
-        Some(days) => cert.ends_soon.then(|| Finding {
-            level: if days < 7 { Level::Failed } else { Level::Warning },
-            ..Finding::warning(
-                "certificates",
-                format!("the certificate {name} expires within {} days", days + 1),
-                remedy,
-            )
-        }),
+    let Some(left_ms) = cert.until_ms?.checked_sub(now_ms()) else {
+        let message = format!("the certificate {name} has expired");
+        return Some(Finding::failed("certificates", message, remedy));
+    };
+    if !cert.ends_soon {
+        return None;
     }
+    let days = left_ms / DAY_MS;
+    let level = if days < 7 { Level::Failed } else { Level::Warning };
+    let message = format!("the certificate {name} expires within {} days", days + 1);
+    Some(Finding { level, ..Finding::warning("certificates", message, remedy) })
 }
 
 fn check_cert_state(cert: &Cert) -> Option<Finding> {
@@ -271,25 +266,19 @@ fn check_schedule(ScheduledBackups { problem, missing, .. }: ScheduledBackups) -
 
 fn check_backup(page: &TaskPage) -> Finding {
     let remedy = "run `peerage backup FILE`, and keep the file outside the cluster";
-    match page
-        .tasks
-        .first()
-        .map(|task| (task, now_ms().saturating_sub(task.record.time_ms()) / DAY_MS))
-    {
-        None if !page.missing.is_empty() => Finding::warning(
-            "backup",
-            "no backup of the cluster is recorded on the nodes that answer",
-            remedy,
-        ),
-        None => Finding::warning("backup", "no backup of the cluster is recorded", remedy),
-        Some((_, days)) if days > BACKUP_DAYS_MAX => {
-            Finding::warning("backup", format!("the last backup is {days} days old"), remedy)
-        }
-        Some((task, _)) => Finding::ok(
-            "backup",
-            format!("the last backup was made at {} on {}", task.time, task.node),
-        ),
+    let Some(task) = page.tasks.first() else {
+        let message = if page.missing.is_empty() {
+            "no backup of the cluster is recorded"
+        } else {
+            "no backup of the cluster is recorded on the nodes that answer"
+        };
+        return Finding::warning("backup", message, remedy);
+    };
+    let days = now_ms().saturating_sub(task.record.time_ms()) / DAY_MS;
+    if days > BACKUP_DAYS_MAX {
+        return Finding::warning("backup", format!("the last backup is {days} days old"), remedy);
     }
+    Finding::ok("backup", format!("the last backup was made at {} on {}", task.time, task.node))
 }
 
 fn now_ms() -> u64 {

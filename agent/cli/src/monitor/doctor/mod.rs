@@ -70,44 +70,29 @@ async fn diagnose(
             .into());
     }
     let status = client.call(&GetStatus {}).await;
-    let own = status.as_ref().ok().map(|status| status.node.name.clone());
+
+    // Check this host, which needs no agent.
     let mut local = Vec::new();
-    let is_remote_failure = match (&status, client.is_forwarding()) {
-        (Err(_), true) => client.clone().through(None).call(&GetStatus {}).await.is_ok(),
-        _ => false,
-    };
-    if let (Err(error), true) = (&status, is_remote_failure) {
-        local.push(failure("members", error, "run `peerage doctor` on that host itself"));
-    } else if let Err(error) = &status {
-        local.push(failure(
-            "agent",
-            error,
-            "start it with `systemctl start peerage`; `journalctl -u peerage` shows why it stopped",
-        ));
+    if let Err(error) = &status {
+        local.push(unreachable_finding(error, client).await);
     }
     if let Some(host) = &host {
         if let Err(error) = &host.settings {
             local.push(config_finding(error));
         }
-        local.extend((host.check)(
-            !status.as_ref().is_err_and(|error| error.code == ErrorCode::Unreachable),
-        ));
+        let is_stopped = status.as_ref().is_err_and(|error| error.code == ErrorCode::Unreachable);
+        local.extend((host.check)(!is_stopped));
     }
+    let name = status.as_ref().ok().map(|status| status.node.name.clone());
     let mut rows =
-        Vec::from_iter(local.into_iter().map(|finding| Row { node: own.clone(), finding }));
+        Vec::from_iter(local.into_iter().map(|finding| Row { node: name.clone(), finding }));
+
+    // Have the agents check their nodes, then check the cluster as a whole.
     if let Ok(status) = &status {
-        rows.extend(
-            console
-                .with_progress("checking", check_nodes(&status.node.name, args.all, client))
-                .await,
-        );
-        let direct = client.clone().through(None);
-        rows.extend(
-            cluster::check_cluster(status, &direct)
-                .await
-                .into_iter()
-                .map(|finding| Row { node: None, finding }),
-        );
+        let node_checks = check_nodes(&status.node.name, args.all, client);
+        rows.extend(console.with_progress("checking", node_checks).await);
+        let findings = cluster::check_cluster(status, &client.clone().through(None)).await;
+        rows.extend(findings.into_iter().map(|finding| Row { node: None, finding }));
     }
     // The worst findings come last, where they stay on the screen.
     rows.sort_by_key(|row| row.finding.level);
@@ -120,6 +105,16 @@ async fn diagnose(
         ));
     }
     fail_on_failures(&rows)
+}
+
+/// Reports a failed status request. If the local agent answers, the node of `--node` is at fault.
+async fn unreachable_finding(error: &ApiError, client: &Client) -> Finding {
+    if client.is_forwarding() && client.clone().through(None).call(&GetStatus {}).await.is_ok() {
+        return failure("members", error, "run `peerage doctor` on that host itself");
+    }
+    let remedy =
+        "start it with `systemctl start peerage`; `journalctl -u peerage` shows why it stopped";
+    failure("agent", error, remedy)
 }
 
 /// Reports a configuration that could not be loaded. A file that this user may not read can still
