@@ -118,8 +118,6 @@ impl Agent {
         certs: Certs,
         guests: Guests,
     ) -> Self {
-        let fan_out_permits = Arc::new(Semaphore::new(FAN_OUTS_MAX));
-        let backup_permits = Arc::new(Semaphore::new(BACKUPS_MAX));
         let resources = Resources::new(node.clone(), programs.clone(), guests.clone());
         let vms = Vms::new(node.clone(), programs.clone(), guests.clone(), resources.clone());
         Self(Arc::new(AgentServices {
@@ -133,7 +131,7 @@ impl Agent {
             programs,
             certs,
             guests,
-            fan_out_permits,
+            fan_out_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             task_copies: None,
             config: None,
             host_choice: watch::Sender::default(),
@@ -141,7 +139,7 @@ impl Agent {
             live_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             disk_check_permit: Arc::new(Semaphore::new(1)),
             upload_permits: Arc::new(PerPeerLimits::new(FORWARDED_UPLOADS_MAX)),
-            backup_permits,
+            backup_permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
             host_description: HostDescriptionCache::default(),
             ui_options: Arc::default(),
         }))

@@ -86,11 +86,12 @@ impl OutgoingCall {
         let Self { stream, node } = self;
         let connection =
             HttpConnection::handshake(stream).await.map_err(|error| broken_error(&node, &error))?;
-        let response = tokio::select! {
-            response = connection.send_last_request(request) => response.map_err(|error| broken_error(&node, &error))?,
-            silent = node.wait_until_unresponsive() => return Err(silent),
-        };
-        Ok(response)
+        tokio::select! {
+            response = connection.send_last_request(request) => {
+                response.map_err(|error| broken_error(&node, &error))
+            }
+            error = node.wait_until_unresponsive() => Err(error),
+        }
     }
 
     /// Sends an operation and returns its output.
@@ -111,25 +112,26 @@ impl OutgoingCall {
         for (name, value) in encoded.headers {
             request = request.header(name, value);
         }
-        let request = request.body(Full::<Bytes>::from(encoded.body));
-        let (head, body) =
-            self.send(request.map_err(|error| encode_error(&error))?).await?.into_parts();
+        let request = request
+            .body(Full::<Bytes>::from(encoded.body))
+            .map_err(|error| encode_error(&error))?;
+        let (head, body) = self.send(request).await?.into_parts();
+
         let body = timeout(BODY_TIMEOUT, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await;
+        let body =
+            body.map_err(|elapsed| unreadable_error(ErrorCode::NodeUnreachable, &name, &elapsed))?;
         let body = match body {
-            Ok(Ok(body)) => body.to_bytes(),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => {
+            Ok(body) => body.to_bytes(),
+            Err(error) if error.is::<LengthLimitError>() => {
                 return Err(unreadable_error(ErrorCode::Failed, &name, &error));
             }
-            Ok(Err(error)) => {
-                return Err(unreadable_error(ErrorCode::NodeUnreachable, &name, &error));
-            }
-            Err(late) => return Err(unreadable_error(ErrorCode::NodeUnreachable, &name, &late)),
+            Err(error) => return Err(unreadable_error(ErrorCode::NodeUnreachable, &name, &error)),
         };
-        match head.status.is_success() {
-            true => Ok(body),
-            false => Err(serde_json::from_slice(&body)
-                .unwrap_or_else(|error| unreadable_error(ErrorCode::Failed, &name, &error))),
+        if head.status.is_success() {
+            return Ok(body);
         }
+        let error = serde_json::from_slice(&body);
+        Err(error.unwrap_or_else(|error| unreadable_error(ErrorCode::Failed, &name, &error)))
     }
 }
 
@@ -164,26 +166,23 @@ impl Agent {
     /// The node does not exist or is no longer a member.
     pub fn resolve_target(&self, node: &str) -> ApiResult<Target> {
         let Some(membership) = self.node.membership() else {
-            let own = self.node.name().eq_ignore_ascii_case(node) || self.id() == node;
-            return if own {
-                Ok(Target::Here)
-            } else {
-                Err(require_membership(&self.node).err().unwrap_or_else(just_joined_error))
-            };
+            if self.node.name().eq_ignore_ascii_case(node) || self.id() == node {
+                return Ok(Target::Here);
+            }
+            require_membership(&self.node)?;
+            return Err(refused_error("this node has just joined a cluster").hint("try again"));
         };
         let roster = membership.roster();
-        let wanted = roster.resolve(node).map_err(|error| resolve_error_to_api(&error))?;
-        if wanted.id == membership.me {
+        let member = roster.resolve(node).map_err(|error| resolve_error_to_api(&error))?;
+        if member.id == membership.me {
             return Ok(Target::Here);
         }
-        let name = wanted.name.clone();
-        if !wanted.is_current() {
+        let name = member.name.clone();
+        if !member.is_current() {
             let message = format!("{name} is no longer a member");
             return Err(ApiError::new(ErrorCode::NotFound, message));
         }
-        let id = wanted.id;
-        let mesh = membership.mesh.clone();
-        Ok(Target::There(OtherNode { name, id, mesh }))
+        Ok(Target::There(OtherNode { name, id: member.id, mesh: membership.mesh.clone() }))
     }
 
     /// Opens a call to another node.
@@ -293,10 +292,6 @@ fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> ApiErro
     ApiError::new(code, format!("the answer of {name} cannot be read: {error}"))
 }
 
-fn just_joined_error() -> ApiError {
-    refused_error("this node has just joined a cluster").hint("try again")
-}
-
 /// Why a node did not accept a call.
 enum CallOpenError {
     /// The node is at its limit of concurrent calls.
@@ -372,7 +367,7 @@ impl IncomingCall {
     /// in time.
     pub async fn accept(self) -> Option<AcceptedCall> {
         let Session { from, mut send, mut recv } = self.0;
-        let taking = async {
+        let handshake = async {
             let head = read_frame(&mut recv, CallHead::BYTES_MAX).await.ok()??;
             let head = CallHead::decode(&head);
             if let Err(DecodeError::Unknown(_)) = head {
@@ -384,7 +379,7 @@ impl IncomingCall {
             write_frame(&mut send, &[], CallHead::BYTES_MAX).await.ok()?;
             Some(Caller::Forwarded(Forwarded { by: from, asker }))
         };
-        let caller = timeout(ACCEPT_TIMEOUT, taking).await.ok()??;
+        let caller = timeout(ACCEPT_TIMEOUT, handshake).await.ok()??;
         Some(AcceptedCall { caller, by: from, stream: tokio::io::join(recv, send) })
     }
 }

@@ -53,16 +53,13 @@ impl ChangeWatcher {
                 None => std::future::pending().await,
             }
         };
-        let goes_on = tokio::select! {
+        let is_subscribed = tokio::select! {
             changed = self.events.changed() => changed.is_ok(),
             changed = self.guests.changed() => changed.is_ok(),
-            turned = self.memberships.changed() => {
-                let _ = turned;
-                false
-            }
-            goes_on = replica_progress => goes_on,
+            _ = self.memberships.changed() => false,
+            is_open = replica_progress => is_open,
         };
-        if !goes_on {
+        if !is_subscribed {
             // The node has joined or left a cluster, so subscribe again.
             *self = Self::new(self.node.clone(), self.guests.clone());
         }

@@ -74,9 +74,8 @@ impl Agent {
                 refused_error(format!("{name} runs an older version, which does not support this"))
                     .hint(format!("upgrade peerage on {name}"))
             })?;
-        Ok(MessageSocket::for_traffic(resumable(first, stream, traffic), Role::Client, traffic)
-            .await
-            .with_timeout())
+        let stream = resumable(first, stream, traffic);
+        Ok(MessageSocket::for_traffic(stream, Role::Client, traffic).await.with_timeout())
     }
 
     /// Returns the number that a connected peer changes with each start of its agent.
@@ -102,15 +101,16 @@ impl OutgoingStream {
             request.body(Empty::<Bytes>::new()).map_err(|error| encode_error(&error))?;
         request.headers_mut().extend(handshake::request_headers());
         let name = &self.name;
-        let silent =
+        let no_answer =
             || ApiError::new(ErrorCode::NodeUnreachable, format!("{name} does not answer"));
         let opening = async {
             let response =
                 self.agent.call_node_by_id(&self.caller, self.node).await?.send(request).await?;
             match response.status() {
                 StatusCode::SWITCHING_PROTOCOLS => {
-                    let upgraded = hyper::upgrade::on(response).await.map_err(|_| silent())?;
-                    let parts = upgraded.downcast::<TokioIo<CallStream>>().map_err(|_| silent())?;
+                    let upgraded = hyper::upgrade::on(response).await.map_err(|_| no_answer())?;
+                    let parts =
+                        upgraded.downcast::<TokioIo<CallStream>>().map_err(|_| no_answer())?;
                     Ok(Some(mesh_connection(parts.io.into_inner(), parts.read_buf)))
                 }
                 StatusCode::NOT_FOUND => Ok(None),
@@ -118,11 +118,11 @@ impl OutgoingStream {
                     let body =
                         Limited::new(response.into_body(), MESSAGE_BYTES_MAX).collect().await;
                     Err(serde_json::from_slice(&body.unwrap_or_default().to_bytes())
-                        .unwrap_or_else(|_| silent()))
+                        .unwrap_or_else(|_| no_answer()))
                 }
             }
         };
-        timeout(HANDSHAKE_TIMEOUT, opening).await.map_err(|_| silent())?
+        timeout(HANDSHAKE_TIMEOUT, opening).await.map_err(|_| no_answer())?
     }
 }
 
@@ -163,25 +163,17 @@ impl IncomingStreams {
             streams.retain(|_, stream| !stream.is_closed());
             streams.insert(key, sender);
         }
-        let stream = IncomingStream {
-            agent: agent.clone(),
-            node: key.0,
-            boot: agent.boot_of(key.0),
-            connections,
-        };
-        MessageSocket::for_traffic(resumable(first, stream, traffic), Role::Server, traffic)
-            .await
-            .with_timeout()
+        let (node, _) = key;
+        let stream =
+            IncomingStream { agent: agent.clone(), node, boot: agent.boot_of(node), connections };
+        let stream = resumable(first, stream, traffic);
+        MessageSocket::for_traffic(stream, Role::Server, traffic).await.with_timeout()
     }
 
     /// Returns the queue for a stream's next connection, unless the stream has ended.
     pub(crate) fn find(&self, key: &StreamKey) -> Option<mpsc::Sender<Connection>> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(key)
-            .filter(|stream| !stream.is_closed())
-            .cloned()
+        let streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        streams.get(key).filter(|stream| !stream.is_closed()).cloned()
     }
 }
 

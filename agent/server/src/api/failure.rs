@@ -5,7 +5,7 @@ use std::sync::Arc;
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_cluster::invitation::TokenError;
 use peerage_cluster::roster::ResolveError;
-use peerage_crdt::{NameError, QuotaExceeded, Replica, WriteError};
+use peerage_crdt::{Field, NameError, Path, QuotaExceeded, Replica, WriteError};
 use peerage_node::admission::join::JoinError;
 use peerage_node::backup::{BackupError, BackupReadError};
 use peerage_node::feed::InvalidCursorError;
@@ -62,6 +62,15 @@ pub(super) fn bad_name_error(error: &NameError) -> ApiError {
     ApiError::new(code, error.to_string())
 }
 
+/// Parses the path of a settings document.
+pub(super) fn parse_path(text: &str) -> ApiResult<Path> {
+    Path::setting(text).map_err(|error| bad_name_error(&error))
+}
+
+pub(super) fn parse_field(name: &str) -> ApiResult<Field> {
+    Field::named(name).map_err(|error| bad_name_error(&error))
+}
+
 pub(super) fn resolve_error_to_api(error: &ResolveError) -> ApiError {
     let code = match error {
         ResolveError::Nobody(_) => ErrorCode::NotFound,
@@ -106,8 +115,8 @@ pub(super) fn write_error_to_api(failure: WriteFailure) -> ApiError {
             };
             ApiError::new(code, message).hint(hint)
         }
-        WriteFailure::Clock(_) => ApiError::new(ErrorCode::Refused, message).hint(CLOCK_HINT),
-        WriteFailure::Disk(_) => ApiError::new(ErrorCode::Failed, message)
+        WriteFailure::Clock(_) => refused_error(message).hint(CLOCK_HINT),
+        WriteFailure::Disk(_) => failed_error(message)
             .hint("check the disk of the agent's data directory, and the agent's journal"),
         WriteFailure::Stopping => ApiError::new(ErrorCode::Busy, message),
     }
@@ -116,7 +125,7 @@ pub(super) fn write_error_to_api(failure: WriteFailure) -> ApiError {
 /// Converts an unusable backup to an API error.
 pub fn backup_error(error: &BackupError) -> ApiError {
     let message = error.to_string();
-    let other = "use another backup; `peerage backup FILE` creates one on any running node";
+    let retry_hint = "use another backup; `peerage backup FILE` creates one on any running node";
     let (code, hint) = match error {
         BackupError::Unreadable(BackupReadError::Missing(_)) => (
             ErrorCode::NotFound,
@@ -132,8 +141,8 @@ pub fn backup_error(error: &BackupError) -> ApiError {
         {
             (ErrorCode::Forbidden, "run this as root (sudo)")
         }
-        BackupError::Unreadable(BackupReadError::Failed { .. }) => (ErrorCode::Failed, other),
-        _ => (ErrorCode::Refused, other),
+        BackupError::Unreadable(BackupReadError::Failed { .. }) => (ErrorCode::Failed, retry_hint),
+        _ => (ErrorCode::Refused, retry_hint),
     };
     ApiError::new(code, message).hint(hint)
 }
@@ -157,73 +166,69 @@ fn quota_hint(exceeded: &QuotaExceeded) -> String {
 pub fn node_error(error: NodeError) -> ApiError {
     let message = error.to_string();
     match error {
-        NodeError::AlreadyMember { .. } => ApiError::new(ErrorCode::Refused, message)
-            .hint("to join another cluster, run `peerage leave` first"),
-        NodeError::Turning => ApiError::new(ErrorCode::Busy, message).hint("try again in a moment"),
-        NodeError::Twin(_) => {
-            ApiError::new(ErrorCode::Refused, message).hint(DUPLICATE_IDENTITY_HINT)
+        NodeError::AlreadyMember { .. } => {
+            refused_error(message).hint("to join another cluster, run `peerage leave` first")
         }
-        NodeError::StillMember { .. } => ApiError::new(ErrorCode::Refused, message)
-            .hint("run `peerage leave` first, then reset the identity"),
+        NodeError::Turning => ApiError::new(ErrorCode::Busy, message).hint("try again in a moment"),
+        NodeError::Twin(_) => refused_error(message).hint(DUPLICATE_IDENTITY_HINT),
+        NodeError::StillMember { .. } => {
+            refused_error(message).hint("run `peerage leave` first, then reset the identity")
+        }
         NodeError::Loss(loss) => ApiError::new(ErrorCode::NeedsForce, message).hint(loss.hint()),
-        NodeError::OtherPart { .. } => ApiError::new(ErrorCode::Refused, message)
-            .hint("send the backup again from the beginning"),
+        NodeError::OtherPart { .. } => {
+            refused_error(message).hint("send the backup again from the beginning")
+        }
         NodeError::Backup(error) => backup_error(&error),
-        NodeError::NoIdentity => ApiError::new(ErrorCode::Refused, message).hint(
+        NodeError::NoIdentity => refused_error(message).hint(
             "use `peerage backup FILE --with-identity` to include them; without them, `peerage \
              restore FILE` creates a new cluster",
         ),
-        NodeError::NoKeyPlace => ApiError::new(ErrorCode::Refused, message),
+        NodeError::NoKeyPlace => refused_error(message),
         NodeError::Standalone => standalone_error(),
-        NodeError::Nameless(_) => ApiError::new(ErrorCode::Refused, message).hint(NAMELESS_HINT),
-        NodeError::Name(_) | NodeError::Passphrase(_) => {
-            ApiError::new(ErrorCode::BadRequest, message)
-        }
-        NodeError::Token(TokenError::Password) => ApiError::new(ErrorCode::Refused, message)
+        NodeError::Nameless(_) => refused_error(message).hint(NAMELESS_HINT),
+        NodeError::Name(_) | NodeError::Passphrase(_) => bad_request(message),
+        NodeError::Token(TokenError::Password) => refused_error(message)
             .hint("`peerage invite --no-secret` printed the password with the Join Information"),
-        NodeError::Token(_) => ApiError::new(ErrorCode::BadRequest, message)
-            .hint("run `peerage invite` on any member to get Join Information"),
-        NodeError::PasswordNeeded => ApiError::new(ErrorCode::Refused, message)
+        NodeError::Token(_) => {
+            bad_request(message).hint("run `peerage invite` on any member to get Join Information")
+        }
+        NodeError::PasswordNeeded => refused_error(message)
             .hint("enter the password that `peerage invite --no-secret` printed"),
         NodeError::Join(JoinError::Refused { refusal, .. }) => {
-            ApiError::new(ErrorCode::Refused, message).hint(refusal.hint())
+            refused_error(message).hint(refusal.hint())
         }
-        NodeError::Join(JoinError::Unreachable { .. }) => ApiError::new(ErrorCode::Failed, message)
-            .hint(
-                "check that one of these hosts is online and accepts UDP on that port, or create \
+        NodeError::Join(JoinError::Unreachable { .. }) => failed_error(message).hint(
+            "check that one of these hosts is online and accepts UDP on that port, or create \
                  new Join Information on a member that is online and paste it here",
-            ),
+        ),
         NodeError::Join(JoinError::Disk { error, .. }) => {
-            ApiError::new(ErrorCode::Failed, message).hint(error.remedy())
+            failed_error(message).hint(error.remedy())
         }
         NodeError::Join(JoinError::BrokeOff(_)) => {
-            ApiError::new(ErrorCode::Failed, message).hint("paste the same string again")
+            failed_error(message).hint("paste the same string again")
         }
-        NodeError::Join(JoinError::Newer(_)) => ApiError::new(ErrorCode::Refused, message).hint(
+        NodeError::Join(JoinError::Newer(_)) => refused_error(message).hint(
             "install that version on this host, then join again with the same Join \
                  Information",
         ),
         NodeError::Meet(ReconnectError::Refused { .. }) => {
-            ApiError::new(ErrorCode::Refused, message)
-                .hint("see `peerage status` on both nodes for details")
+            refused_error(message).hint("see `peerage status` on both nodes for details")
         }
-        NodeError::Meet(ReconnectError::OnlyItself) => ApiError::new(ErrorCode::Refused, message)
+        NodeError::Meet(ReconnectError::OnlyItself) => refused_error(message)
             .hint("run `peerage invite` on one of the other members, and paste its output here"),
-        NodeError::Meet(ReconnectError::Unreachable(_)) => {
-            ApiError::new(ErrorCode::Failed, message).hint(
-                "check that one of these hosts is online and accepts UDP on that port, or run \
+        NodeError::Meet(ReconnectError::Unreachable(_)) => failed_error(message).hint(
+            "check that one of these hosts is online and accepts UDP on that port, or run \
                  `peerage invite` on a member that is online",
-            )
-        }
+        ),
         NodeError::Write(failure) => write_error_to_api(failure),
         NodeError::Rule(rule) => write_error_to_api(rule.into()),
-        NodeError::PutAside(_) => ApiError::new(ErrorCode::Failed, message).hint(
+        NodeError::PutAside(_) => failed_error(message).hint(
             "it is retried before this node creates or joins a cluster, and when the agent \
                  starts",
         ),
         NodeError::Store(error @ StoreError::Damaged(_)) => {
-            ApiError::new(ErrorCode::Failed, message).hint(error.remedy())
+            failed_error(message).hint(error.remedy())
         }
-        NodeError::Store(_) => ApiError::new(ErrorCode::Failed, message),
+        NodeError::Store(_) => failed_error(message),
     }
 }

@@ -60,9 +60,9 @@ impl Agent {
         let ask = move |(request, member): (O, Member)| async move {
             let is_asked = member.state == MemberState::Alive
                 || limits.asks_suspects && member.state != MemberState::Down;
-            let (true, Ok(Target::There(node))) = (is_asked, self.resolve_target(&member.id))
-            else {
-                return (member, Err(MemberError::NotAsked));
+            let node = match self.resolve_target(&member.id) {
+                Ok(Target::There(node)) if is_asked => node,
+                _ => return (member, Err(MemberError::NotAsked)),
             };
             if Instant::now() >= deadline {
                 return (member, Err(MemberError::TimedOut));

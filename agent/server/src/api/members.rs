@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
@@ -68,7 +69,7 @@ fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
     members
 }
 
-/// Counts the members in each state. Much cheaper than building the full list with [`members`].
+/// Counts the members in each state. Much cheaper than building the full list with [`list_members`].
 pub(super) fn count_members_by_state(node: &Node) -> MemberCounts {
     let Some(membership) = node.membership() else { return MemberCounts::default() };
     let roster = membership.roster();
@@ -199,21 +200,12 @@ impl<'a> MembersSnapshot<'a> {
             MembershipState::Left(ending) => {
                 Member { message: Some(format!("left at {}", rfc3339(ending.at_ms))), ..base }
             }
-            MembershipState::Removed(ending) => Member {
-                message: join_messages(
-                    [
-                        Some(format!(
-                            "removed by {} at {}",
-                            ending.describe(&self.roster),
-                            rfc3339(ending.at_ms)
-                        )),
-                        self.rejections.rejection_reason(&member.id).map(str::to_owned),
-                    ]
-                    .into_iter()
-                    .flatten(),
-                ),
-                ..base
-            },
+            MembershipState::Removed(ending) => {
+                let by = ending.describe(&self.roster);
+                let mut messages = vec![format!("removed by {} at {}", by, rfc3339(ending.at_ms))];
+                messages.extend(self.rejections.rejection_reason(&member.id).map(str::to_owned));
+                Member { message: join_messages(messages), ..base }
+            }
             MembershipState::Member if member.id == self.node.id() => {
                 self.local_member_to_api(member, base)
             }
@@ -222,27 +214,20 @@ impl<'a> MembersSnapshot<'a> {
     }
 
     fn local_member_to_api(&self, member: &roster::Member, base: Member) -> Member {
-        let board = &self.own_notices;
+        let mut messages = Vec::new();
+        for (topic, notice) in self.own_notices.active() {
+            if !ROSTER_NOTICES.contains(&topic) {
+                messages.push(self.filter.redact_message(topic.kind(), &notice.message));
+            }
+        }
+        messages.extend(self.roster_messages(member));
         Member {
             is_self: true,
             version: Some(self.node.version().to_owned()),
             path: "self".into(),
             seen_s: Some(0.0),
-            message: join_messages(
-                board
-                    .active()
-                    .filter(|(topic, _)| !ROSTER_NOTICES.contains(topic))
-                    .map(|(topic, notice)| {
-                        self.filter.redact_message(topic.kind(), &notice.message)
-                    })
-                    .chain(
-                        pending_removal_notice(member, &self.roster)
-                            .map(|(what, to_do)| format!("{what}; {to_do}")),
-                    )
-                    .chain(self.name_clash_message(member))
-                    .chain(unaccepted_message(member, &self.roster)),
-            ),
-            notices: self.filter.redact_notices(&board.to_shared()),
+            message: join_messages(messages),
+            notices: self.filter.redact_notices(&self.own_notices.to_shared()),
             clock_ahead_ms: self.own_metadata.clock_ahead_ms,
             boot: Some(self.node.boot()),
             uptime_s: Some(self.node.now().mono.as_secs()),
@@ -260,75 +245,59 @@ impl<'a> MembersSnapshot<'a> {
 
     fn remote_member_to_api(&self, member: &roster::Member, base: Member) -> Member {
         let now = self.node.now();
-        let vital = self.vitals.get(&member.id);
-        let vitals = vital.map(|vital| vital.vitals.as_ref());
+        let gossip = self.vitals.get(&member.id);
+        let vitals = gossip.map(|gossip| gossip.vitals.as_ref());
         let peer = self.node.mesh().peer(member.id);
         let status = self.statuses.get(&member.id);
-        let state = status.map_or(State::Unknown, |status| status.state);
-        let alive = matches!(state, State::Alive | State::Suspect);
-        let heard = status.and_then(|status| status.heard);
-        let heard = heard.map(|at| now.mono.saturating_sub(at));
-        let through = self.relay_for(status, peer.as_ref());
-        let path = peer.as_ref().map(|peer| peer.path);
-        let clock_ahead_ms = vitals.filter(|_| alive).and_then(|v| v.clock_ahead_ms);
-        // Show a member's notices only while it is online, because those of an offline node are
-        // outdated.
-        let remote_notices =
-            self.filter.redact_notices(vitals.filter(|_| alive).map_or(&[], |v| &v.notices));
-        let rtt = peer.as_ref().map(|peer| peer.rtt);
+        let relay = self.relay_for(status, peer.as_ref());
+        let last_heard = status.and_then(|status| status.heard);
+
+        // The notices and measurements of an offline member are outdated, so they are not shown.
+        let is_online =
+            status.is_some_and(|status| matches!(status.state, State::Alive | State::Suspect));
+        let live_vitals = vitals.filter(|_| is_online);
+        let live_peer = peer.as_ref().filter(|_| is_online);
+        let clock_ahead_ms = live_vitals.and_then(|v| v.clock_ahead_ms);
+        let notices = self.filter.redact_notices(live_vitals.map_or(&[], |v| &v.notices));
+        let (path, link) = match (relay, live_peer) {
+            (Some(relay), _) if is_online => (relayed_path(self.roster.name_of(&relay)), None),
+            (None, Some(peer)) => ("direct".into(), peer.path.address()),
+            _ => ("-".into(), None),
+        };
+
+        let mut messages = Vec::new();
+        messages.extend(self.rejections.rejection_reason(&member.id).map(str::to_owned));
+        if let Some(status) = status {
+            messages.extend(state_message(status, relay, &self.roster, &self.connectivity));
+        }
+        messages.extend(live_peer.and_then(describe_black_hole));
+        messages.extend(self.roster_messages(member));
+        messages.extend(clock_ahead_ms.and_then(member_warning));
+        let reported = notices.iter().filter(|notice| !is_derived_locally(notice));
+        messages.extend(reported.map(|notice| notice.message.clone()));
+
         Member {
             // Prefer the version from the gossiped node metadata. Until that arrives, use the
             // version from the connection handshake.
             version: vitals
                 .and_then(|v| v.version.clone())
                 .or_else(|| peer.as_ref().and_then(|peer| peer.hello.version.clone())),
-            rtt_ms: rtt.filter(|_| alive).map(|rtt| (rtt.as_secs_f64() * 1e6).round() / 1e3),
-            path: match (alive, through) {
-                (true, Some(other)) => relayed_path(self.roster.name_of(&other)),
-                (true, None) if peer.is_some() => "direct".into(),
-                _ => "-".into(),
-            },
-            link: path
-                .and_then(|path| path.address())
-                .filter(|_| alive && through.is_none())
-                .map(|address| address.to_string()),
-            seen_s: heard.map(|age| (age.as_secs_f64() * 10.0).round() / 10.0),
-            message: join_messages(
-                [
-                    self.rejections.rejection_reason(&member.id).map(str::to_owned),
-                    status
-                        .and_then(|s| state_message(s, through, &self.roster, &self.connectivity)),
-                    peer.as_ref().filter(|_| alive).and_then(describe_black_hole),
-                    pending_removal_notice(member, &self.roster)
-                        .map(|(what, to_do)| format!("{what}; {to_do}")),
-                    self.name_clash_message(member),
-                    unaccepted_message(member, &self.roster),
-                    clock_ahead_ms.and_then(member_warning),
-                ]
-                .into_iter()
-                .flatten()
-                .chain(
-                    remote_notices
-                        .iter()
-                        .filter(|remote_notices| !is_derived_locally(remote_notices))
-                        .map(|notice| notice.message.clone()),
-                ),
-            ),
-            notices: remote_notices,
+            rtt_ms: live_peer.map(|peer| (peer.rtt.as_secs_f64() * 1e6).round() / 1e3),
+            path,
+            link: link.map(|address| address.to_string()),
+            seen_s: last_heard.map(|at| rounded_seconds(now.mono.saturating_sub(at))),
+            message: join_messages(messages),
+            notices,
             clock_ahead_ms,
-            stalled_s: peer
-                .as_ref()
-                .filter(|_| alive)
-                .and_then(|peer| peer.stalled)
-                .map(|lasted| (lasted.as_secs_f64() * 10.0).round() / 10.0),
+            stalled_s: live_peer.and_then(|peer| peer.stalled).map(rounded_seconds),
             boot: status.and_then(|s| s.boot).or_else(|| vitals.and_then(|v| v.boot)),
-            uptime_s: vitals.filter(|_| alive).and_then(|v| v.uptime_s(now.wall_ms)),
+            uptime_s: live_vitals.and_then(|v| v.uptime_s(now.wall_ms)),
             load: vitals.and_then(|v| v.load1),
             cpus: vitals.and_then(|v| v.cpus),
             guests: vitals.and_then(|v| v.guests),
             memory_bytes: vitals.and_then(|v| v.mem_total_bytes),
             memory_used_bytes: vitals.and_then(|v| v.mem_used_bytes),
-            vitals_age_s: vital.map(|vital| vital.age().as_secs_f64()),
+            vitals_age_s: gossip.map(|gossip| gossip.age().as_secs_f64()),
             web: vitals
                 .and_then(|v| v.web_port)
                 .and_then(|port| web_ui_url(&member.addresses, port)),
@@ -339,10 +308,14 @@ impl<'a> MembersSnapshot<'a> {
         }
     }
 
-    /// Returns a one-line message if a member's name was given a suffix because another member has
-    /// the same name. The message says how to fix it.
-    fn name_clash_message(&self, member: &roster::Member) -> Option<String> {
-        name_clash(member, &self.roster).map(|(what, to_do)| format!("{what}; {to_do}"))
+    /// Describes the problems that the roster shows, each with its remedy: a pending removal, a name
+    /// that another member has too, and a missing acceptance.
+    fn roster_messages(&self, member: &roster::Member) -> impl Iterator<Item = String> {
+        let removal = pending_removal_notice(member, &self.roster);
+        let clash = name_clash(member, &self.roster);
+        let messages =
+            removal.into_iter().chain(clash).map(|(what, to_do)| format!("{what}; {to_do}"));
+        messages.chain(unaccepted_message(member, &self.roster))
     }
 
     /// Returns the member through which a peer is reached, if the peer is not reached directly.
@@ -359,6 +332,11 @@ impl<'a> MembersSnapshot<'a> {
             _ => status.and_then(|status| status.through),
         }
     }
+}
+
+/// Converts a duration to seconds with one decimal place.
+fn rounded_seconds(duration: Duration) -> f64 {
+    (duration.as_secs_f64() * 10.0).round() / 10.0
 }
 
 /// Returns the web UI URL of a node with these addresses.
@@ -430,54 +408,51 @@ pub(super) fn local_unaccepted_reason(me: &NodeId, roster: &Roster) -> Option<St
 }
 
 /// Joins messages into one line. Returns `None` if there are none.
-fn join_messages(messages: impl IntoIterator<Item = String>) -> Option<String> {
-    let parts: Vec<String> = messages.into_iter().collect();
-    (!parts.is_empty()).then(|| parts.join("; "))
+fn join_messages(messages: Vec<String>) -> Option<String> {
+    (!messages.is_empty()).then(|| messages.join("; "))
 }
 
 impl Serve<ListLag> for Agent {
     async fn serve(&self, caller: &Caller, _: ListLag) -> ApiResult<List<Lag>> {
-        Ok(List::from_vec(replication_lag(
-            &self.node,
-            self.visibility_filter(caller).notice_filter(),
-        )))
+        let filter = self.visibility_filter(caller).notice_filter();
+        Ok(List::from_vec(replication_lag(&self.node, filter)))
     }
 }
 
 pub(super) fn replication_lag(node: &Node, filter: NoticeFilter) -> Vec<Lag> {
-    let (Some(view), Some(membership)) =
-        (MembersSnapshot::capture(node, filter), node.membership())
-    else {
-        return Vec::new();
-    };
-    let held = membership.replica.progress().borrow().clone();
-    let lagging = &membership.lagging;
-    let mut list: Vec<Lag> = view
-        .roster
-        .current()
-        .map(|member| {
-            let seen = view.member_to_api(member);
-            let vital = view.vitals.get(&member.id);
-            let age = vital.map(|vital| vital.age().as_secs_f64());
-            let in_sync = seen.digest.as_ref() == Some(&view.digest);
-            let theirs = vital.and_then(|vital| vital.vitals.held);
-            let behind = theirs.filter(|theirs| !in_sync && theirs.cuts == held.cuts);
-            let stalled = node.mesh().peer(member.id).as_ref().and_then(describe_black_hole);
-            let notices = seen.notices.iter().map(|notice| notice.message.clone());
-            let why = stalled.into_iter().chain(notices.filter(|_| !in_sync));
-            let since = lagging.since(&member.id).filter(|_| !in_sync && !seen.is_self);
-            Lag {
-                since: since.map(rfc3339),
-                behind: behind.and_then(|theirs| held.changes.checked_sub(theirs.changes)),
-                message: join_messages(why),
-                name: seen.name,
-                id: seen.id,
-                in_sync,
-                digest: seen.digest,
-                age_s: if seen.is_self { Some(0.0) } else { age },
+    let Some(view) = MembersSnapshot::capture(node, filter) else { return Vec::new() };
+    let Some(membership) = node.membership() else { return Vec::new() };
+    let progress = membership.replica.progress().borrow().clone();
+    let mut list = Vec::new();
+    for record in view.roster.current() {
+        let member = view.member_to_api(record);
+        let gossip = view.vitals.get(&record.id);
+        let age_s = gossip.map(|gossip| gossip.age().as_secs_f64());
+        let in_sync = member.digest.as_ref() == Some(&view.digest);
+        // Counts of changes are comparable only after the same number of garbage collections.
+        let behind = match gossip.and_then(|gossip| gossip.vitals.held) {
+            Some(theirs) if !in_sync && theirs.cuts == progress.cuts => {
+                progress.changes.checked_sub(theirs.changes)
             }
-        })
-        .collect();
+            _ => None,
+        };
+        let peer = node.mesh().peer(record.id);
+        let mut reasons = Vec::from_iter(peer.as_ref().and_then(describe_black_hole));
+        if !in_sync {
+            reasons.extend(member.notices.into_iter().map(|notice| notice.message));
+        }
+        let since_ms = membership.lagging.since(&record.id).filter(|_| !in_sync && !member.is_self);
+        list.push(Lag {
+            since: since_ms.map(rfc3339),
+            behind,
+            message: join_messages(reasons),
+            name: member.name,
+            id: member.id,
+            in_sync,
+            digest: member.digest,
+            age_s: if member.is_self { Some(0.0) } else { age_s },
+        });
+    }
     list.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     list
 }

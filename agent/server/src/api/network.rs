@@ -9,11 +9,10 @@ use peerage_api::network::{
 };
 use peerage_api::target::Target as Selector;
 use peerage_base::task::spawn_blocking;
-use peerage_crdt::Path;
 use peerage_host::links::{Device, learned_macs, list_devices};
 use peerage_network::{Host, SECTION, guest_bridges, read_documents};
 
-use super::failure::{bad_name_error, failed_error, read_replica, require_membership};
+use super::failure::{failed_error, parse_path, read_replica, require_membership};
 use super::rights::authorize;
 use super::{Agent, List, Serve, Target};
 
@@ -26,12 +25,12 @@ impl Serve<ListInterfaces> for Agent {
         let devices = read_devices().await?;
         let planned = self.programs.network_devices();
         let by_index = BTreeMap::from_iter(devices.iter().map(|device| (device.index, device)));
-        let (guests, own): (Vec<_>, Vec<_>) = devices.iter().partition(|device| {
+        let (guests, host_devices): (Vec<_>, Vec<_>) = devices.iter().partition(|device| {
             master_of(device, &by_index).is_some_and(|master| device.is_guest_port_of(master))
                 && !planned.contains(&device.name)
         });
         let interfaces =
-            own.into_iter().filter(|device| !device.is_loopback).map(|device| Interface {
+            host_devices.into_iter().filter(|device| !device.is_loopback).map(|device| Interface {
                 name: device.name.clone(),
                 kind: device.kind.clone(),
                 state: match (device.is_up, device.has_carrier) {
@@ -61,7 +60,7 @@ impl Serve<ListAttachedGuests> for Agent {
         caller: &Caller,
         request: ListAttachedGuests,
     ) -> ApiResult<List<AttachedGuests>> {
-        let path = Path::setting(&request.path).map_err(|error| bad_name_error(&error))?;
+        let path = parse_path(&request.path)?;
         let membership = require_membership(&self.node)?;
         let id = path.as_str().strip_prefix(SECTION).unwrap_or_default().to_owned();
         let roster = membership.roster();
@@ -71,25 +70,26 @@ impl Serve<ListAttachedGuests> for Agent {
         .await?;
         let roster = membership.roster();
         let is_forwarded = matches!(caller, Caller::Forwarded(_));
-        let named = roster.current().filter(|member| member.id != membership.me && !is_forwarded);
-        let named = named
+        let hosts = roster.current().filter(|member| member.id != membership.me && !is_forwarded);
+        let hosts = hosts
             .map(Host::from_member)
             .filter(|host| bridges.values().any(|nodes| host.is_among(nodes.as_deref())));
-        let named = BTreeMap::from_iter(named.map(|host| (host.id, host.name)));
-        let mut all = vec![self.own_attached_guests(caller, bridges.into_keys().collect()).await?];
-        if !named.is_empty() {
+        let hosts = BTreeMap::from_iter(hosts.map(|host| (host.id, host.name)));
+        let mut results =
+            vec![self.own_attached_guests(caller, bridges.into_keys().collect()).await?];
+        if !hosts.is_empty() {
             let reports =
-                self.list_from_members(caller, &request, |member| named.contains_key(&member.id));
+                self.list_from_members(caller, &request, |member| hosts.contains_key(&member.id));
             let mut reports: BTreeMap<String, AttachedGuests> = reports.await.into_iter().collect();
             // A node is believed only about itself.
-            all.extend(named.into_iter().map(|(id, node)| match reports.remove(&id) {
+            results.extend(hosts.into_iter().map(|(id, node)| match reports.remove(&id) {
                 Some(report) => AttachedGuests { node, ..report },
                 None => AttachedGuests { node, ports: None, guests: Vec::new() },
             }));
         }
-        all.retain(|report| is_forwarded || report.ports != Some(0));
-        all.sort_by(|one, other| one.node.cmp(&other.node));
-        Ok(List::from_vec(all))
+        results.retain(|report| is_forwarded || report.ports != Some(0));
+        results.sort_by(|one, other| one.node.cmp(&other.node));
+        Ok(List::from_vec(results))
     }
 }
 
@@ -127,15 +127,15 @@ impl Agent {
         let sees_ports = authorize(&self.sign_in.rights().policy(), caller, requirement).is_ok();
         let names = ports.iter().filter_map(|port| {
             // libvirt gives a tap device the guest's MAC address with another first byte.
-            let is_its = |mac: &String| {
+            let is_on_port = |mac: &String| {
                 learned.contains(&(port.index, mac.clone()))
-                    || port.mac.as_ref().is_some_and(|own| own.get(2..) == mac.get(2..))
+                    || port.mac.as_ref().is_some_and(|port_mac| port_mac.get(2..) == mac.get(2..))
             };
             // A port's name can contain that of a guest which the caller may not see.
-            match inventory.guests.iter().any(|guest| guest.macs.iter().any(is_its)) {
+            match inventory.guests.iter().any(|guest| guest.macs.iter().any(is_on_port)) {
                 true => visible
                     .iter()
-                    .find(|guest| guest.macs.iter().any(is_its))
+                    .find(|guest| guest.macs.iter().any(is_on_port))
                     .map(|guest| guest.name.clone()),
                 false => sees_ports.then(|| port.name.clone()),
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use peerage_access_proto::{Caller, Privilege, PrivilegeArea, Resource, decide};
+use peerage_access_proto::{Caller, Policy, Privilege, PrivilegeArea, Resource, decide};
 use peerage_api::cluster::members::MemberState;
 use peerage_api::target::Target;
 use peerage_cluster::roster::{Roster, member_path};
@@ -52,35 +52,40 @@ impl Agent {
             (is_permitted, node)
         }));
 
-        let with_guests: BTreeSet<String> = if nodes.iter().all(|(is_permitted, _)| *is_permitted) {
-            BTreeSet::new()
-        } else if nodes.len() <= WATCHED_NODES_MAX {
-            self.cached_tree(caller, &Target::default())
-                .into_iter()
-                .map(|branch| branch.id)
-                .collect()
-        } else {
-            let mut with_guests = BTreeSet::new();
-            for (node, inventory) in self.guests.known_inventories() {
-                let node = node.to_string();
-                let sees_guest = inventory.guests.iter().any(|guest| {
-                    let resource = Resource::Guest {
-                        node: &node,
-                        engine: guest.engine.as_str(),
-                        key: guest.key(),
-                    };
-                    decide(&policy, caller, Privilege::GuestAudit.on(resource)).allows()
-                });
-                if sees_guest {
-                    with_guests.insert(node);
-                }
-            }
-            with_guests
-        };
+        let mut with_guests = BTreeSet::new();
+        if nodes.iter().any(|(is_permitted, _)| !is_permitted) {
+            with_guests = self.nodes_with_visible_guests(caller, &policy, nodes.len());
+        }
         let visible = nodes
             .into_iter()
             .filter(|(is_permitted, node)| *is_permitted || with_guests.contains(&node.id));
         visible.map(|(_, node)| node).collect()
+    }
+
+    /// Returns the IDs of the nodes on which the caller may see a guest.
+    fn nodes_with_visible_guests(
+        &self,
+        caller: &Caller,
+        policy: &Policy,
+        node_count: usize,
+    ) -> BTreeSet<String> {
+        if node_count <= WATCHED_NODES_MAX {
+            let tree = self.cached_tree(caller, &Target::default());
+            return tree.into_iter().map(|branch| branch.id).collect();
+        }
+        let mut nodes = BTreeSet::new();
+        for (node, inventory) in self.guests.known_inventories() {
+            let node = node.to_string();
+            let sees_guest = inventory.guests.iter().any(|guest| {
+                let engine = guest.engine.as_str();
+                let resource = Resource::Guest { node: &node, engine, key: guest.key() };
+                decide(policy, caller, Privilege::GuestAudit.on(resource)).allows()
+            });
+            if sees_guest {
+                nodes.insert(node);
+            }
+        }
+        nodes
     }
 
     /// Returns the IDs of the nodes that joined with an invitation, without checking any privilege.

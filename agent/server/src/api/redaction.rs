@@ -3,7 +3,7 @@
 //! [`VisibilityFilter::is_visible`] filters whole items. This module covers everything else that can reveal a path
 //! which the caller did not supply: errors, dry runs, notices and their events.
 
-use peerage_access_proto::{Privilege, Resource, decide};
+use peerage_access_proto::{Privilege, Resource};
 use peerage_api::settings::audit::{LostField, RevertedDocument};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt::{Field, Path, WriteError};
@@ -22,13 +22,12 @@ const WRITE: Privilege = Privilege::SettingsModify;
 impl VisibilityFilter {
     /// Returns whether the caller may read a document.
     pub(super) fn can_read(&self, path: &str) -> bool {
-        decide(&self.policy, &self.caller, READ.on(Resource::Setting(path))).allows()
+        self.is_allowed(READ.on(Resource::Setting(path)))
     }
 
     /// Returns whether the caller may read the secrets of a document.
     pub(super) fn can_read_secrets(&self, path: &str) -> bool {
-        let requirement = Privilege::SecretsAudit.on(Resource::Setting(path));
-        decide(&self.policy, &self.caller, requirement).allows()
+        self.is_allowed(Privilege::SecretsAudit.on(Resource::Setting(path)))
     }
 
     /// Returns whether the caller may read the secrets of every document that is or will be below
@@ -47,12 +46,9 @@ impl VisibilityFilter {
         // other children of such a path.
         let below = format!("{prefix}/");
         let child = rand::random::<u128>();
-        let named = self
-            .policy
-            .access
-            .grants()
-            .filter_map(|grant| grant.place.as_str().strip_prefix("/settings/"));
-        named
+        let places = self.policy.access.grants().map(|grant| grant.place.as_str());
+        let granted = places.filter_map(|place| place.strip_prefix("/settings/"));
+        granted
             .filter(|path| path.starts_with(&below))
             .chain([prefix])
             .all(|path| is_allowed(path) && is_allowed(&format!("{path}/{child:x}")))
@@ -60,7 +56,7 @@ impl VisibilityFilter {
 
     /// Returns whether the caller may see a certificate.
     pub(super) fn can_read_cert(&self, name: &str) -> bool {
-        decide(&self.policy, &self.caller, Privilege::CertAudit.on(Resource::Cert(name))).allows()
+        self.is_allowed(Privilege::CertAudit.on(Resource::Cert(name)))
     }
 
     /// Returns `path` if the caller may read it, otherwise [`HIDDEN`].
@@ -71,10 +67,10 @@ impl VisibilityFilter {
     /// Checks that the caller is allowed to write a document that a bulk operation affects but the
     /// request does not name. The error hides the path if the caller cannot read it.
     pub(super) fn authorize_indirect_write(&self, path: &Path) -> ApiResult<()> {
-        let admitted = self.authorize(WRITE.on(Resource::Setting(path.as_str())));
-        admitted.map_err(
-            |error| if self.can_read(path.as_str()) { error } else { hidden_document_error() },
-        )
+        match self.authorize(WRITE.on(Resource::Setting(path.as_str()))) {
+            Err(_) if !self.can_read(path.as_str()) => Err(hidden_document_error()),
+            result => result,
+        }
     }
 
     /// Converts a failed write to an API error. A quota error lists the largest documents; those

@@ -43,17 +43,19 @@ pub fn authorize_operation<O: Operation>(
     request: &O,
 ) -> Result<(), ApiError> {
     authorize(policy, caller, request.requirement())?;
-    if let (false, Caller::Forwarded(Forwarded { by, .. })) = (O::IS_FORWARDABLE, caller) {
+    if !O::IS_FORWARDABLE
+        && let Caller::Forwarded(Forwarded { by, .. }) = caller
+    {
         let by = policy.roster.name_of(by);
         let message =
             format!("this command cannot be forwarded from {by}: run it on the target node itself");
         return Err(ApiError::new(ErrorCode::Refused, message)
             .hint("sign in on that node, or run the command there without `--node`"));
     }
-    request
-        .parts()
-        .into_iter()
-        .try_for_each(|part| authorize(policy, caller, O::PRIVILEGE.on(part)))
+    for part in request.parts() {
+        authorize(policy, caller, O::PRIVILEGE.on(part))?;
+    }
+    Ok(())
 }
 
 /// Decides which items and names a caller may see under a policy.

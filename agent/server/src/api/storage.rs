@@ -6,7 +6,7 @@ use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::storage::{ListStorage, StorageOnNode, StorageState, StorageStatus};
 use peerage_cluster::roster::Roster;
-use peerage_crdt::{Document, Path, Replica};
+use peerage_crdt::{Document, Path};
 use peerage_settings::{TYPE, applies_to_node, effective_fields};
 use peerage_types::id::NodeId;
 
@@ -22,14 +22,13 @@ impl Serve<ListStorage> for Agent {
         let me = membership.me;
         let only = matches!(caller, Caller::Forwarded(_)).then_some(me);
         let members = roster.clone();
-        let read =
-            move |replica: &Replica| {
-                let documents = replica.documents(SECTION);
-                Vec::from_iter(documents.filter_map(|(path, document)| {
-                    unreported_status(path, document, &members, only)
-                }))
-            };
-        let mut storages = read_replica(&membership, read).await?;
+        let storages = read_replica(&membership, move |replica| {
+            let documents = replica.documents(SECTION);
+            documents
+                .filter_map(|(path, document)| unreported_status(path, document, &members, only))
+                .collect()
+        });
+        let mut storages: Vec<StorageStatus> = storages.await?;
         let mut reports = BTreeMap::new();
         for (from, storage) in self.list_from_members(caller, &ListStorage {}, |_| true).await {
             // A member reports only for itself.
@@ -37,6 +36,7 @@ impl Serve<ListStorage> for Agent {
             let own = storage.nodes.into_iter().find(|status| status.node == name);
             reports.extend(own.map(|status| ((storage.id, name), status)));
         }
+
         let own_name = roster.name_of(&me);
         for storage in &mut storages {
             for status in

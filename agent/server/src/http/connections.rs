@@ -13,6 +13,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use peerage_api::{ApiError, ErrorCode};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -84,7 +85,13 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
                 let shutdown = shutdown.clone();
                 connections.spawn(async move {
                     match Peer::from_unix_stream(&stream) {
-                        Ok(peer) => serve_connection(stream, peer, router, shutdown).await,
+                        Ok(peer) => {
+                            let served =
+                                serve_http1(http1_builder(), stream, peer, router, shutdown);
+                            if let Err(error) = served.await {
+                                debug!(%error, "a connection broke");
+                            }
+                        }
                         Err(error) => debug!(%error, "failed to identify the caller"),
                     }
                     drop(permit);
@@ -113,26 +120,25 @@ pub(super) async fn join_connections(mut connections: JoinSet<()>) {
     }
 }
 
-async fn serve_connection(
-    stream: UnixStream,
+/// Serves a connection on which all requests come from `peer`.
+pub(super) async fn serve_http1(
+    builder: http1::Builder,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: Peer,
     router: Router,
     shutdown: CancellationToken,
-) {
+) -> hyper::Result<()> {
     let router = TowerToHyperService::new(router);
     let with_caller = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
         router.call(request)
     });
     let stream = TokioIo::new(WriteTimeout::new(stream, WRITE_TIMEOUT));
-    let connection = http1_builder().serve_connection(stream, with_caller).with_upgrades();
-    if let Err(error) = serve_until_shutdown(shutdown.cancelled(), connection, |connection| {
+    let connection = builder.serve_connection(stream, with_caller).with_upgrades();
+    serve_until_shutdown(shutdown.cancelled(), connection, |connection| {
         connection.graceful_shutdown()
     })
     .await
-    {
-        debug!(%error, "a connection broke");
-    }
 }
 
 /// Returns an HTTP/1.1 server builder with the limits that all listeners share.

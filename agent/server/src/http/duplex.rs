@@ -1,7 +1,13 @@
-//! Upgrades the request of a duplex operation to a WebSocket, and ends the session when its
-//! credential ends.
+//! The routes of duplex operations, such as consoles and uploads, which run over a WebSocket.
+//!
+//! A request is authorized, its handler prepares a [`DuplexReply`], and the client is charged a
+//! stream permit. Only then is the connection upgraded. The session runs in its own task, and is
+//! interrupted when the client's credential ends or the agent stops.
+//!
+//! If another member has forwarded the request, the WebSocket runs inside a resumable stream, which
+//! survives a broken mesh connection. See [`crate::api::duplex_forwarding`].
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -23,7 +29,7 @@ use super::forward::ForwardLimiters;
 use super::json::error_response;
 use super::request::{RawRequest, RequestCaller, decode_and_authorize, read_request};
 use super::response::ResponseLimits;
-use super::stream::forwarded_session_generation;
+use super::stream::{forwarded_session_generation, is_session_valid};
 use super::write_timeout::WriteTimeout;
 use crate::api::duplex_forwarding::{
     IncomingStreams, RESUME_PATH, STREAM_HEADER, StreamKey, mesh_connection,
@@ -58,10 +64,14 @@ impl DuplexRoutes {
         )
     }
 
+    /// Upgrades the connection, and hands it to the stream that the request names.
     fn resume(&self, mut request: Request) -> Option<impl IntoResponse + use<>> {
-        let stream = self.incoming.find(&stream_key(&request)?)?;
+        let connections = self.incoming.find(&forwarded_stream_key(&request)?)?;
         let (headers, upgrade) = take_upgrade(&mut request)?;
-        spawn(async move { stream.send(to_mesh_connection(upgrade.await.ok()?)?).await.ok() });
+        spawn(async move {
+            let connection = to_mesh_connection(upgrade.await.ok()?)?;
+            connections.send(connection).await.ok()
+        });
         Some((StatusCode::SWITCHING_PROTOCOLS, headers))
     }
 
@@ -72,51 +82,53 @@ impl DuplexRoutes {
     {
         let routes = self.clone();
         let handler = move |request| async move {
-            routes.upgrade::<O>(request).await.unwrap_or_else(|error| error_response(&error))
+            routes.open_session::<O>(request).await.unwrap_or_else(|error| error_response(&error))
         };
         router.route(&format!("{ROOT}{}", O::PATH), get(handler))
     }
 
-    async fn upgrade<O: Operation<Answer = Duplex>>(
+    /// Spawns the session, and returns the response that accepts the WebSocket.
+    async fn open_session<O: Operation<Answer = Duplex>>(
         self,
         mut request: Request,
     ) -> Result<Response, ApiError>
     where
         Agent: Serve<O>,
     {
+        // `read_request` consumes the request, so take the parts for the upgrade first.
         let upgrade = take_upgrade(&mut request);
-        let stream = stream_key(&request);
-        let RawRequest { requester, fields, .. } = read_request(
-            request,
-            Outline::of::<O>(),
-            O::PRIVILEGE,
-            &self.limits.budget,
-            self.agent.sign_in(),
-        )
-        .await?;
-        let reply = self
-            .agent
-            .serve(&requester.caller, decode_and_authorize::<O>(fields, &requester)?)
-            .await?;
+        let stream_key = forwarded_stream_key(&request);
+        let budget = &self.limits.budget;
+        let sign_in = self.agent.sign_in();
+        let RawRequest { requester, fields, .. } =
+            read_request(request, Outline::of::<O>(), O::PRIVILEGE, budget, sign_in).await?;
+        let operation = decode_and_authorize::<O>(fields, &requester)?;
+        let reply = self.agent.serve(&requester.caller, operation).await?;
+
         let client = requester.limiter_key;
-        let forwarding = reply
-            .forwarded_to
-            .as_ref()
-            .map(|(id, name)| self.acquire_forwarding_permit(*id, name, client));
-        let permits = (self.limits.streams.acquire_permit(client)?, forwarding.transpose()?);
+        let forwarding_permit = match &reply.forwarded_to {
+            Some((id, name)) => self.acquire_forwarding_permit(*id, name, client).map(Some),
+            None => Ok(None),
+        };
+        // If both limits are reached, the client is shown the one on streams.
+        let stream_permit = self.limits.streams.acquire_permit(client)?;
+        let forwarding_permit = forwarding_permit?;
         // This is checked last, because a browser learns the other errors only from a plain request.
         let (headers, upgrade) = upgrade.ok_or_else(not_upgraded_error)?;
+
+        // The upgrade completes only after the response has been sent.
         spawn(async move {
-            if let Some(socket) =
-                self.complete_upgrade(upgrade, client, stream, reply.traffic).await
-            {
+            let socket = self.complete_upgrade(upgrade, client, stream_key, reply.traffic).await;
+            if let Some(socket) = socket {
                 self.run_session(socket, requester, reply).await;
             }
-            drop(permits);
+            drop((stream_permit, forwarding_permit));
         });
         Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
     }
 
+    /// Acquires one permit if [`SPARE_CALLS`] more are free. It tests that by acquiring them too,
+    /// and releasing them at once.
     fn acquire_forwarding_permit(
         &self,
         node: NodeId,
@@ -131,27 +143,27 @@ impl DuplexRoutes {
         })
     }
 
+    /// Waits for the upgraded connection, and starts the WebSocket on it.
     async fn complete_upgrade(
         &self,
         upgrade: OnUpgrade,
         client: LimiterKey,
-        stream: Option<StreamKey>,
+        stream_key: Option<StreamKey>,
         traffic: Traffic,
     ) -> Option<MessageSocket> {
         let upgraded = upgrade.await.ok()?;
-        if let Some(key) = stream {
-            return Some(
-                self.incoming
-                    .accept(&self.agent, key, to_mesh_connection(upgraded)?, traffic)
-                    .await,
-            );
+        if let Some(key) = stream_key {
+            let connection = to_mesh_connection(upgraded)?;
+            return Some(self.incoming.accept(&self.agent, key, connection, traffic).await);
         }
         let socket =
             MessageSocket::for_traffic(TokioIo::new(upgraded), Role::Server, traffic).await;
-        // The kernel reports the end of a local process, which may be suspended for a while.
-        Some(if matches!(client, LimiterKey::User(_)) { socket } else { socket.with_timeout() })
+        // A local process gets no timeout: it may be suspended, and the kernel reports its end.
+        let is_local = matches!(client, LimiterKey::User(_));
+        Some(if is_local { socket } else { socket.with_timeout() })
     }
 
+    /// Runs the handler's session while sending keepalives, then closes the socket.
     async fn run_session(
         &self,
         socket: MessageSocket,
@@ -174,25 +186,28 @@ impl DuplexRoutes {
             interrupted: Box::pin(interrupted),
             record_activity: Box::new(move || credential.renew()),
         };
-        let last = tokio::select! {
-            last = (reply.run)(client) => last,
+        let last_message = tokio::select! {
+            message = (reply.run)(client) => message,
             never = socket.send_keepalives() => match never {},
         };
-        socket.close(last).await;
+        socket.close(last_message).await;
     }
 }
 
 /// Returns the headers that accept a WebSocket, and the connection once they are sent.
 fn take_upgrade(request: &mut Request) -> Option<(HeaderMap, OnUpgrade)> {
-    handshake::response_headers(request.headers()).zip(request.extensions_mut().remove())
+    let headers = handshake::response_headers(request.headers());
+    headers.zip(request.extensions_mut().remove::<OnUpgrade>())
 }
 
 /// Identifies the stream of a request that a member has forwarded.
-fn stream_key(request: &Request) -> Option<StreamKey> {
+fn forwarded_stream_key(request: &Request) -> Option<StreamKey> {
     let LimiterKey::Member(node) = request.extensions().get::<LimiterKey>()? else { return None };
-    Some((*node, request.headers().get(STREAM_HEADER)?.to_str().ok()?.parse().ok()?))
+    let number = request.headers().get(STREAM_HEADER)?.to_str().ok()?.parse().ok()?;
+    Some((*node, number))
 }
 
+/// Unwraps the QUIC stream of a forwarded call. Returns `None` for any other connection.
 fn to_mesh_connection(upgraded: Upgraded) -> Option<Connection> {
     let parts = upgraded.downcast::<TokioIo<WriteTimeout<CallStream>>>().ok()?;
     Some(mesh_connection(parts.io.into_inner().into_inner(), parts.read_buf))
@@ -209,23 +224,27 @@ fn not_upgraded_error() -> ApiError {
 struct Credential(Arc<Mutex<RequestCaller>>);
 
 impl Credential {
-    fn with_requester<T>(&self, use_it: impl FnOnce(&mut RequestCaller) -> T) -> T {
-        use_it(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    fn lock(&self) -> MutexGuard<'_, RequestCaller> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces a session ticket, as a response would replace the cookie.
     fn renew(&self) {
-        self.with_requester(|RequestCaller { context, sign_in, .. }| {
-            let caller = sign_in.by_ticket(context.ticket.as_ref()?, context.from.as_ref()?, true);
-            context.ticket.replace(caller.ok()?.renewed?.ticket.into())
-        });
+        let RequestCaller { context, sign_in, .. } = &mut *self.lock();
+        let is_active = true;
+        if let Some(ticket) = &context.ticket
+            && let Some(client) = &context.from
+            && let Ok(caller) = sign_in.by_ticket(ticket, client, is_active)
+            && let Some(renewed) = caller.renewed
+        {
+            context.ticket = Some(renewed.ticket.into());
+        }
     }
 
+    /// Polls until the session or token has ended, or the user of a forwarded request signs out.
     async fn wait_for_end(self) {
-        let generation = self.with_requester(|requester| forwarded_session_generation(requester));
-        while self.with_requester(|requester| {
-            requester.is_still_signed_in() && forwarded_session_generation(requester) == generation
-        }) {
+        let generation = forwarded_session_generation(&self.lock());
+        while is_session_valid(&self.lock(), generation.as_deref()) {
             sleep(CHECK_INTERVAL).await;
         }
     }

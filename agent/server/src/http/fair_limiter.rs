@@ -95,6 +95,12 @@ struct LimiterUsage {
     shared_in_use: usize,
 }
 
+impl LimiterUsage {
+    fn held_by(&self, client: LimiterKey) -> usize {
+        self.by_client.get(&client).copied().unwrap_or(0)
+    }
+}
+
 impl FairLimiter {
     /// Creates a limiter. The UID `agent` gets a reserve.
     pub(super) fn new(size: LimiterCapacity, agent: u32) -> Self {
@@ -129,13 +135,9 @@ impl FairLimiter {
         let deadline = Instant::now() + wait_max;
         let mut freed = self.0.freed.subscribe();
         loop {
-            match self.try_acquire(client, count) {
-                Ok(permit) => return Ok(permit),
-                Err(taken) => {
-                    if timeout_at(deadline, freed.changed()).await.is_err() {
-                        return Err(taken);
-                    }
-                }
+            let result = self.try_acquire(client, count);
+            if result.is_ok() || timeout_at(deadline, freed.changed()).await.is_err() {
+                return result;
             }
         }
     }
@@ -152,13 +154,13 @@ impl FairLimiter {
 
     /// Sets a client's number of units, and charges those beyond its reserve to the shared pool.
     fn set_usage(&self, usage: &mut LimiterUsage, client: LimiterKey, count: usize) {
-        let own = self.reserved_units_for(client);
+        let reserved = self.reserved_units_for(client);
         let before = match count {
             0 => usage.by_client.remove(&client),
             _ => usage.by_client.insert(client, count),
         };
-        usage.shared_in_use += count.saturating_sub(own);
-        usage.shared_in_use -= before.unwrap_or(0).saturating_sub(own);
+        usage.shared_in_use += count.saturating_sub(reserved);
+        usage.shared_in_use -= before.unwrap_or(0).saturating_sub(reserved);
     }
 }
 
@@ -177,15 +179,17 @@ impl LimiterPermit {
     /// [`LimitReachedError`]; the permit is unchanged.
     pub(super) fn grow(&mut self, more: usize) -> Result<(), LimitReachedError> {
         let limiter = &self.limiter;
-        let mut held = limiter.lock_usage();
-        let has = held.by_client.get(&self.client).copied().unwrap_or(0);
-        let before = has.saturating_sub(limiter.reserved_units_for(self.client));
-        let after = (has + more).saturating_sub(limiter.reserved_units_for(self.client));
-        let left_by_others = limiter.0.size.shared.saturating_sub(held.shared_in_use - before);
-        if after > before && after.saturating_mul(SHARE) > left_by_others {
-            return Err(LimitReachedError { held: has });
+        let mut usage = limiter.lock_usage();
+        let held = usage.held_by(self.client);
+        let reserved = limiter.reserved_units_for(self.client);
+        let shared_before = held.saturating_sub(reserved);
+        let shared_after = (held + more).saturating_sub(reserved);
+        let left_by_others =
+            limiter.0.size.shared.saturating_sub(usage.shared_in_use - shared_before);
+        if shared_after > shared_before && shared_after.saturating_mul(SHARE) > left_by_others {
+            return Err(LimitReachedError { held });
         }
-        limiter.set_usage(&mut held, self.client, has + more);
+        limiter.set_usage(&mut usage, self.client, held + more);
         self.count += more;
         Ok(())
     }
@@ -193,27 +197,22 @@ impl LimiterPermit {
     /// Sets the number of units that this permit holds, even if that exceeds the limit. Used to
     /// replace an estimate with the actual amount.
     pub(super) fn resize(&mut self, count: usize) {
-        let mut held = self.limiter.lock_usage();
-        let has = held.by_client.get(&self.client).copied().unwrap_or(0);
-        self.limiter.set_usage(&mut held, self.client, (has + count).saturating_sub(self.count));
-        drop(held);
-        let is_less = count < std::mem::replace(&mut self.count, count);
-        if is_less {
+        let mut usage = self.limiter.lock_usage();
+        let held = usage.held_by(self.client);
+        self.limiter.set_usage(&mut usage, self.client, (held + count).saturating_sub(self.count));
+        drop(usage);
+        if count < self.count {
             self.limiter.0.freed.send_replace(());
         }
+        self.count = count;
     }
 }
 
 impl Drop for LimiterPermit {
     fn drop(&mut self) {
-        if self.count == 0 {
-            return;
+        if self.count > 0 {
+            self.resize(0);
         }
-        let mut held = self.limiter.lock_usage();
-        let has = held.by_client.get(&self.client).copied().unwrap_or(0);
-        self.limiter.set_usage(&mut held, self.client, has.saturating_sub(self.count));
-        drop(held);
-        self.limiter.0.freed.send_replace(());
     }
 }
 

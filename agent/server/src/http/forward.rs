@@ -17,8 +17,7 @@ use axum::routing::any;
 use futures_util::StreamExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::TokioIo;
+use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use peerage_access::{RequestContext, SignIn};
 use peerage_access_proto::Caller;
@@ -31,13 +30,12 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::connections::{WRITE_TIMEOUT, http1_builder, serve_until_shutdown};
+use super::connections::{http1_builder, serve_http1};
 use super::fair_limiter::{FairLimiter, LimiterCapacity, LimiterKey, LimiterPermit};
 use super::file::OCTET_STREAM;
 use super::json::error_response;
 use super::peer::{Peer, agent_uid};
-use super::request::require_caller;
-use super::write_timeout::WriteTimeout;
+use super::request::{require_caller, unidentified_error};
 use crate::api::{Agent, Calls, Target};
 
 /// Maximum number of forwarded calls served concurrently.
@@ -72,10 +70,10 @@ pub(super) fn forwarding_routes(
     router: &Router,
     limiters: ForwardLimiters,
 ) -> Router {
-    let forward_state = ForwardState { agent, router: router.clone(), limiters };
+    let state = ForwardState { agent, router: router.clone(), limiters };
     Router::new()
         .route(&format!("{ROOT}nodes/{{node}}/{{*rest}}"), any(forward_request))
-        .with_state(forward_state)
+        .with_state(state)
 }
 
 #[derive(Clone)]
@@ -98,52 +96,49 @@ impl ForwardLimiters {
         name: &str,
         client: LimiterKey,
     ) -> Result<LimiterPermit, ApiError> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let limiter = all.entry(node).or_insert_with(|| FairLimiter::new(FORWARDED, agent_uid()));
+        let mut by_node = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let limiter =
+            by_node.entry(node).or_insert_with(|| FairLimiter::new(FORWARDED, agent_uid()));
         limiter.try_acquire(client, 1).map_err(|_| {
             let message =
                 format!("this node has reached its limit of requests forwarded to {}", name);
-            ApiError::new(ErrorCode::Busy, message).hint(format!(
-                "stop some of them, try again, or run the command directly on {}",
-                name
-            ))
+            let hint =
+                format!("stop some of them, try again, or run the command directly on {}", name);
+            ApiError::new(ErrorCode::Busy, message).hint(hint)
         })
     }
 }
 
 async fn forward_request(
-    State(forward_state): State<ForwardState>,
+    State(state): State<ForwardState>,
     Extension(context): Extension<RequestContext>,
     Path((node, _)): Path<(String, String)>,
     request: Request,
 ) -> Response {
-    let answered = async {
-        let caller = require_caller(&context)?;
-        let path = remote_uri(request.uri())?;
-        let node = match forward_state.agent.resolve_target(&node)? {
-            Target::Here => {
-                return Ok(
-                    serve_locally(forward_state.router, context.clone(), request, path).await
-                );
-            }
-            Target::There(node) => node,
-        };
-        let client = request.extensions().get::<LimiterKey>().copied();
-        let client = client.ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::Internal,
-                "the caller of this connection could not be identified",
-            )
-        })?;
-        let name = node.name.clone();
-        let permit = forward_state.limiters.acquire_permit(node.id, &name, client)?;
-        let is_valid =
-            identity_validator(context.clone(), &caller, forward_state.agent.sign_in().clone());
-        let there = forward_state.agent.call(&caller, node).await?;
-        let answer = there.send(upstream_request(request, path)).await?;
-        Ok(proxy_response(answer, &name, permit, is_valid))
+    let response = forward(state, context, &node, request).await;
+    response.unwrap_or_else(|error| error_response(&error))
+}
+
+async fn forward(
+    state: ForwardState,
+    context: RequestContext,
+    node: &str,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let ForwardState { agent, router, limiters } = state;
+    let caller = require_caller(&context)?;
+    let path = remote_uri(request.uri())?;
+    let Target::There(node) = agent.resolve_target(node)? else {
+        return Ok(serve_locally(router, context, request, path).await);
     };
-    answered.await.unwrap_or_else(|error: ApiError| error_response(&error))
+
+    let client = *request.extensions().get::<LimiterKey>().ok_or_else(unidentified_error)?;
+    let name = node.name.clone();
+    let permit = limiters.acquire_permit(node.id, &name, client)?;
+    let is_valid = identity_validator(context, &caller, agent.sign_in().clone());
+    let call = agent.call(&caller, node).await?;
+    let response = call.send(upstream_request(request, path)).await?;
+    Ok(proxy_response(response, &name, permit, is_valid))
 }
 
 /// Returns the path and query to request from the other node: the part after the node's name.
@@ -152,10 +147,8 @@ fn remote_uri(uri: &Uri) -> Result<Uri, ApiError> {
     let rest = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix("nodes/"));
     let rest = rest.and_then(|rest| Some(rest.split_once('/')?.1)).unwrap_or_default();
     format!("{ROOT}{rest}").parse().map_err(|_| {
-        ApiError::new(
-            ErrorCode::BadRequest,
-            format!("{path} lacks the API path to request from the node"),
-        )
+        let message = format!("{path} lacks the API path to request from the node");
+        ApiError::new(ErrorCode::BadRequest, message)
     })
 }
 
@@ -191,27 +184,29 @@ fn upstream_request(request: Request, path: Uri) -> hyper::Request<Body> {
 
 /// Streams the other node's response to the client for as long as `is_valid` returns true.
 fn proxy_response(
-    answer: hyper::Response<Incoming>,
+    upstream: hyper::Response<Incoming>,
     node: &str,
     permit: LimiterPermit,
     is_valid: impl Fn() -> bool + Clone + Send + 'static,
 ) -> Response {
-    let (parts, body) = answer.into_parts();
+    let (parts, body) = upstream.into_parts();
     // Do not cut off a JSON response if the session ends. It was authorized as a whole, and the
     // request itself can be a sign-out.
-    let is_whole = media_type(&parts.headers) == Some(JSON);
-    let is_valid = move || is_whole || is_valid();
-    let polled = is_valid.clone();
-    let invalid = async move {
-        while polled() {
+    let is_json = media_type(&parts.headers) == Some(JSON);
+    let is_valid = move || is_json || is_valid();
+    // Validity is checked for each chunk, and polled while the other node sends none.
+    let poll_validity = is_valid.clone();
+    let invalidated = async move {
+        while poll_validity() {
             sleep(HEARTBEAT).await;
         }
     };
-    let pieces = body.into_data_stream().take_until(invalid).take_while(move |_| {
+    let chunks = body.into_data_stream().take_until(invalidated).take_while(move |_| {
+        // The body owns the permit.
         let _ = &permit;
         ready(is_valid())
     });
-    let mut response = Response::new(Body::from_stream(pieces));
+    let mut response = Response::new(Body::from_stream(chunks));
     *response.status_mut() = parts.status;
     *response.headers_mut() = filter_headers(&FORWARDED_RESPONSE_HEADERS, &parts.headers);
     if !media_type(&parts.headers).is_some_and(|kind| ALLOWED_CONTENT_TYPES.contains(&kind)) {
@@ -250,36 +245,23 @@ fn filter_headers(names: &[HeaderName], headers: &HeaderMap) -> HeaderMap {
 pub async fn serve_calls(mut calls: Calls, router: Router, shutdown: CancellationToken) {
     let call_permits = Arc::new(Semaphore::new(CALLS_MAX));
     loop {
-        let arrived = tokio::select! {
+        let incoming = tokio::select! {
             () = shutdown.cancelled() => return,
-            arrived = calls.next() => arrived,
+            incoming = calls.next() => incoming,
         };
-        let Some(arrived) = arrived else { return };
+        let Some(incoming) = incoming else { return };
         let Ok(permit) = call_permits.clone().try_acquire_owned() else {
-            arrived.decline_busy();
+            incoming.decline_busy();
             continue;
         };
         let router = router.clone();
         let shutdown = shutdown.clone();
         spawn(async move {
-            let Some(taken) = arrived.accept().await else { return };
-            let peer = Peer::authenticated(LimiterKey::Member(taken.by), taken.caller);
-            let router = TowerToHyperService::new(router);
-            let with_caller = service_fn(move |mut request: hyper::Request<Incoming>| {
-                request.extensions_mut().insert(peer.clone());
-                router.call(request)
-            });
-            let stream = TokioIo::new(WriteTimeout::new(taken.stream, WRITE_TIMEOUT));
-            let connection = http1_builder()
-                .keep_alive(false)
-                .serve_connection(stream, with_caller)
-                .with_upgrades();
-            if let Err(error) =
-                serve_until_shutdown(shutdown.cancelled(), connection, |connection| {
-                    connection.graceful_shutdown()
-                })
-                .await
-            {
+            let Some(call) = incoming.accept().await else { return };
+            let peer = Peer::authenticated(LimiterKey::Member(call.by), call.caller);
+            let mut builder = http1_builder();
+            builder.keep_alive(false);
+            if let Err(error) = serve_http1(builder, call.stream, peer, router, shutdown).await {
                 debug!(%error, "a call through another node broke off");
             }
             drop(permit);

@@ -35,21 +35,17 @@ pub(super) async fn identify_caller(
         return next.run(request).await;
     };
     let node_cookie = node_cookie_name(&sign_in);
-    let (context, client, renewed) = match peer.identity {
-        PeerIdentity::Known(caller) => {
-            (RequestContext::authenticated(caller), peer.limiter_key, None)
-        }
+    let (context, renewed) = match peer.identity {
+        PeerIdentity::Known(caller) => (RequestContext::authenticated(caller), None),
         PeerIdentity::Web(address) => {
-            let (context, renewed) =
-                authenticate(&sign_in, address, request.headers(), &node_cookie);
-            (context, peer.limiter_key, renewed)
+            authenticate(&sign_in, address, request.headers(), &node_cookie)
         }
     };
 
     let has_node_session = context.ticket.is_some()
         && context.ticket.as_deref() == cookie_value(request.headers(), &node_cookie);
     request.extensions_mut().insert(context);
-    request.extensions_mut().insert(client);
+    request.extensions_mut().insert(peer.limiter_key);
     let mut response = next.run(request).await;
 
     // Do not add the ticket to a cacheable response: a shared cache could serve it to other users.
@@ -109,9 +105,9 @@ fn authenticate(
     }
 
     // Event streams and automatic refreshes do not count as user activity.
-    let follows =
+    let is_event_stream =
         header_text(headers, ACCEPT).is_some_and(|accept| accept.contains("text/event-stream"));
-    let is_active = !follows && !headers.contains_key(REFRESH);
+    let is_active = !is_event_stream && !headers.contains_key(REFRESH);
     let mut first_error = None;
     for ticket in tickets {
         match sign_in.by_ticket(ticket, &from, is_active) {

@@ -73,11 +73,8 @@ pub(super) fn decode_and_authorize<O: Operation>(
 ) -> Result<O, ApiError> {
     let operation: O = serde_json::from_value(fields)
         .map_err(|error| malformed_request_error(&error, Outline::of::<O>()))?;
-    api::authorize_operation(
-        &requester.sign_in.rights().policy_for(&requester.caller),
-        &requester.caller,
-        &operation,
-    )?;
+    let policy = requester.sign_in.rights().policy_for(&requester.caller);
+    api::authorize_operation(&policy, &requester.caller, &operation)?;
     Ok(operation)
 }
 
@@ -96,24 +93,20 @@ pub(super) async fn read_request(
     sign_in: &SignIn,
 ) -> Result<RawRequest, ApiError> {
     let (mut parts, body) = request.into_parts();
-    let extensions =
-        (parts.extensions.remove::<RequestContext>(), parts.extensions.remove::<LimiterKey>());
-    let (Some(context), Some(limiter_key)) = extensions else {
-        return Err(ApiError::new(
-            ErrorCode::Internal,
-            "the caller of this connection could not be identified",
-        ));
-    };
+    let context = parts.extensions.remove::<RequestContext>().ok_or_else(unidentified_error)?;
+    let limiter_key = parts.extensions.remove::<LimiterKey>().ok_or_else(unidentified_error)?;
     let caller = require_caller(&context)?;
     let anywhere = privilege.on(Resource::Anywhere);
     api::authorize(&sign_in.rights().policy_for(&caller), &caller, anywhere)?;
+
     let from_url = url_fields(&mut parts).await?;
     let mut fields = Map::new();
     let mut permit = None;
     if outline.method.has_body() {
-        let (bytes, taken) =
+        let bytes;
+        (bytes, permit) =
             read_body_with_timeout(body, outline.body_bytes_max, budget, limiter_key).await?;
-        (fields, permit) = (parse_json_object(&bytes, outline)?, taken);
+        fields = parse_json_object(&bytes, outline)?;
     }
     for (name, value) in from_url {
         if fields.insert(name.clone(), Value::String(value)).is_some() {
@@ -123,6 +116,11 @@ pub(super) async fn read_request(
     }
     let requester = RequestCaller { limiter_key, caller, context, sign_in: sign_in.clone() };
     Ok(RawRequest { requester, fields: Value::Object(fields), body: permit })
+}
+
+/// Returns the error for a request that has not passed the authentication middleware.
+pub(super) fn unidentified_error() -> ApiError {
+    ApiError::new(ErrorCode::Internal, "the caller of this connection could not be identified")
 }
 
 /// Returns the authenticated caller.
@@ -146,24 +144,24 @@ fn unauthenticated_error(reason: &UnauthenticatedReason) -> ApiError {
 
 /// Extracts the percent-decoded fields from the path, the query and the headers.
 async fn url_fields(parts: &mut Parts) -> Result<Vec<(String, String)>, ApiError> {
-    let mut fields = Vec::new();
-    if let Ok(path) = RawPathParams::from_request_parts(parts, &()).await {
-        fields.extend(path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
-    } else {
+    let Ok(path) = RawPathParams::from_request_parts(parts, &()).await else {
         return Err(ApiError::new(ErrorCode::BadRequest, "the path is not UTF-8 once decoded"));
-    }
+    };
+    let mut fields =
+        Vec::from_iter(path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
     for pair in parts.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let field = (decode_query_part(name)?, decode_query_part(value)?);
-        if field.0 == "passphrase" {
+        let name = decode_query_part(name)?;
+        let value = decode_query_part(value)?;
+        if name == "passphrase" {
             let message = "a passphrase belongs in the body, because proxies log URLs";
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
-        if fields.iter().any(|(name, _)| *name == field.0) {
-            let message = format!("{:?} is given twice in the URL", field.0);
+        if fields.iter().any(|(earlier, _)| *earlier == name) {
+            let message = format!("{:?} is given twice in the URL", name);
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
-        fields.push(field);
+        fields.push((name, value));
     }
     for (header, field) in [("if-match", IF_MATCH), ("last-event-id", LAST_EVENT_ID)] {
         if let Some(value) = parts.headers.get(header) {
@@ -198,10 +196,7 @@ pub(super) async fn limit_page_memory(
 ) -> Response {
     let (parts, body) = request.into_parts();
     let Some(limiter_key) = parts.extensions.get::<LimiterKey>().copied() else {
-        return error_response(&ApiError::new(
-            ErrorCode::Internal,
-            "the caller of this connection could not be identified",
-        ));
+        return error_response(&unidentified_error());
     };
     let response = if parts.method == axum::http::Method::POST {
         let is_known =
@@ -237,14 +232,13 @@ async fn read_body_with_timeout(
     budget: &MemoryBudget,
     limiter_key: LimiterKey,
 ) -> Result<(Vec<u8>, Option<LimiterPermit>), ApiError> {
-    timeout(BODY_TIMEOUT, read_body(body, bytes_max, budget, limiter_key)).await.unwrap_or_else(
-        |_| {
-            let seconds = BODY_TIMEOUT.as_secs();
-            let message = format!("the body did not arrive within {seconds} s");
-            let hint = "send exactly as many bytes as Content-Length states, or the final chunk";
-            Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint))
-        },
-    )
+    let reading = timeout(BODY_TIMEOUT, read_body(body, bytes_max, budget, limiter_key));
+    reading.await.map_err(|_| {
+        let seconds = BODY_TIMEOUT.as_secs();
+        let message = format!("the body did not arrive within {seconds} s");
+        let hint = "send exactly as many bytes as Content-Length states, or the final chunk";
+        ApiError::new(ErrorCode::BadRequest, message).hint(hint)
+    })?
 }
 
 async fn read_body(

@@ -29,16 +29,16 @@ pub(super) struct ResponseLimits {
 /// A kind of API reply that can be sent as an HTTP response.
 pub(super) trait HttpReply: ReplyShape {
     /// The permit that must be acquired before the handler runs.
-    type Ready: Send;
+    type Permit: Send;
 
-    /// Acquires the permit, charged to `holder`.
+    /// Acquires the permit, charged to `client`.
     ///
     /// # Errors
     /// [`ErrorCode::Busy`](peerage_api::ErrorCode::Busy).
     fn acquire_permit<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
         client: LimiterKey,
-    ) -> impl Future<Output = Result<Self::Ready, ApiError>> + Send;
+    ) -> impl Future<Output = Result<Self::Permit, ApiError>> + Send;
 
     /// Builds the response.
     ///
@@ -47,13 +47,13 @@ pub(super) trait HttpReply: ReplyShape {
     fn build_response<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
         requester: &RequestCaller,
-        ready: Self::Ready,
+        permit: Self::Permit,
         reply: Self::Reply,
     ) -> impl Future<Output = Result<Response, ApiError>> + Send;
 }
 
 impl<T: Part> HttpReply for JsonResponse<T> {
-    type Ready = ();
+    type Permit = ();
 
     async fn acquire_permit<O: Operation<Answer = Self>>(
         _: &ResponseLimits,
@@ -81,7 +81,7 @@ impl<T: Part> HttpReply for JsonResponse<T> {
 }
 
 impl<T: Part> HttpReply for Large<T> {
-    type Ready = ();
+    type Permit = ();
 
     async fn acquire_permit<O: Operation<Answer = Self>>(
         _: &ResponseLimits,
@@ -106,17 +106,16 @@ impl<T: Restricted> HttpReply for Listed<T> {
     /// is unknown until it exists, so the permit is held until its bytes are reserved in the memory
     /// budget. `None` for operations that query other nodes, which would otherwise hold the permit
     /// while waiting for the network.
-    type Ready = Option<OwnedSemaphorePermit>;
+    type Permit = Option<OwnedSemaphorePermit>;
 
     async fn acquire_permit<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
         _: LimiterKey,
-    ) -> Result<Self::Ready, ApiError> {
-        Ok(if O::IS_AGGREGATED {
-            None
-        } else {
-            Some(limits.budget.acquire_snapshot_permit().await)
-        })
+    ) -> Result<Self::Permit, ApiError> {
+        if O::IS_AGGREGATED {
+            return Ok(None);
+        }
+        Ok(Some(limits.budget.acquire_snapshot_permit().await))
     }
 
     async fn build_response<O: Operation<Answer = Self>>(
@@ -125,18 +124,19 @@ impl<T: Restricted> HttpReply for Listed<T> {
         snapshot_permit: Option<OwnedSemaphorePermit>,
         list: List<T>,
     ) -> Result<Response, ApiError> {
-        let held = limits.budget.try_reserve(requester.limiter_key, list.held_bytes())?;
+        let reservation = limits.budget.try_reserve(requester.limiter_key, list.held_bytes())?;
         drop(snapshot_permit);
         let visibility = requester.visibility_filter();
-        let shows = move |item: &T| visibility.is_visible(item);
-        let body = limits.budget.list_body(requester.limiter_key, list, shows, held).await?;
+        let is_visible = move |item: &T| visibility.is_visible(item);
+        let body =
+            limits.budget.list_body(requester.limiter_key, list, is_visible, reservation).await?;
         Ok(json_response(StatusCode::OK, body))
     }
 }
 
 impl<T: Restricted> HttpReply for Streamed<T> {
     /// The stream's permit.
-    type Ready = LimiterPermit;
+    type Permit = LimiterPermit;
 
     async fn acquire_permit<O: Operation<Answer = Self>>(
         limits: &ResponseLimits,
@@ -156,7 +156,7 @@ impl<T: Restricted> HttpReply for Streamed<T> {
 }
 
 impl HttpReply for Raw {
-    type Ready = ();
+    type Permit = ();
 
     async fn acquire_permit<O: Operation<Answer = Self>>(
         _: &ResponseLimits,

@@ -113,9 +113,9 @@ impl RouterState {
         Agent: Serve<O>,
     {
         let operation = decode_and_authorize::<O>(fields, requester)?;
-        let ready = O::Answer::acquire_permit::<O>(&self.limits, requester.limiter_key).await?;
+        let permit = O::Answer::acquire_permit::<O>(&self.limits, requester.limiter_key).await?;
         let reply = self.agent.serve_and_record(&requester.caller, operation).await?;
-        O::Answer::build_response::<O>(&self.limits, requester, ready, reply).await
+        O::Answer::build_response::<O>(&self.limits, requester, permit, reply).await
     }
 }
 
@@ -138,19 +138,14 @@ fn add_route(
         Method::Delete => MethodFilter::DELETE,
     };
     let handler = move |request: Request| async move {
-        let answered = async {
+        let response = async {
+            let RouterState { agent, limits } = &*router_state;
             // The body's memory stays reserved until the handler returns.
-            let RawRequest { requester, fields, body: _body } = read_request(
-                request,
-                outline,
-                privilege,
-                &router_state.limits.budget,
-                router_state.agent.sign_in(),
-            )
-            .await?;
+            let RawRequest { requester, fields, body: _body } =
+                read_request(request, outline, privilege, &limits.budget, agent.sign_in()).await?;
             handle_operation(&router_state, &requester, fields).await
         };
-        answered.await.unwrap_or_else(|error| error_response(&error))
+        response.await.unwrap_or_else(|error| error_response(&error))
     };
     router.route(&format!("{ROOT}{}", outline.path), on(filter, handler))
 }

@@ -52,8 +52,8 @@ impl StreamLimiter {
             LimiterKey::User(_) => &self.local,
             LimiterKey::Network(_) | LimiterKey::Member(_) | LimiterKey::Proxy => &self.remote,
         };
-        limiter.try_acquire(client, 1).map_err(|taken| {
-            let message = match taken.held {
+        limiter.try_acquire(client, 1).map_err(|limit_error| {
+            let message = match limit_error.held {
                 0 => "the agent has reached its limit of open streams".to_owned(),
                 held => format!("you have {held} open streams, which is the current limit"),
             };
@@ -77,17 +77,13 @@ impl StreamLimiter {
         items: ItemStream<T>,
     ) -> Response {
         let ItemStream { steps, end } = items;
-        let ends = end.after.map(|after| Instant::now() + after);
-        let left = end.items.map(NonZeroU32::get);
-        let budget = self.budget.clone();
-        let session = forwarded_session_generation(&requester);
         let state = SseState {
             steps,
-            deadline: ends,
-            remaining_items: left,
+            deadline: end.after.map(|after| Instant::now() + after),
+            remaining_items: end.items.map(NonZeroU32::get),
+            generation: forwarded_session_generation(&requester),
             requester,
-            session,
-            budget,
+            budget: self.budget.clone(),
             item_reservation: None,
             _permit: permit,
         };
@@ -108,9 +104,8 @@ struct SseState<T> {
     /// Number of items still to send. `None` is unlimited.
     remaining_items: Option<u32>,
     requester: RequestCaller,
-    /// The result of [`forwarded_session_generation`] when the stream began. The stream ends if that result
-    /// changes, which indicates a sign-out.
-    session: Option<String>,
+    /// The [`forwarded_session_generation`] when the stream began.
+    generation: Option<String>,
     budget: MemoryBudget,
     /// The memory reservation of the item being sent.
     item_reservation: Option<LimiterPermit>,
@@ -136,10 +131,16 @@ pub(super) fn forwarded_session_generation(requester: &RequestCaller) -> Option<
         .map(|account| account.generation.clone())
 }
 
+/// Returns whether the caller is still signed in, and its [`forwarded_session_generation`] is still
+/// `generation`.
+pub(super) fn is_session_valid(requester: &RequestCaller, generation: Option<&str>) -> bool {
+    requester.is_still_signed_in()
+        && forwarded_session_generation(requester).as_deref() == generation
+}
+
 impl<T: Restricted> SseState<T> {
     fn is_authorized(&self) -> bool {
-        self.requester.is_still_signed_in()
-            && forwarded_session_generation(&self.requester) == self.session
+        is_session_valid(&self.requester, self.generation.as_deref())
     }
 
     async fn next_event(&mut self) -> Option<Event> {
@@ -151,11 +152,13 @@ impl<T: Restricted> SseState<T> {
         }
         let step = loop {
             // Wake up periodically, because the session may end while the stream is idle.
-            let look_again = Instant::now() + HEARTBEAT;
-            let until = self.deadline.map_or(look_again, |ends| ends.min(look_again));
+            let next_check = Instant::now() + HEARTBEAT;
+            let until = self.deadline.map_or(next_check, |deadline| deadline.min(next_check));
             match timeout_at(until, self.steps.recv()).await {
                 Ok(step) => break step?,
-                Err(_) if self.deadline.is_some_and(|ends| ends <= Instant::now()) => return None,
+                Err(_) if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) => {
+                    return None;
+                }
                 Err(_) if self.is_authorized() => {}
                 Err(_) => return None,
             }
@@ -171,10 +174,14 @@ impl<T: Restricted> SseState<T> {
             // the position to resume from.
             None => return Some(event),
             Some(StreamEntry::Gap(gap)) => StreamEntry::<T>::Gap(gap),
-            Some(StreamEntry::Item(due)) => {
-                self.item_reservation =
-                    Some(self.budget.reserve(self.requester.limiter_key, due.bytes()).await.ok()?);
-                let item = due.make();
+            Some(StreamEntry::Item(lazy_item)) => {
+                self.item_reservation = Some(
+                    self.budget
+                        .reserve(self.requester.limiter_key, lazy_item.bytes())
+                        .await
+                        .ok()?,
+                );
+                let item = lazy_item.make();
                 // Check visibility for each item, because privileges can be revoked while the
                 // stream is open.
                 if !self.requester.visibility_filter().is_visible(&item) {

@@ -175,6 +175,7 @@ async fn serve_connection(
         _ if first[0] != TLS_HANDSHAKE => return redirect_to_https(stream).await,
         _ => {}
     }
+
     let current = certificate.current().await?;
     let handshake =
         TlsAcceptor::from(current.config.clone()).accept(WriteTimeout::new(stream, WRITE_TIMEOUT));
@@ -185,65 +186,64 @@ async fn serve_connection(
 
     let activity = ConnectionActivity::new();
     let router = TowerToHyperService::new(router);
-    let noted = activity.clone();
+    let service_activity = activity.clone();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let peer = Peer::from_https_request(address, &proxies, request.headers());
-        let (permit, limit_error) = match requests.try_acquire(peer.limiter_key, 1) {
-            Ok(permit) => (Some(permit), None),
-            Err(limit_error) => (None, Some(limit_error)),
-        };
-        let in_flight = noted.begin_request(permit);
-        let mut request = request.map(|body| match is_http2 {
-            true => in_flight.wrap_request(body),
-            false => Body::new(body),
-        });
-        let answering = match limit_error {
+        let permit = requests.try_acquire(peer.limiter_key, 1);
+        let limit_error = permit.as_ref().err().copied();
+        // A refused request is tracked too, until its error has been sent.
+        let in_flight = service_activity.begin_request(permit.ok());
+        let mut request = request
+            .map(|body| if is_http2 { in_flight.wrap_request(body) } else { Body::new(body) });
+        request.extensions_mut().insert(peer);
+        let handling = match limit_error {
             Some(limit_error) => Err(limit_error),
-            None => {
-                request.extensions_mut().insert(peer);
-                Ok(router.call(request))
-            }
+            None => Ok(router.call(request)),
         };
         async move {
-            let response = match answering {
-                Ok(answering) => answering.await?,
+            let response = match handling {
+                Ok(handling) => handling.await?,
                 Err(limit_error) => too_many_requests_response(limit_error),
             };
             Ok::<Response, Infallible>(response.map(|body| in_flight.wrap_response(body)))
         }
     });
-    let ended = if is_http2 {
-        let connection = http2::Builder::new(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .max_concurrent_streams(STREAMS_MAX)
-            .max_header_list_size(HEADER_BYTES_MAX)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(2 * WINDOW_BYTES)
-            .max_send_buf_size(BUFFER_BYTES)
-            .keep_alive_interval(HEAD_TIMEOUT)
-            .keep_alive_timeout(HANDSHAKE_TIMEOUT)
-            .serve_connection(TokioIo::new(PrefaceTimeout::new(stream, PREFACE_BYTES)), service);
-        let over = async {
-            while !activity.is_idle() && !activity.is_stalled() {
-                sleep(IDLE_CHECK_INTERVAL).await;
-            }
-        };
+
+    let served = if is_http2 {
+        let stream = TokioIo::new(PrefaceTimeout::new(stream, PREFACE_BYTES));
+        let connection = http2_builder().serve_connection(stream, service);
         let end = async {
-            tokio::select! {
-                () = shutdown.cancelled() => {}
-                () = over => {}
-            }
+            shutdown.run_until_cancelled(wait_until_inactive(&activity)).await;
         };
         serve_until_shutdown(end, connection, |connection| connection.graceful_shutdown()).await
     } else {
-        serve_until_shutdown(
-            shutdown.cancelled(),
-            http1_builder().serve_connection(TokioIo::new(stream), service).with_upgrades(),
-            |connection| connection.graceful_shutdown(),
-        )
-        .await
+        let connection =
+            http1_builder().serve_connection(TokioIo::new(stream), service).with_upgrades();
+        let end = shutdown.cancelled();
+        serve_until_shutdown(end, connection, |connection| connection.graceful_shutdown()).await
     };
-    Ok(ended?)
+    Ok(served?)
+}
+
+fn http2_builder() -> http2::Builder<TokioExecutor> {
+    let mut http2 = http2::Builder::new(TokioExecutor::new());
+    http2
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(2 * WINDOW_BYTES)
+        .max_send_buf_size(BUFFER_BYTES)
+        .keep_alive_interval(HEAD_TIMEOUT)
+        .keep_alive_timeout(HANDSHAKE_TIMEOUT);
+    http2
+}
+
+/// Waits until an HTTP/2 connection is idle, or its client has stopped reading a response.
+async fn wait_until_inactive(activity: &ConnectionActivity) {
+    while !activity.is_idle() && !activity.is_stalled() {
+        sleep(IDLE_CHECK_INTERVAL).await;
+    }
 }
 
 fn too_many_requests_response(limit_error: LimitReachedError) -> Response {

@@ -43,20 +43,15 @@ impl HostSnapshot {
     }
 
     pub(super) fn file_systems(&self, read: fn(&FileSystem) -> Option<u64>) -> Vec<Sample> {
-        self.measurement
-            .file_systems
-            .iter()
-            .filter_map(|file_system| {
-                Some((file_system.mount.clone(), read(file_system)?.to_string()))
-            })
+        let file_systems = self.measurement.file_systems.iter();
+        file_systems
+            .filter_map(|usage| Some((usage.mount.clone(), read(usage)?.to_string())))
             .collect()
     }
 
     pub(super) fn storages(&self, read: fn(&StorageUsage) -> u64) -> Vec<Sample> {
-        self.storages
-            .iter()
-            .map(|storage| (storage.id.clone(), read(storage).to_string()))
-            .collect()
+        let storages = self.storages.iter();
+        storages.map(|storage| (storage.id.clone(), read(storage).to_string())).collect()
     }
 
     /// Returns a sample for each VM that is on.

@@ -105,45 +105,46 @@ const fn counter(
     Metric { name, kind: MetricKind::Counter, label: None, help, read: Source::Agent(read) }
 }
 
-/// All metrics, in output order.
+/// All metrics, in output order. A row has the name, the label, the help text, and a function that
+/// reads the samples from the agent's snapshot (`a`) or the host's (`h`).
 pub const METRICS: &[Metric] = &[
-    gauge("peerage_build_info", Some("version"), "Always 1; the label is the version.", |f| {
-        vec![labelled_sample(&f.status.version, 1)]
+    gauge("peerage_build_info", Some("version"), "Always 1; the label is the version.", |a| {
+        vec![labelled_sample(&a.status.version, 1)]
     }),
-    gauge("peerage_uptime_seconds", None, "Time since the agent started.", |f| {
-        single_sample(f.status.uptime_s)
+    gauge("peerage_uptime_seconds", None, "Time since the agent started.", |a| {
+        single_sample(a.status.uptime_s)
     }),
     gauge(
         "peerage_members",
         Some("state"),
         "Members by their state, as this node sees them.",
-        |f| {
-            STATES
-                .iter()
+        |a| {
+            let states = STATES.iter();
+            states
                 .map(|state| {
-                    labelled_sample(state.as_str(), count_members(f, |m| m.state == *state))
+                    labelled_sample(state.as_str(), count_members(a, |m| m.state == *state))
                 })
                 .collect()
         },
     ),
-    gauge("peerage_members_failed", None, "Members that are down, and not in maintenance.", |f| {
-        single_sample(count_members(f, |m| m.state == MemberState::Down && m.maintenance.is_none()))
+    gauge("peerage_members_failed", None, "Members that are down, and not in maintenance.", |a| {
+        single_sample(count_members(a, |m| m.state == MemberState::Down && m.maintenance.is_none()))
     }),
-    gauge("peerage_members_in_maintenance", None, "Members that are in maintenance.", |f| {
-        single_sample(count_members(f, |m| m.maintenance.is_some()))
+    gauge("peerage_members_in_maintenance", None, "Members that are in maintenance.", |a| {
+        single_sample(count_members(a, |m| m.maintenance.is_some()))
     }),
-    gauge("peerage_guests", Some("state"), "The guests of this node by their state.", |f| {
+    gauge("peerage_guests", Some("state"), "The guests of this node by their state.", |a| {
         State::ALL
             .map(|state| {
-                let guests = f.guests.guests.iter().filter(|guest| guest.state == state);
+                let guests = a.guests.guests.iter().filter(|guest| guest.state == state);
                 labelled_sample(state.as_str(), guests.count())
             })
             .into()
     }),
-    gauge("peerage_engines", Some("health"), "The engines of this node by their health.", |f| {
+    gauge("peerage_engines", Some("health"), "The engines of this node by their health.", |a| {
         Health::ALL
             .map(|health| {
-                let engines = f.guests.sources.iter().filter(|source| source.health == health);
+                let engines = a.guests.sources.iter().filter(|source| source.health == health);
                 labelled_sample(health.as_str(), engines.count())
             })
             .into()
@@ -151,19 +152,19 @@ pub const METRICS: &[Metric] = &[
     counter(
         "peerage_guest_actions_total",
         "Starts, stops and other actions that were done to guests of this node.",
-        |f| single_sample(f.power.done),
+        |a| single_sample(a.power.done),
     ),
     counter(
         "peerage_guest_actions_failed_total",
         "Such actions that failed, or were refused.",
-        |f| single_sample(f.power.failed),
+        |a| single_sample(a.power.failed),
     ),
     gauge(
         "peerage_member_round_trip_seconds",
         Some("member"),
         "Round-trip time to each member that responds.",
-        |f| {
-            f.members
+        |a| {
+            a.members
                 .iter()
                 .filter_map(|member| Some(labelled_sample(&member.name, member.rtt_ms? / 1e3)))
                 .collect()
@@ -173,30 +174,30 @@ pub const METRICS: &[Metric] = &[
         "peerage_members_in_sync",
         None,
         "Members whose settings are in sync with this node.",
-        |f| single_sample(count_members(f, |m| !m.state.is_gone() && is_in_sync(m, f))),
+        |a| single_sample(count_members(a, |m| !m.state.is_gone() && is_in_sync(m, a))),
     ),
     gauge(
         "peerage_members_lagging",
         None,
         "Members whose settings are not known to be in sync with this node.",
-        |f| single_sample(count_members(f, |m| !m.state.is_gone() && !is_in_sync(m, f))),
+        |a| single_sample(count_members(a, |m| !m.state.is_gone() && !is_in_sync(m, a))),
     ),
-    gauge("peerage_settings_documents", None, "Documents in the settings.", |f| {
-        single_sample(f.status.settings.documents)
+    gauge("peerage_settings_documents", None, "Documents in the settings.", |a| {
+        single_sample(a.status.settings.documents)
     }),
-    counter("peerage_settings_changes_total", "Changes of settings, written on any node.", |f| {
-        single_sample(f.changes)
+    counter("peerage_settings_changes_total", "Changes of settings, written on any node.", |a| {
+        single_sample(a.changes)
     }),
-    gauge("peerage_settings_conflicts", None, "Unresolved conflicts in the settings.", |f| {
-        single_sample(f.status.settings.conflicts)
+    gauge("peerage_settings_conflicts", None, "Unresolved conflicts in the settings.", |a| {
+        single_sample(a.status.settings.conflicts)
     }),
     gauge(
         "peerage_mirror_documents",
         Some("files"),
         "Documents by whether their mirrored files on this host are up to date; absent if the \
          mirror is off.",
-        |f| {
-            let counts = f.mirror.iter();
+        |a| {
+            let counts = a.mirror.iter();
             counts
                 .flat_map(|counts| {
                     [
@@ -212,8 +213,8 @@ pub const METRICS: &[Metric] = &[
         Some("state"),
         "Hooks, templates, storages and other consumers on this host by whether they have applied \
          the settings.",
-        |f| {
-            let counts = f.consumers;
+        |a| {
+            let counts = a.consumers;
             vec![
                 labelled_sample("current", counts.current),
                 labelled_sample("due", counts.due),
@@ -225,22 +226,22 @@ pub const METRICS: &[Metric] = &[
         "peerage_notifications_waiting",
         None,
         "Notifications that are queued on this node for delivery.",
-        |f| single_sample(f.notifications.waiting),
+        |a| single_sample(a.notifications.waiting),
     ),
-    counter("peerage_notifications_sent_total", "Notifications that this node has sent.", |f| {
-        single_sample(f.notifications.sent)
+    counter("peerage_notifications_sent_total", "Notifications that this node has sent.", |a| {
+        single_sample(a.notifications.sent)
     }),
     counter(
         "peerage_notifications_given_up_total",
         "Notifications that this node dropped because there were too many or they were too old.",
-        |f| single_sample(f.notifications.given_up),
+        |a| single_sample(a.notifications.given_up),
     ),
     gauge(
         "peerage_settings_bytes",
         Some("part"),
         "Size of the settings stored on this node, by part.",
-        |f| {
-            let room = &f.status.settings.room;
+        |a| {
+            let room = &a.status.settings.room;
             vec![
                 labelled_sample("live", room.live_bytes),
                 labelled_sample("history", room.history_bytes),
@@ -253,62 +254,59 @@ pub const METRICS: &[Metric] = &[
         "peerage_settings_limit_bytes",
         None,
         "How large the live part may grow before writes are refused.",
-        |f| single_sample(f.status.settings.room.limit_bytes),
+        |a| single_sample(a.status.settings.room.limit_bytes),
     ),
     gauge(
         "peerage_settings_writers",
         None,
         "Agent runs that wrote settings and still have an entry in the version vector.",
-        |f| single_sample(f.status.settings.room.writers),
+        |a| single_sample(a.status.settings.room.writers),
     ),
-    counter("peerage_settings_gc_rounds_total", "Completed garbage-collection rounds.", |f| {
-        single_sample(f.status.settings.room.agreements)
+    counter("peerage_settings_gc_rounds_total", "Completed garbage-collection rounds.", |a| {
+        single_sample(a.status.settings.room.agreements)
     }),
-    gauge("peerage_journal_bytes", None, "Size of the journal on this node's disk.", |f| {
-        single_sample(f.status.settings.room.journal_bytes)
+    gauge("peerage_journal_bytes", None, "Size of the journal on this node's disk.", |a| {
+        single_sample(a.status.settings.room.journal_bytes)
     }),
-    counter("peerage_mesh_received_bytes_total", "Bytes received from members.", |f| {
-        single_sample(f.mesh.bytes_in)
+    counter("peerage_mesh_received_bytes_total", "Bytes received from members.", |a| {
+        single_sample(a.mesh.bytes_in)
     }),
-    counter("peerage_mesh_sent_bytes_total", "Bytes sent to members.", |f| {
-        single_sample(f.mesh.bytes_out)
+    counter("peerage_mesh_sent_bytes_total", "Bytes sent to members.", |a| {
+        single_sample(a.mesh.bytes_out)
     }),
-    gauge("peerage_mesh_peers", None, "Members that are currently connected.", |f| {
-        single_sample(f.peers)
+    gauge("peerage_mesh_peers", None, "Members that are currently connected.", |a| {
+        single_sample(a.peers)
     }),
-    counter("peerage_mesh_connections_total", "Connections made with members.", |f| {
-        single_sample(f.mesh.connections)
+    counter("peerage_mesh_connections_total", "Connections made with members.", |a| {
+        single_sample(a.mesh.connections)
     }),
-    counter("peerage_mesh_handshakes_total", "Incoming handshakes.", |f| {
-        single_sample(f.mesh.handshakes_in)
+    counter("peerage_mesh_handshakes_total", "Incoming handshakes.", |a| {
+        single_sample(a.mesh.handshakes_in)
     }),
-    counter("peerage_mesh_dials_total", "Outgoing connection attempts.", |f| {
-        single_sample(f.mesh.dials)
+    counter("peerage_mesh_dials_total", "Outgoing connection attempts.", |a| {
+        single_sample(a.mesh.dials)
     }),
-    counter("peerage_mesh_dial_failures_total", "Outgoing connection attempts that failed.", |f| {
-        single_sample(f.mesh.dials_failed)
+    counter("peerage_mesh_dial_failures_total", "Outgoing connection attempts that failed.", |a| {
+        single_sample(a.mesh.dials_failed)
     }),
     gauge(
         "peerage_clock_offset_seconds",
         None,
         "How far this node's clock is ahead of its peers' median; absent where there are no peers.",
-        |f| {
-            f.status
-                .clock
-                .iter()
-                .flat_map(|clock| single_sample(clock.ahead_ms as f64 / 1e3))
-                .collect()
+        |a| {
+            let clock = a.status.clock.iter();
+            clock.flat_map(|clock| single_sample(clock.ahead_ms as f64 / 1e3)).collect()
         },
     ),
     gauge(
         "peerage_notices",
         Some("kind"),
         "1 for each kind of notice on this node that needs attention.",
-        |f| {
-            let stands =
-                |kind: &str| f.status.notices.iter().any(|n| n.kind.as_deref() == Some(kind));
+        |a| {
+            let is_active =
+                |kind: &str| a.status.notices.iter().any(|n| n.kind.as_deref() == Some(kind));
             let kinds = NoticeTopic::kinds();
-            kinds.map(|kind| labelled_sample(kind, u8::from(stands(kind)))).collect()
+            kinds.map(|kind| labelled_sample(kind, u8::from(is_active(kind)))).collect()
         },
     ),
     gauge(
@@ -316,9 +314,9 @@ pub const METRICS: &[Metric] = &[
         Some("name"),
         "Expiry of each certificate of this node, in Unix seconds; the one without a name is that \
          of the web UI.",
-        |f| {
-            let named = f.certificates.iter().map(|(name, ms)| (name.as_str(), *ms));
-            let all = f.certificate_expires_ms.map(|ms| ("", ms)).into_iter().chain(named);
+        |a| {
+            let named = a.certificates.iter().map(|(name, ms)| (name.as_str(), *ms));
+            let all = a.certificate_expires_ms.map(|ms| ("", ms)).into_iter().chain(named);
             all.map(|(name, ms)| labelled_sample(name, ms as f64 / 1e3)).collect()
         },
     ),
@@ -507,15 +505,18 @@ pub(super) fn render_prometheus_text(
     for metric in METRICS {
         let Metric { name, kind, label, help, .. } = metric;
         let mut samples = metric.samples(snapshot, host);
-        samples.retain(|(of, _)| of.is_empty() || !is_hidden(label.unwrap_or_default(), of));
+        samples.retain(|(label_value, _)| {
+            label_value.is_empty() || !is_hidden(label.unwrap_or_default(), label_value)
+        });
         if samples.is_empty() {
             continue;
         }
         let head = format!("# HELP {name} {help}\n# TYPE {name} {}\n", kind.word());
         text.push_str(&head);
-        for (of, value) in samples {
-            let label = label.filter(|_| !of.is_empty());
-            let label = label.map(|label| format!("{{{label}=\"{}\"}}", escape_label(&of)));
+        for (label_value, value) in samples {
+            let label = label.filter(|_| !label_value.is_empty());
+            let label =
+                label.map(|label| format!("{{{label}=\"{}\"}}", escape_label(&label_value)));
             let _ = writeln!(text, "{name}{} {value}", label.unwrap_or_default());
         }
     }
@@ -529,12 +530,15 @@ pub(super) fn collect_samples(
 ) -> Vec<metrics::Sample> {
     let mut samples = Vec::new();
     for metric in METRICS {
-        for (of, value) in metric.samples(snapshot, host) {
+        for (label_value, value) in metric.samples(snapshot, host) {
             let Ok(value) = value.parse() else { continue };
             samples.push(metrics::Sample {
                 name: metric.name,
                 is_counter: metric.kind == MetricKind::Counter,
-                label: metric.label.filter(|_| !of.is_empty()).map(|label| (label, of)),
+                label: metric
+                    .label
+                    .filter(|_| !label_value.is_empty())
+                    .map(|label| (label, label_value)),
                 value,
             });
         }

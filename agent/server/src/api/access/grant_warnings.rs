@@ -47,18 +47,14 @@ impl Agent {
             return Ok(());
         }
         let objects = self.objects_for(caller, &[&rule.path]).await;
-        match unmatched_path_warning(&rule.path, rule.propagate, &objects) {
-            Some(why) => {
-                let error = bad_request(why);
-                if rule.propagate && rule.path.starts_with("/settings/") {
-                    let hint =
-                        "correct the path, or create the document before you deny access to it";
-                    return Err(error.hint(hint));
-                }
-                Err(error)
-            }
-            None => Ok(()),
+        let Some(why) = unmatched_path_warning(&rule.path, rule.propagate, &objects) else {
+            return Ok(());
+        };
+        if rule.propagate && rule.path.starts_with("/settings/") {
+            let hint = "correct the path, or create the document before you deny access to it";
+            return Err(bad_request(why).hint(hint));
         }
+        Err(bad_request(why))
     }
 
     /// Reads the documents and guests, each only if `paths` call for it.
@@ -164,12 +160,9 @@ fn no_effect_warning(subject: &str) -> String {
 impl KnownObjects for VisibleObjects {
     fn has_document(&self, path: &str) -> Option<bool> {
         let below = format!("{path}/");
-        let exists = self.documents.contains(path)
-            || self
-                .documents
-                .range(below.clone()..)
-                .next()
-                .is_some_and(|path| path.starts_with(&below));
+        let next = self.documents.range(below.clone()..).next();
+        let exists =
+            self.documents.contains(path) || next.is_some_and(|next| next.starts_with(&below));
         (exists || self.visibility.can_read_below(path)).then_some(exists)
     }
 

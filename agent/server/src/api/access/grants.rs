@@ -182,13 +182,13 @@ fn remove_grant(
     request: RemoveGrant,
     trial_duration: Option<Duration>,
 ) -> ApiResult<(api::Grant, Edits)> {
-    let touch = tx.audit_stamp;
+    let stamp = tx.audit_stamp;
     let policy = tx.policy;
     let until_ms =
-        trial_duration.map(|trial_duration| touch.at_ms + trial_duration.as_millis() as u64);
-    let ending = match until_ms {
-        Some(until_ms) => Grant::suspend_edit(touch, until_ms),
-        None => Grant::revoke_edit(touch),
+        trial_duration.map(|trial_duration| stamp.at_ms + trial_duration.as_millis() as u64);
+    let end_edit = match until_ms {
+        Some(until_ms) => Grant::suspend_edit(stamp, until_ms),
+        None => Grant::revoke_edit(stamp),
     };
 
     // A built-in default grant is not stored, so it cannot be deleted. An explicit grant on
@@ -204,8 +204,8 @@ fn remove_grant(
             .find(|grant| matches!(grant.to, Grantee::Local(one, _) if one.as_str() == rank))
             .ok_or_else(|| not_found_error("grant", &request.id))?;
         let auditor = BuiltInRole::Auditor.reference();
-        let mut edit = Grant::new(default.to, auditor, ResourcePath::root()).create_edit(touch);
-        edit.set.extend(ending.set);
+        let mut edit = Grant::new(default.to, auditor, ResourcePath::root()).create_edit(stamp);
+        edit.set.extend(end_edit.set);
         let path = Subject::Grant(GrantId(rand::random())).path();
         return Ok((grant_to_api(default, policy), vec![(path, edit)]));
     }
@@ -215,5 +215,5 @@ fn remove_grant(
     let path = grant.id.map(|id| Subject::Grant(id).path());
     let path = path.ok_or_else(|| not_found_error("grant", &request.id))?;
     let removed = api::Grant { rests_until: until_ms.map(rfc3339), ..grant_to_api(grant, policy) };
-    Ok((removed, vec![(path, ending)]))
+    Ok((removed, vec![(path, end_edit)]))
 }

@@ -57,10 +57,10 @@ impl Serve<AddGroup> for Agent {
         let id = GroupId(rand::random());
 
         let commit = commit_access_edits(self, caller, request, move |tx, request| {
-            let AddGroup { name, comment, groups: into } = request;
+            let AddGroup { name, comment, groups } = request;
             let taken = tx.access.groups().map(|group| group.name.shown.as_str());
             let name = Some(validate_new_name(&name, "group", taken).at_field("name")?);
-            let enters = resolve_groups(tx.access, &into)?;
+            let enters = resolve_groups(tx.access, &groups)?;
             let update = AccountUpdate { name, comment, enters, ..AccountUpdate::default() };
             let edits = vec![(Subject::Group(id).path(), update.create_edit(tx.audit_stamp))];
             check_nesting(tx, id, &edits)?;
@@ -134,9 +134,9 @@ impl Serve<ListRoles> for Agent {
             comment: Some(role.comment().to_owned()),
             rights: privilege_names(role.privileges()),
         });
-        let mut own: Vec<_> = access.custom_roles().map(role_to_api).collect();
-        own.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(List::from_vec(built_in.chain(own).collect()))
+        let mut custom: Vec<_> = access.custom_roles().map(role_to_api).collect();
+        custom.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(List::from_vec(built_in.chain(custom).collect()))
     }
 }
 
@@ -176,10 +176,10 @@ fn role_names<'a>(
     access: &'a Access,
     excluded: Option<RoleId>,
 ) -> impl Iterator<Item = &'a str> + use<'a> {
-    let own = access.custom_roles().filter(move |role| Some(role.id) != excluded);
-    let own = own.map(|role| role.name.shown.as_str());
+    let custom = access.custom_roles().filter(move |role| Some(role.id) != excluded);
+    let custom = custom.map(|role| role.name.shown.as_str());
     let built_in = BuiltInRole::ALL.iter().filter(move |role| !access.is_shadowed(**role));
-    built_in.map(|role| -> &'a str { role.name() }).chain(own)
+    built_in.map(|role| -> &'a str { role.name() }).chain(custom)
 }
 
 impl Serve<AddRole> for Agent {
@@ -238,12 +238,8 @@ impl Serve<SetRole> for Agent {
             }) {
                 check_no_deny_rules(tx, Subject::Role(role.id))?;
             }
-            let edit = CustomRole::update_edit(
-                Some(role),
-                name.as_deref(),
-                comment.as_deref(),
-                privileges,
-            );
+            let name = name.as_deref();
+            let edit = CustomRole::update_edit(Some(role), name, comment.as_deref(), privileges);
             Ok((role.id, vec![(Subject::Role(role.id).path(), edit)]))
         });
         updated_role_to_api(commit.await?)

@@ -50,11 +50,8 @@ impl Serve<GetSelf> for Agent {
 impl Serve<MakeLink> for Agent {
     async fn serve(&self, caller: &Caller, _: MakeLink) -> ApiResult<LinkMade> {
         if !self.sign_in.admit_link_request(caller) {
-            return Err(ApiError::new(
-                ErrorCode::Busy,
-                "you have requested too many sign-in links",
-            )
-            .hint("use one of them, or try again in 10 seconds"));
+            let error = ApiError::new(ErrorCode::Busy, "you have requested too many sign-in links");
+            return Err(error.hint("use one of them, or try again in 10 seconds"));
         }
 
         let address = match &self.web {
@@ -124,8 +121,8 @@ impl SessionOwner {
 
     fn owns_session(&self, record: &SessionRecord) -> bool {
         match (self, &record.ticket.bearer) {
-            (Self::User(wanted), Bearer::User { id, .. }) => wanted == id,
-            (Self::Local(wanted), Bearer::Local { uid, .. }) => wanted == uid,
+            (Self::User(owner), Bearer::User { id, .. }) => owner == id,
+            (Self::Local(owner), Bearer::Local { uid, .. }) => owner == uid,
             _ => false,
         }
     }
@@ -140,7 +137,7 @@ impl Agent {
         user: Option<&str>,
     ) -> ApiResult<(SessionOwner, Vec<api::Session>)> {
         let policy = self.sign_in.rights().policy();
-        let wanted = match user {
+        let owner = match user {
             Some(name) => {
                 let account = policy.access.account_named(name);
                 SessionOwner::User(account.ok_or_else(|| not_found_error("user", name))?.id)
@@ -150,10 +147,10 @@ impl Agent {
         let node = self.node.name();
         let current = caller.session();
         let records =
-            self.sign_in.sessions().into_iter().filter(|record| wanted.owns_session(record));
+            self.sign_in.sessions().into_iter().filter(|record| owner.owns_session(record));
         let mut sessions: Vec<_> =
             records.map(|record| session_to_api(&record, &node, current, &policy.access)).collect();
-        if let SessionOwner::User(id) = &wanted {
+        if let SessionOwner::User(id) = &owner {
             let request = ListSessions { user: Some(id.to_string()) };
             let listed = self.list_from_members(caller, &request, |_| true).await;
             sessions.extend(listed.into_iter().map(|(_, session)| session));
@@ -162,7 +159,7 @@ impl Agent {
         sessions.sort_by(|a, b| b.used.cmp(&a.used));
         let mut seen_ids = BTreeSet::new();
         sessions.retain(|session| seen_ids.insert(session.id.clone()));
-        Ok((wanted, sessions))
+        Ok((owner, sessions))
     }
 }
 
@@ -198,7 +195,7 @@ impl Serve<ListSessions> for Agent {
 
 impl Serve<EndSession> for Agent {
     async fn serve(&self, caller: &Caller, request: EndSession) -> ApiResult<api::Session> {
-        let (whose, mut sessions) =
+        let (owner, mut sessions) =
             self.list_user_sessions(caller, request.user.as_deref()).await?;
         sessions.retain(|session| request.id.len() >= 8 && session.id.starts_with(&request.id));
         let session = match (sessions.pop(), sessions.pop()) {
@@ -214,7 +211,7 @@ impl Serve<EndSession> for Agent {
         let id = session.id.parse().map_err(|_| {
             ApiError::new(ErrorCode::Internal, format!("{} is not a valid session ID", session.id))
         })?;
-        if let SessionOwner::User(user) = whose {
+        if let SessionOwner::User(user) = owner {
             // Refer to the user by ID from here on, in case the name is reassigned.
             let named = request.user.map(|_| user.to_string());
             let request = EndSession { user: named, ..request };

@@ -92,10 +92,8 @@ impl Serve<CreateToken> for Agent {
                     .at_field("scopes")?,
             };
 
-            let expires_ms = expiry_ms(
-                ttl.unwrap_or_else(|| Span::seconds(DEFAULT_TTL_S)),
-                tx.audit_stamp.at_ms,
-            );
+            let ttl = ttl.unwrap_or(Span::seconds(DEFAULT_TTL_S));
+            let expires_ms = expiry_ms(ttl, tx.audit_stamp.at_ms);
             let edit = Token::create_edit(&name, user, &token, &scopes, expires_ms, tx.audit_stamp);
             Ok(((), vec![(Subject::Token(id).path(), edit)]))
         });

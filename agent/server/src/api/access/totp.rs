@@ -33,9 +33,7 @@ impl Serve<SetTotp> for Agent {
                 let key = TotpKey::new(rand::random());
                 let url = key.url(&name, &policy.roster.datacenter_name);
                 let key = Some(key.text());
-                let url = Some(url);
-                let recovery = Vec::new();
-                Ok(TotpStatus { name, in_force: false, key, url, recovery })
+                Ok(TotpStatus { name, in_force: false, key, url: Some(url), recovery: Vec::new() })
             }
         }
     }

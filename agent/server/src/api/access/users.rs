@@ -88,7 +88,7 @@ impl Serve<AddUser> for Agent {
 
         let id = UserId(rand::random());
         let commit = commit_access_edits(self, caller, request, move |tx, request| {
-            let AddUser { name, comment, mail, expires, groups: into, .. } = request;
+            let AddUser { name, comment, mail, expires, groups, .. } = request;
             let name = validate_new_name(&name, "user", taken_user_names(tx.access, None))
                 .at_field("name")?;
             let update = AccountUpdate {
@@ -98,7 +98,7 @@ impl Serve<AddUser> for Agent {
                 expires_ms: expires.map(|span| expiry_ms(span, tx.audit_stamp.at_ms)),
                 password,
                 generation: Some(new_session_generation()),
-                enters: resolve_groups(tx.access, &into)?,
+                enters: resolve_groups(tx.access, &groups)?,
                 ..AccountUpdate::default()
             };
             Ok((id, vec![(Subject::User(id).path(), update.create_edit(tx.audit_stamp))]))
@@ -168,10 +168,8 @@ impl Serve<RemoveUser> for Agent {
         let commit = commit_access_edits(self, caller, request, |tx, request| {
             let account = find_user(tx.access, &request.user)?;
             let (ended, edits) = removal_edits(tx, Subject::User(account.id))?;
-            Ok((
-                Gone { name: account.name.shown.clone(), id: account.id.to_string(), ended },
-                edits,
-            ))
+            let name = account.name.shown.clone();
+            Ok((Gone { name, id: account.id.to_string(), ended }, edits))
         });
         Ok(commit.await?.0)
     }
@@ -195,20 +193,15 @@ impl Serve<SetPassword> for Agent {
                     .at("password"));
             }
 
-            let mut edits = vec![user_edit(
-                tx,
-                id,
-                &AccountUpdate { password: Some(hash), ..sign_out_update() },
-            )];
+            let update = AccountUpdate { password: Some(hash), ..sign_out_update() };
+            let mut edits = vec![user_edit(tx, id, &update)];
             let mut listed = Vec::new();
-            let own = tx.access.tokens().filter(|token| token.user == id);
-            for token in own.filter(|token| token.is_valid_at(tx.audit_stamp.at_ms)) {
+            let user_tokens = tx.access.tokens().filter(|token| token.user == id);
+            for token in user_tokens.filter(|token| token.is_valid_at(tx.audit_stamp.at_ms)) {
                 listed.push(tokens::token_to_api(token, tx.policy));
                 if revokes {
-                    edits.push((
-                        Subject::Token(token.id).path(),
-                        Token::revoke_edit(tx.audit_stamp),
-                    ));
+                    let edit = Token::revoke_edit(tx.audit_stamp);
+                    edits.push((Subject::Token(token.id).path(), edit));
                 }
             }
             listed.sort_by(|a, b| a.name.cmp(&b.name));
@@ -259,9 +252,9 @@ fn current_password_error(message: &str) -> ApiError {
 
 /// Returns whether the caller is signed in as `account` through a session.
 pub(super) fn is_own_session(caller: &Caller, account: &Account) -> bool {
-    let is_own =
-        |user: &User| user.id == account.id && matches!(user.by, AuthMethod::Session { .. });
-    caller.user().is_some_and(is_own)
+    caller
+        .user()
+        .is_some_and(|user| user.id == account.id && matches!(user.by, AuthMethod::Session { .. }))
 }
 
 /// Returns an update that ends all sessions of a user.

@@ -55,7 +55,7 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
     let membership = require_membership(&agent.node)?;
     let actor = caller.actor();
     let policy = agent.sign_in.rights().policy();
-    let touch = AuditStamp { by: membership.me, actor: actor.clone(), at_ms: policy.now_ms };
+    let stamp = AuditStamp { by: membership.me, actor: actor.clone(), at_ms: policy.now_ms };
     // A host's root user can always restore access, so root is allowed to make a change that locks
     // out all administrators.
     let may_lock_out = match caller {
@@ -67,7 +67,7 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
         let roster = views.roster.clone();
         let access = views.access.clone();
         let now = Policy { roster, access: access.clone(), ..policy };
-        let tx = AccessTxContext { replica, access: &access, policy: &now, audit_stamp: &touch };
+        let tx = AccessTxContext { replica, access: &access, policy: &now, audit_stamp: &stamp };
         let (answer, edits) = decide(&tx)?;
         let after = access.with_edits(replica, &edits, Hlc::at(now.now_ms));
         let is_revocation = after.may_be_narrowed_by(&edits);
@@ -131,9 +131,10 @@ pub(super) fn check_comment(comment: Option<&str>) -> ApiResult<()> {
 
 /// Resolves group names to IDs.
 pub(super) fn resolve_groups(access: &Access, names: &[String]) -> ApiResult<Vec<GroupId>> {
-    let group =
-        |name: &String| access.group_named(name).ok_or_else(|| not_found_error("group", name));
-    names.iter().map(|name| Ok(group(name)?.id)).collect()
+    names
+        .iter()
+        .map(|name| Ok(access.group_named(name).ok_or_else(|| not_found_error("group", name))?.id))
+        .collect()
 }
 
 /// Resolves the names of the groups to leave to IDs. Only the current groups, given in `of`, are

@@ -18,9 +18,7 @@ use peerage_types::id::{InviteId, NodeId};
 
 use super::agent::run_to_completion;
 use super::cluster::invites;
-use super::failure::{
-    bad_name_error, require_membership, resolve_error_to_api, write_error_to_api,
-};
+use super::failure::{parse_path, read_replica, require_membership, resolve_error_to_api};
 use super::redaction::RevertReport;
 use super::settings::written_change_to_api;
 use super::writes::commit::{commit_until_unchanged, local_only_wait_outcome};
@@ -32,8 +30,7 @@ use super::{Agent, Lazy, List, Serve, VisibilityFilter};
 const INVITES_MAX: usize = 1024;
 
 pub(super) fn parse_path_filter(path: Option<&String>) -> ApiResult<Option<Path>> {
-    let path = path.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
-    path.map_err(|e| bad_name_error(&e))
+    path.map(|path| parse_path(path.trim_end_matches('/'))).transpose()
 }
 
 impl Serve<ListAuditEntries> for Agent {
@@ -45,7 +42,7 @@ impl Serve<ListAuditEntries> for Agent {
         let now_ms = self.now_ms();
         let since_ms = request.since.ms(now_ms);
 
-        let look = membership.replica.read(move |replica| {
+        let read = read_replica(&membership, move |replica| {
             let scope = AuditScope::of(replica, id, since_ms, now_ms)
                 .with_signers(unadmitted_signers(replica));
             let mut changes = Vec::new();
@@ -58,7 +55,7 @@ impl Serve<ListAuditEntries> for Agent {
             }
             changes
         });
-        let mut changes = look.await.map_err(write_error_to_api)?;
+        let mut changes = read.await?;
         changes.sort_by_key(|(change, _)| std::cmp::Reverse((change.at, change.dot)));
 
         let held_bytes = size_of_val(&*changes);
@@ -119,17 +116,17 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
     let by = change.dot.writer.node;
     if let Some(id) = parse_record_id::<NodeId>(change, "@member/") {
         let name = roster.name_of(&id);
-        let is_there = id != by && roster.is_current(&id);
+        let is_other_member = id != by && roster.is_current(&id);
         return if change.set.contains_key("removed") {
             member_summary(format!("removed {name}: it must join again to return"), None)
         } else if is_admission(change) && id != by {
-            let removing = is_there.then(|| format!("peerage node remove {name}"));
-            member_summary(format!("admitted {name}"), removing)
+            let command = is_other_member.then(|| format!("peerage node remove {name}"));
+            member_summary(format!("admitted {name}"), command)
         } else if change.set.contains_key("accepted") {
             member_summary(format!("accepted {name}"), None)
         } else if change.set.contains_key("name") && id != by {
-            let renaming = is_there.then(|| format!("peerage node rename {name} NEW"));
-            member_summary(format!("gave {name} its name"), renaming)
+            let command = is_other_member.then(|| format!("peerage node rename {name} NEW"));
+            member_summary(format!("gave {name} its name"), command)
         } else {
             None
         };
@@ -179,12 +176,10 @@ fn undo_command(change: &SignedChange, access: &Access) -> Option<String> {
     match Subject::at(&change.path)? {
         Subject::User(id) => {
             let name = &access.account(&id)?.name.shown;
-            let resets = change.set.contains_key("password");
-            match (is_new, resets) {
-                (true, _) => Some(format!("peerage user remove {name}")),
-                (false, true) => Some(format!("peerage user passwd {name}")),
-                (false, false) => None,
+            if is_new {
+                return Some(format!("peerage user remove {name}"));
             }
+            change.set.contains_key("password").then(|| format!("peerage user passwd {name}"))
         }
         Subject::Group(id) => {
             let group = access.groups().find(|group| group.id == id && is_new)?;
@@ -232,13 +227,14 @@ async fn revert_node_changes(
     let now_ms = agent.now_ms();
     let since_ms = since.ms(now_ms);
     let below = parse_path_filter(path.as_ref())?;
-    let back = NodeRevert { id, since_ms, now_ms, below };
+    let revert = NodeRevert { id, since_ms, now_ms, below };
 
-    let look = back.clone();
-    let viewer = visibility.clone();
-    let look = membership.replica.read(move |replica| look.preview(replica, &viewer)).await;
-    let (RevertReport { documents, lost }, invites, members) =
-        look.map_err(write_error_to_api)??;
+    let preview = {
+        let revert = revert.clone();
+        let visibility = visibility.clone();
+        read_replica(&membership, move |replica| revert.preview(replica, &visibility))
+    };
+    let (RevertReport { documents, lost }, invites, members) = preview.await??;
 
     let mut outcome = NodeRevertOutcome {
         node: Named { name, id: id.to_string() },
@@ -258,7 +254,7 @@ async fn revert_node_changes(
     let needs_second_node = !invites.is_empty() && roster.current().count() > 1;
     let wait = if needs_second_node && wait == Wait::Local { Wait::Nodes(2) } else { wait };
     let decide = move |replica: &Replica, _: &_, visibility: &VisibilityFilter| {
-        back.next_commit_edits(replica, visibility)
+        revert.next_commit_edits(replica, visibility)
     };
     (outcome.commits, outcome.wait) =
         commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?;
@@ -274,6 +270,7 @@ struct NodeRevert {
     below: Option<Path>,
 }
 
+/// The changes to documents, the node's open invitations, and the members that it has admitted.
 type RevertPreview = (RevertReport, Vec<InviteId>, Vec<NodeId>);
 
 impl NodeRevert {
@@ -344,11 +341,8 @@ impl NodeRevert {
         let mut settings = scope.undo_edits(replica, self.below.as_ref(), edits.len());
         approval::truncate_to_fit_commit(&mut settings, edits.len());
         settings.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
-        edits.extend(secrets::encrypt_secrets(
-            replica,
-            settings,
-            WriteOptions::for_revert(visibility),
-        )?);
+        let options = WriteOptions::for_revert(visibility);
+        edits.extend(secrets::encrypt_secrets(replica, settings, options)?);
         Ok(edits)
     }
 }

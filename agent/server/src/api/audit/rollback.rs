@@ -19,7 +19,7 @@ use peerage_types::id::NodeId;
 
 use super::parse_path_filter;
 use crate::api::agent::run_to_completion;
-use crate::api::failure::{read_replica, refused_error, require_membership, write_error_to_api};
+use crate::api::failure::{read_replica, refused_error, require_membership};
 use crate::api::redaction::RevertReport;
 use crate::api::writes::commit::{commit_until_unchanged, local_only_wait_outcome};
 use crate::api::writes::write_options::WriteOptions;
@@ -49,29 +49,12 @@ async fn roll_back_settings(
         RollbackTarget { at_ms: at.ms(now_ms), now_ms, below: parse_path_filter(path.as_ref())? };
     let visibility = agent.visibility_filter(caller);
 
-    let look = target.clone();
-    let viewer = visibility.clone();
-    let look = membership.replica.read(move |replica| {
-        look.check_target_time(replica)?;
-        let mut report = RevertReport::default();
-        let mut edits = Edits::new();
-        for (path, document) in look.documents_in_scope(replica) {
-            let (edit, unknown) = look.restore_edit(document);
-            if edit.is_none() && unknown.is_empty() {
-                continue;
-            }
-            viewer.authorize_indirect_write(path)?;
-            let removes = edit.as_ref().is_some_and(|edit| edit.remove);
-            let gone = document.fields().map(|(field, ..)| field).filter(|_| removes);
-            let set = edit.iter().flat_map(|edit| edit.set.keys());
-            let unset = gone.chain(edit.iter().flat_map(|edit| &edit.unset));
-            report.add_document(path, set, unset, unknown.into_iter(), &viewer);
-            edits.extend(edit.map(|edit| (path.clone(), edit)));
-        }
-        secrets::check_revert_of_secrets(replica, edits, WriteOptions::for_revert(&viewer))?;
-        Ok::<_, ApiError>(report)
-    });
-    let RevertReport { documents, lost } = look.await.map_err(write_error_to_api)??;
+    let preview = {
+        let target = target.clone();
+        let visibility = visibility.clone();
+        read_replica(&membership, move |replica| target.preview(replica, &visibility))
+    };
+    let RevertReport { documents, lost } = preview.await??;
 
     let wait_here = local_only_wait_outcome(&membership.roster(), wait);
     let mut outcome = RollbackOutcome { documents, lost, commits: 0, dry_run, wait: wait_here };
@@ -95,6 +78,28 @@ struct RollbackTarget {
 }
 
 impl RollbackTarget {
+    /// Reports what the rollback would change, and fails if the caller may not do all of it.
+    fn preview(&self, replica: &Replica, visibility: &VisibilityFilter) -> ApiResult<RevertReport> {
+        self.check_target_time(replica)?;
+        let mut report = RevertReport::default();
+        let mut edits = Edits::new();
+        for (path, document) in self.documents_in_scope(replica) {
+            let (edit, unknown) = self.restore_edit(document);
+            if edit.is_none() && unknown.is_empty() {
+                continue;
+            }
+            visibility.authorize_indirect_write(path)?;
+            let is_removal = edit.as_ref().is_some_and(|edit| edit.remove);
+            let removed = document.fields().map(|(field, ..)| field).filter(|_| is_removal);
+            let set = edit.iter().flat_map(|edit| edit.set.keys());
+            let unset = removed.chain(edit.iter().flat_map(|edit| &edit.unset));
+            report.add_document(path, set, unset, unknown.into_iter(), visibility);
+            edits.extend(edit.map(|edit| (path.clone(), edit)));
+        }
+        secrets::check_revert_of_secrets(replica, edits, WriteOptions::for_revert(visibility))?;
+        Ok(report)
+    }
+
     /// Rejects a time before the oldest change, since the rollback would remove every setting.
     fn check_target_time(&self, replica: &Replica) -> Result<(), ApiError> {
         let began = replica.changes().map(|change| change.at.wall_ms()).min().unwrap_or(0);
@@ -110,35 +115,43 @@ impl RollbackTarget {
         replica: &'r Replica,
     ) -> impl Iterator<Item = (&'r Path, &'r Document)> {
         let prefix = self.below.as_ref().map_or("", Path::as_str);
-        let is_meant =
-            |path: &Path| self.below.as_ref().is_none_or(|below| path.is_at_or_below(below));
-        replica.stored_documents(prefix).filter(move |(path, _)| is_meant(path))
+        replica
+            .stored_documents(prefix)
+            .filter(|(path, _)| self.below.as_ref().is_none_or(|below| path.is_at_or_below(below)))
     }
 
     /// Returns two things: the edit that restores a document to the target time (`None` if nothing
     /// changes), and the fields whose value at that time is no longer known.
     fn restore_edit<'d>(&self, document: &'d Document) -> (Option<Edit>, BTreeSet<&'d Field>) {
-        let (then, unknown) = document.at_time(self.at_ms, self.now_ms, TrialMode::Over);
-        if then.is_empty() && unknown.is_empty() {
+        let (old_fields, unknown) = document.at_time(self.at_ms, self.now_ms, TrialMode::Over);
+        if old_fields.is_empty() && unknown.is_empty() {
             let removal = Edit { remove: true, ..Edit::default() };
             return (document.exists().then_some(removal), unknown);
         }
-        let size: usize = then.iter().map(|(f, v)| f.as_str().len() + v.to_string().len()).sum();
-        if then.len() > FIELDS_MAX || size > DOCUMENT_BYTES_MAX {
+        let size: usize =
+            old_fields.iter().map(|(f, v)| f.as_str().len() + v.to_string().len()).sum();
+        if old_fields.len() > FIELDS_MAX || size > DOCUMENT_BYTES_MAX {
             // The old document exceeds the size limit of a write, which can happen when edits from
             // both sides of a partition were merged. Report its fields as not restorable.
-            return (None, then.keys().filter_map(|field| document.field(field)).collect());
+            return (None, old_fields.keys().filter_map(|field| document.field(field)).collect());
         }
-        let now: BTreeMap<_, _> =
+
+        // A field whose old value is unknown keeps its current one.
+        let current: BTreeMap<_, _> =
             document.fields().map(|(field, value, _)| (field, value)).collect();
-        let stays = |field: &Field| unknown.contains(field);
-        let gone = now.keys().filter(|field| !then.contains_key(**field) && !stays(field));
-        let unset = gone.map(|field| (*field).clone()).collect();
-        let differs = |(field, value): &(Field, _)| !stays(field) && now.get(field) != Some(&value);
-        let set = then.into_iter().filter(differs).collect();
-        let edit = Edit { set, unset, ..Edit::default() };
-        let changes = !edit.set.is_empty() || !edit.unset.is_empty();
-        (changes.then_some(edit), unknown)
+        let mut edit = Edit::default();
+        for &field in current.keys() {
+            if !old_fields.contains_key(field) && !unknown.contains(field) {
+                edit.unset.insert(field.clone());
+            }
+        }
+        for (field, value) in old_fields {
+            if !unknown.contains(&field) && current.get(&field) != Some(&&value) {
+                edit.set.insert(field, value);
+            }
+        }
+        let has_changes = !edit.set.is_empty() || !edit.unset.is_empty();
+        (has_changes.then_some(edit), unknown)
     }
 
     fn prepare_commit(&self, replica: &Replica, visibility: &VisibilityFilter) -> ApiResult<Edits> {
@@ -168,9 +181,10 @@ impl Serve<VerifyHistory> for Agent {
     async fn serve(&self, caller: &Caller, _: VerifyHistory) -> ApiResult<Verified> {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
-        let look =
-            |replica: &Replica| (replica.changes().cloned().collect(), unadmitted_signers(replica));
-        let (changes, unadmitted) = read_replica(&membership, look).await?;
+        let history = read_replica(&membership, |replica| {
+            (replica.changes().cloned().collect(), unadmitted_signers(replica))
+        });
+        let (changes, unadmitted) = history.await?;
         // Verifying this many signatures is slow, so keep it off the async runtime.
         let verified = spawn_blocking(move || verify_changes(changes, &roster, &unadmitted)).await;
         let mut verified =

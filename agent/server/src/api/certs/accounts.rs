@@ -25,13 +25,13 @@ const RETRY_HINT: &str = "the nodes keep retrying: `peerage acme account list` s
 
 impl Serve<ListAccounts> for Agent {
     async fn serve(&self, caller: &Caller, _: ListAccounts) -> ApiResult<List<AcmeAccount>> {
-        let mut all = Vec::new();
+        let mut accounts = Vec::new();
         if let Some(context) = self.certs.context() {
             for name in context.fleet().catalog.accounts.keys() {
-                all.extend(self.account_to_api(caller, name).await.ok());
+                accounts.extend(self.account_to_api(caller, name).await.ok());
             }
         }
-        Ok(List::from_vec(all))
+        Ok(List::from_vec(accounts))
     }
 }
 
@@ -64,20 +64,19 @@ impl Serve<AddAccount> for Agent {
             }
         }
 
+        // Read the CA's directory, and check the request against its requirements.
         let key = x509::generate(KeyType::P256).map_err(failed_error)?;
         let session = context.outside.session(request.ca.as_deref().or(before.ca.as_deref()));
-        let client =
-            Client::open(session, &directory, AccountKey::read(&key).map_err(failed_error)?).await;
-        let meta = match client {
-            Ok(client) => client.directory.meta,
-            Err(error @ AcmeError::Untrusted(_)) => {
-                return Err(failed_error(format!("{directory}: {error}")).at("ca"));
-            }
-            Err(error) => {
-                return Err(failed_error(format!("{directory}: {error}")).at("directory"));
-            }
-        };
-        if let (Some(terms), false, None) = (&meta.terms_of_service, request.agree, &before.terms) {
+        let account_key = AccountKey::read(&key).map_err(failed_error)?;
+        let client = Client::open(session, &directory, account_key).await.map_err(|error| {
+            let field = if matches!(error, AcmeError::Untrusted(_)) { "ca" } else { "directory" };
+            failed_error(format!("{directory}: {error}")).at(field)
+        });
+        let meta = client?.directory.meta;
+        if let Some(terms) = &meta.terms_of_service
+            && !request.agree
+            && before.terms.is_none()
+        {
             let message = format!("the CA requires you to agree to its terms: {terms}");
             return Err(ApiError::new(ErrorCode::NeedsForce, message)
                 .hint("read them, and pass --agree-tos"));
@@ -91,6 +90,7 @@ impl Serve<AddAccount> for Agent {
                 .at("eab_kid"));
         }
 
+        // Store the account before it is registered, so that its key cannot be lost.
         let is_new = before.url.is_none();
         // If the terms of service have no HTTP URL (the pebble test CA uses a `data:` URL), record
         // the URL of the ACME directory instead.
@@ -117,6 +117,7 @@ impl Serve<AddAccount> for Agent {
         })
         .await?;
 
+        // Register it. A new account that the CA refuses is removed again.
         match context.reconcile_account(&name).await {
             Ok(()) => Ok(self.account_to_api(caller, &name).await?),
             Err(CertError::Ca(error)) if !error.is_transient() && before.directory.is_empty() => {

@@ -10,13 +10,12 @@ use peerage_certs::ca::Root;
 use peerage_certs::x509;
 use peerage_certs_proto::{AUTHORITY, Authority, CERTS, Catalog, Fleet, Source};
 use peerage_cluster::secrets::{SecretExposure, exposed_secrets};
-use peerage_crdt::Replica;
 use peerage_node::replica::Edits;
 use serde_json::{Value, json};
 
 use super::documents::{document_path, json_to_edit};
 use crate::api::failure::{
-    bad_request, failed_error, refused_error, require_membership, write_error_to_api,
+    bad_request, failed_error, read_replica, refused_error, require_membership,
 };
 use crate::api::{Agent, Serve};
 
@@ -28,8 +27,8 @@ impl Serve<GetCa> for Agent {
         let fleet = self.cert_context()?.fleet();
         let authority = require_internal_ca(&fleet)?;
         let secrets = self.exposed_root_keys().await?;
-        let gone = secrets.iter().flat_map(|secret| &secret.to);
-        let known_to: BTreeSet<_> = gone.map(|node| fleet.roster.name_of(node)).collect();
+        let holders = secrets.iter().flat_map(|secret| &secret.to);
+        let known_to: BTreeSet<_> = holders.map(|node| fleet.roster.name_of(node)).collect();
         let roots = x509::certificates(&authority.roots()).map_err(failed_error)?;
         let roots = roots.iter().zip(["key", "next-key"]).map(|(der, key)| {
             let root = x509::leaf(der).map_err(failed_error)?;
@@ -70,8 +69,9 @@ impl Serve<InitCa> for Agent {
             let domains =
                 permit.iter().filter(|name| !name.contains('/') && name.parse::<IpAddr>().is_err());
             let below = domains.map(|domain| format!("{{node}}.{domain}"));
-            let usual = ["{node}", "{node}.internal", "{address}", "localhost"].map(str::to_owned);
-            let names: BTreeSet<_> = usual.into_iter().chain(below).collect();
+            let defaults =
+                ["{node}", "{node}.internal", "{address}", "localhost"].map(str::to_owned);
+            let names: BTreeSet<_> = defaults.into_iter().chain(below).collect();
             let pages = json!({"type": "internal", "names": names, "web": true});
             extra.push((document_path(CERTS, WEB_UI_CERT)?, json_to_edit(pages)?));
         }
@@ -119,9 +119,9 @@ impl Agent {
             // Do not add domains from members' addresses to the CA's name constraints, because a
             // compromised member can advertise any domain.
             let known = Authority::constraints(&requested, &Default::default());
-            let mut all = Authority::constraints(&requested, &fleet.roster);
-            all.retain(|name| known.contains(name) || name.contains('/') || !name.contains('.'));
-            all
+            let mut names = Authority::constraints(&requested, &fleet.roster);
+            names.retain(|name| known.contains(name) || name.contains('/') || !name.contains('.'));
+            names
         });
         let root = generate_root_ca(fleet, permitted.as_deref())?;
         let old_key =
@@ -150,7 +150,7 @@ impl Agent {
             return Err(refused_error("a removed node also knows the key of the new root")
                 .hint("create a new root with `peerage ca rotate`"));
         }
-        if let ([first, extra @ ..], false) = (lagging_nodes(fleet).as_slice(), force) {
+        if !force && let [first, extra @ ..] = lagging_nodes(fleet).as_slice() {
             let extra =
                 if extra.is_empty() { String::new() } else { format!(" and {} more", extra.len()) };
             let message =
@@ -173,7 +173,7 @@ impl Agent {
         }))
     }
 
-    /// Writes the CA's document. Fails if its root certificates differ from those in `seen`, which
+    /// Writes the CA's document. Fails if its root certificates differ from those in `expected`, which
     /// means that a concurrent request changed them.
     async fn store_ca(
         &self,
@@ -188,9 +188,10 @@ impl Agent {
         let stored = self.commit_cert_edits(caller, move |replica, _| {
             let now = Catalog::default().with_changes(replica, [&path].into_iter());
             let is_same = now.authority().ok().map(Authority::generation) == expected;
-            is_same
-                .then_some(edits)
-                .ok_or_else(|| refused_error("the CA was just changed by someone else"))
+            if !is_same {
+                return Err(refused_error("the CA was just changed by someone else"));
+            }
+            Ok(edits)
         });
         stored.await?;
         self.serve(caller, GetCa {}).await
@@ -203,15 +204,10 @@ impl Agent {
     async fn exposed_root_keys(&self) -> ApiResult<Vec<SecretExposure>> {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
-        let all = membership
-            .replica
-            .read(move |replica: &Replica| exposed_secrets(replica, &roster))
-            .await;
-        Ok(all
-            .map_err(write_error_to_api)?
-            .into_iter()
-            .filter(|change| change.path.as_str() == AUTHORITY)
-            .collect())
+        let mut secrets =
+            read_replica(&membership, move |replica| exposed_secrets(replica, &roster)).await?;
+        secrets.retain(|secret| secret.path.as_str() == AUTHORITY);
+        Ok(secrets)
     }
 }
 

@@ -9,12 +9,12 @@ use peerage_api::certs::Dropped;
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ApiResult, ErrorCode, is_sealed};
 use peerage_certs::CertContext;
-use peerage_crdt::{Edit, Field, Path, Replica};
+use peerage_crdt::{Edit, Path, Replica};
 use peerage_node::replica::{Edits, Views};
 use peerage_settings::{Section, TYPE};
 
 use crate::api::failure::{
-    bad_name_error, bad_request, read_replica, require_membership, standalone_error,
+    bad_request, parse_field, parse_path, read_replica, require_membership, standalone_error,
 };
 use crate::api::writes::validation::prepare_edits;
 use crate::api::writes::write_options::{RevertScope, WriteOptions};
@@ -87,7 +87,7 @@ pub(super) fn document_path(root: &str, name: &str) -> ApiResult<Path> {
     {
         return Err(bad_request(format!("{name:.80} is not a valid name: use {}", form.expected)));
     }
-    Path::setting(&format!("{root}{name}")).map_err(|error| bad_name_error(&error))
+    parse_path(&format!("{root}{name}"))
 }
 
 /// Converts a JSON object to an edit. Members that are `null` are unset.
@@ -106,7 +106,7 @@ pub(super) fn build_edit(
     set: Fields,
     unset: &[String],
 ) -> ApiResult<Edit> {
-    let unset = unset.iter().map(|name| Field::named(name).map_err(|error| bad_name_error(&error)));
+    let unset = unset.iter().map(|name| parse_field(name));
     let set = settings::parse_fields(set)?;
     let unset = unset.collect::<ApiResult<_>>()?;
     let mut edit = Edit { set, unset, ..Edit::default() };

@@ -47,29 +47,24 @@ impl Draft {
             set.entry(TYPE.to_owned()).or_insert("acme".into());
         }
         let is_acme = set.get(TYPE).or(stored(TYPE)).is_some_and(|name| name == "acme");
-        for (field, only) in [
+        // An ACME certificate defaults to the only account, and to the only plugin.
+        let defaults = [
             ("account", name_if_only_entry(&catalog.accounts)),
             ("plugin", name_if_only_entry(&catalog.plugins)),
-        ] {
-            if is_acme && set.get(field).or(stored(field)).is_none() {
-                let named = only.or((purpose == Purpose::Plan).then(|| "new-account".into()));
-                let named = named.ok_or_else(|| {
-                    bad_request(format!("specify the {field} of this certificate, as {field}=NAME"))
-                        .hint(format!(
-                            "add one with `peerage acme {field} add`, or use `--ca internal`, \
-                             which needs none"
-                        ))
-                        .at(field)
-                })?;
-                set.insert(field.to_owned(), named);
+        ];
+        for (field, default) in defaults {
+            if !is_acme || set.contains_key(field) || stored(field).is_some() {
+                continue;
             }
+            let value = match default {
+                Some(name) => name,
+                None if purpose == Purpose::Plan => "new-account".into(),
+                None => return Err(missing_field_error(field)),
+            };
+            set.insert(field.to_owned(), value);
         }
-        let edit = validation::normalize_edit(
-            replica,
-            &path,
-            build_edit(replica, &path, set, unset)?,
-            &fleet.roster,
-        );
+        let edit = build_edit(replica, &path, set, unset)?;
+        let edit = validation::normalize_edit(replica, &path, edit, &fleet.roster);
         let after = validation::fields_after_edit(document, &edit);
         let before = document.map(validation::document_fields).unwrap_or_default();
         let now = validation::borrow_fields(&after);
@@ -80,6 +75,7 @@ impl Draft {
         if !faults.is_empty() {
             return Err(validation::validation_error(&path, &faults));
         }
+
         let spec = deserialize_document(path.as_str(), after)
             .map_err(|problem| bad_request(problem.message))?;
         let draft = Self { edit: (path, edit), spec };
@@ -134,8 +130,17 @@ impl Draft {
                 case.names.and_then(|names| fleet.check_names_with_ca(spec, &names))
             }
         });
+        // One node that can order the certificate is enough.
         verdicts.reduce(Result::or).unwrap_or(Ok(()))
     }
+}
+
+fn missing_field_error(field: &str) -> ApiError {
+    let message = format!("specify the {field} of this certificate, as {field}=NAME");
+    let hint = format!(
+        "add one with `peerage acme {field} add`, or use `--ca internal`, which needs none"
+    );
+    bad_request(message).hint(hint).at(field)
 }
 
 /// Returns the parts of a certificate that change its hosts, or `None` if it changes none.
@@ -154,6 +159,6 @@ fn shares_folder(spec: &Spec, other: &Spec, roster: &Roster) -> bool {
         && spec.members(roster).any(|member| other.is_for(member, roster))
 }
 
-fn name_if_only_entry<T>(all: &BTreeMap<Arc<str>, T>) -> Option<Value> {
-    all.keys().next().filter(|_| all.len() == 1).map(|name| Value::from(&**name))
+fn name_if_only_entry<T>(entries: &BTreeMap<Arc<str>, T>) -> Option<Value> {
+    entries.keys().next().filter(|_| entries.len() == 1).map(|name| Value::from(&**name))
 }

@@ -24,25 +24,18 @@ impl Serve<ImportCert> for Agent {
         let Chain { leaf, key_type, pem } = Chain::checked(&chain, &key).map_err(bad_request)?;
         let fleet = context.fleet();
         if leaf.until_ms <= fleet.now_ms {
-            return Err(refused_error(format!(
-                "the certificate expired at {}",
-                rfc3339(leaf.until_ms)
-            ))
-            .hint("`peerage cert add` orders a new one"));
+            let message = format!("the certificate expired at {}", rfc3339(leaf.until_ms));
+            return Err(refused_error(message).hint("`peerage cert add` orders a new one"));
         }
 
+        // A new document takes its defaults from the certificate.
         if !fleet.catalog.specs.contains_key(name.as_str()) {
             let of_type = if fields.contains_key("account") { "acme" } else { "manual" };
-            let is_own = fields.get("shape").is_none_or(|shape| shape != "shared");
-            let usual = [
-                ("type", json!(of_type)),
-                ("names", json!(leaf.names)),
-                ("key-type", json!(key_type)),
-            ];
-            for (field, value) in
-                usual.into_iter().chain(is_own.then(|| ("nodes", json!([fleet.me]))))
-            {
-                fields.entry(field.to_owned()).or_insert(value);
+            fields.entry("type".to_owned()).or_insert(json!(of_type));
+            fields.entry("names".to_owned()).or_insert(json!(leaf.names));
+            fields.entry("key-type".to_owned()).or_insert(json!(key_type));
+            if fields.get("shape").is_none_or(|shape| shape != "shared") {
+                fields.entry("nodes".to_owned()).or_insert(json!([fleet.me]));
             }
         }
 
@@ -54,6 +47,7 @@ impl Serve<ImportCert> for Agent {
         let policy = self.sign_in.rights().policy();
         let Draft { edit, spec } = draft?.authorize_host_effects(before, &policy, caller)?;
 
+        // The certificate must fit this node's slot.
         let slot = Slot { name, node: (spec.shape != Shape::Shared).then_some(fleet.me) };
         let case = fleet.case_with(&slot, &spec).filter(|case| case.nodes.contains(&fleet.me));
         let case = case.ok_or_else(|| {
@@ -78,16 +72,16 @@ impl Serve<ImportCert> for Agent {
         if let Some(current) = newer {
             let kept = &current.leaf.serial;
             let older = &leaf.serial;
-            let what = format!(
+            let event = format!(
                 "keeps the certificate with serial {kept}, because the imported \
                  one ({older}) is older"
             );
             self.commit_cert_edits(caller, |_, _| Ok(vec![edit])).await?;
-            context.emit_event(&slot.name, &what);
+            context.emit_event(&slot.name, &event);
             return self.cert_to_api(&slot.name).await;
         }
 
-        let what = format!("was imported by {}: serial {}", caller.actor().who, leaf.serial);
+        let event = format!("was imported by {}: serial {}", caller.actor().who, leaf.serial);
         let (key, material) = context
             .vault
             .store_key_and_chain(&case, KeyAndChain { key, chain: pem })
@@ -97,7 +91,7 @@ impl Serve<ImportCert> for Agent {
             case.issued_entry(leaf, Key { kind: None, ..key }, Source::Imported, fleet.now_ms);
         let edits = vec![edit, slot.edit([Entry::Issued(issued.into(), material)])];
         self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
-        context.emit_event(&slot.name, &what);
+        context.emit_event(&slot.name, &event);
         self.cert_to_api(&slot.name).await
     }
 }

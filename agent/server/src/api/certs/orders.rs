@@ -33,16 +33,15 @@ impl Serve<ListCerts> for Agent {
         let Some(context) = self.certs.context() else { return Ok(List::from_vec(Vec::new())) };
         let documents = self.documents_without_secrets(CERTS.to_owned()).await?;
         let fleet = context.fleet();
-        let holds = fleet.blocked_orders();
+        let blocked_orders = fleet.blocked_orders();
         let known = documents.into_iter().filter(|(name, _)| is_in_catalog(&fleet, name));
-        let shown = known.map(|(name, fields)| {
-            let mut cert = Cert::of(&fleet, &holds, &name, fields);
+        let mut certs = Vec::from_iter(known.map(|(name, fields)| {
+            let mut cert = Cert::of(&fleet, &blocked_orders, &name, fields);
             cert.instances.truncate(1);
             cert
-        });
-        let mut all: Vec<_> = shown.collect();
-        all.sort_by_key(|cert| cert.until_ms);
-        Ok(List::from_vec(all))
+        }));
+        certs.sort_by_key(|cert| cert.until_ms);
+        Ok(List::from_vec(certs))
     }
 }
 
@@ -59,16 +58,15 @@ impl Serve<SetCert> for Agent {
         SetCert { name, fields, unset }: SetCert,
     ) -> ApiResult<Cert> {
         let fleet = self.cert_context()?.fleet();
-        let own = name.clone();
+        let cert = name.clone();
         let policy = self.sign_in.rights().policy();
-        let by = caller.clone();
-        let stored = self.commit_cert_edits(caller, move |replica, _| {
-            let draft = Draft::new(replica, &fleet, &own, (fields, &unset), Purpose::Write)?;
-            Ok(vec![
-                draft.authorize_host_effects(fleet.catalog.spec(&own).ok(), &policy, &by)?.edit,
-            ])
-        });
-        stored.await?;
+        let requester = caller.clone();
+        self.commit_cert_edits(caller, move |replica, _| {
+            let draft = Draft::new(replica, &fleet, &cert, (fields, &unset), Purpose::Write)?;
+            let before = fleet.catalog.spec(&cert).ok();
+            Ok(vec![draft.authorize_host_effects(before, &policy, &requester)?.edit])
+        })
+        .await?;
         self.cert_to_api(&name).await
     }
 }
@@ -154,10 +152,8 @@ impl Serve<RevokeCert> for Agent {
                 Source::Internal { .. } => false,
             };
             let serial = issued.leaf.serial.clone();
-            has_ca.then_some((
-                slot,
-                Revocation { serial, reason: reason as u8, outcome: Outcome::Asked },
-            ))
+            let revocation = Revocation { serial, reason: reason as u8, outcome: Outcome::Asked };
+            has_ca.then_some((slot, revocation))
         });
         let revocations: Vec<_> = revocable.collect();
         if revocations.is_empty() {
@@ -197,9 +193,9 @@ impl Serve<RevokeCert> for Agent {
 }
 
 fn revocation_outcomes(fleet: &Fleet, revocations: &[(Slot, Revocation)]) -> Vec<Outcome> {
-    let all =
+    let recorded =
         revocations.iter().filter_map(|(slot, _)| fleet.catalog.record(slot).revocation.clone());
-    all.map(|revocation| revocation.outcome).collect()
+    recorded.map(|revocation| revocation.outcome).collect()
 }
 
 impl Serve<RemoveCert> for Agent {
@@ -213,12 +209,8 @@ impl Agent {
         let fields = self.documents_without_secrets(format!("{CERTS}{name}")).await?.remove(name);
         let fleet = self.cert_context()?.fleet();
         let fields = fields.filter(|_| is_in_catalog(&fleet, name));
-        Ok(Cert::of(
-            &fleet,
-            &fleet.blocked_orders(),
-            name,
-            fields.ok_or_else(|| not_found_error(CERTS, name))?,
-        ))
+        let fields = fields.ok_or_else(|| not_found_error(CERTS, name))?;
+        Ok(Cert::of(&fleet, &fleet.blocked_orders(), name, fields))
     }
 }
 

@@ -24,12 +24,10 @@ const HTTP_SECONDS_MAX: u64 = 3;
 
 impl Serve<ListPlugins> for Agent {
     async fn serve(&self, caller: &Caller, _: ListPlugins) -> ApiResult<List<AcmePlugin>> {
-        let all = if self.certs.context().is_some() {
-            self.list_acme_plugins(caller).await?
-        } else {
-            Vec::new()
-        };
-        Ok(List::from_vec(all))
+        if self.certs.context().is_none() {
+            return Ok(List::from_vec(Vec::new()));
+        }
+        Ok(List::from_vec(self.list_acme_plugins(caller).await?))
     }
 }
 
@@ -64,9 +62,10 @@ impl Serve<TestPlugin> for Agent {
                 .map_err(|error| bad_request(format!("{domain:.80}: {error}")))?;
         }
 
-        let most = if plugin.is_dns() { DNS_SECONDS_MAX } else { HTTP_SECONDS_MAX };
-        let check_timeout =
-            Duration::from_secs(most.min(plugin.validation_delay + plugin.self_check_timeout));
+        let seconds_max = if plugin.is_dns() { DNS_SECONDS_MAX } else { HTTP_SECONDS_MAX };
+        let check_timeout = Duration::from_secs(
+            seconds_max.min(plugin.validation_delay + plugin.self_check_timeout),
+        );
         let challenges = [Challenge { name: domain.clone(), token: random_token() }];
         let claim = Claim {
             plugin: name,

@@ -122,17 +122,17 @@ fn select_seed_nodes(
     roster: &Roster,
     strict: bool,
 ) -> Vec<Seed> {
-    let mut own = own_addresses(node, links);
-    let seen = roster.member(&members.me).map(|me| me.seen.as_slice()).unwrap_or_default();
-    let seen = seen.iter().copied().map(Address::Ip).filter(|seen| !own.contains(seen));
-    let seen: Vec<Address> = seen.collect();
-    own.extend(seen);
-    let own = Seed { node: members.me, addresses: best_of(&own, SEED_ADDRESSES_MAX) };
+    let mut addresses = own_addresses(node, links);
+    // Add the addresses at which other members have seen this node.
+    let observed = roster.member(&members.me).map(|me| me.seen.as_slice()).unwrap_or_default();
+    let observed = observed.iter().copied().map(Address::Ip);
+    addresses.extend(Vec::from_iter(observed.filter(|address| !addresses.contains(address))));
+    let own = Seed { node: members.me, addresses: best_of(&addresses, SEED_ADDRESSES_MAX) };
 
     let others = members.alive().into_iter().filter_map(|id| {
-        let met = node.mesh().peer(id).and_then(|peer| peer.path.address());
-        let met: Vec<IpAddr> = met.map(|address| address.ip()).into_iter().collect();
-        let addresses = move_to_front(&roster.member(&id)?.all_addresses(), &met);
+        let connected = node.mesh().peer(id).and_then(|peer| peer.path.address());
+        let connected: Vec<IpAddr> = connected.map(|address| address.ip()).into_iter().collect();
+        let addresses = move_to_front(&roster.member(&id)?.all_addresses(), &connected);
         let addresses = best_of(&addresses, SEED_ADDRESSES_MAX);
         Some(Seed { node: id, addresses })
     });
@@ -155,8 +155,9 @@ fn own_addresses(node: &Node, links: &OwnLinks) -> Vec<Address> {
     match links.origin {
         Origin::Interfaces => {
             let peers = node.mesh().peers().into_iter();
-            let met = peers.filter(|peer| !peer.dialled).filter_map(|peer| peer.local);
-            let first: Vec<IpAddr> = default_route_addresses().into_iter().chain(met).collect();
+            let connected = peers.filter(|peer| !peer.dialled).filter_map(|peer| peer.local);
+            let first: Vec<IpAddr> =
+                default_route_addresses().into_iter().chain(connected).collect();
             move_to_front(&links.addresses(), &first)
         }
         _ => links.addresses(),
@@ -181,33 +182,32 @@ fn seed_reachability_warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
         )];
     }
     let own = seeds.first().map(|seed| seed.addresses.as_slice()).unwrap_or_default();
-    let left: Vec<_> = links.addresses().into_iter().filter(|at| !own.contains(at)).collect();
-    if left.is_empty() {
+    let omitted: Vec<_> = links.addresses().into_iter().filter(|at| !own.contains(at)).collect();
+    if omitted.is_empty() {
         return Vec::new();
     }
-    let left: Vec<_> = left.iter().map(Address::to_string).collect();
+    let omitted: Vec<_> = omitted.iter().map(Address::to_string).collect();
     vec![format!(
         "Join Information holds at most {SEED_ADDRESSES_MAX} addresses of this node, so {} was \
          left out; to include it, list it first in `peerage links set ADDRESS...`",
-        left.join(", ")
+        omitted.join(", ")
     )]
 }
 
 impl Serve<ListInvites> for Agent {
     async fn serve(&self, _: &Caller, _: ListInvites) -> ApiResult<List<Invite>> {
-        Ok(List::from_vec(list_invites(&self.node)))
+        let Some(membership) = self.node.membership() else {
+            return Ok(List::from_vec(Vec::new()));
+        };
+        let roster = membership.roster();
+        let mut records: Vec<_> = roster.invites().collect();
+        records.sort_by_key(|record| {
+            let issued_ms = record.terms.as_ref().map(|terms| terms.issued_ms);
+            std::cmp::Reverse((issued_ms, record.id))
+        });
+        let invites = records.iter().map(|record| invite_to_api(record, &roster, self.now_ms()));
+        Ok(List::from_vec(invites.collect()))
     }
-}
-
-fn list_invites(node: &Node) -> Vec<Invite> {
-    let Some(membership) = node.membership() else { return Vec::new() };
-    let roster = membership.roster();
-    let mut records: Vec<_> = roster.invites().collect();
-    records.sort_by_key(|record| {
-        let issued_ms = record.terms.as_ref().map(|terms| terms.issued_ms);
-        std::cmp::Reverse((issued_ms, record.id))
-    });
-    records.into_iter().map(|record| invite_to_api(record, &roster, node.now().wall_ms)).collect()
 }
 
 /// Returns the state of an invitation and the number of nodes that it has admitted.
@@ -302,13 +302,13 @@ fn inspect_invite(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
     let terms = information.invitation.terms();
     let now_ms = node.now().wall_ms;
     let membership = node.membership();
-    let member_of_it = membership.as_ref().filter(|m| m.datacenter == terms.datacenter);
-    let record = member_of_it.map(|m| m.roster()).and_then(|r| r.invite(&terms.invite).cloned());
+    let same_cluster = membership.as_ref().filter(|m| m.datacenter == terms.datacenter);
+    let record = same_cluster.map(|m| m.roster()).and_then(|r| r.invite(&terms.invite).cloned());
     let message = if terms.expires_ms <= now_ms {
         Some(format!("expired {} ago", HumanDuration::ms(now_ms - terms.expires_ms)))
     } else if record.is_some_and(|record| record.revoked) {
         Some("revoked".into())
-    } else if member_of_it.is_some() {
+    } else if same_cluster.is_some() {
         Some("this node is already a member of that cluster".into())
     } else if let Some(membership) = &membership {
         let name = &membership.roster().datacenter_name;
@@ -331,6 +331,6 @@ fn inspect_invite(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
         secret: information.secret.is_some(),
         valid: message.is_none(),
         message,
-        already: member_of_it.is_some(),
+        already: same_cluster.is_some(),
     })
 }

@@ -108,19 +108,19 @@ fn peer_links(node: &Node, member: Member) -> PeerLinks {
 
 impl Serve<SetLinks> for Agent {
     async fn serve(&self, _: &Caller, request: SetLinks) -> ApiResult<Links> {
-        let each: Result<Vec<Link>, LinkError> =
+        let links: Result<Vec<Link>, LinkError> =
             request.links.into_iter().map(parse_link).collect();
-        let wanted = each.and_then(validate_and_sort).map_err(|error| {
+        let links = links.and_then(validate_and_sort).map_err(|error| {
             bad_request(error).hint(
                 "for example, `peerage links set 10.0.1.5 pve-1.example.org:4747@2`; 1 is the \
                  highest priority",
             )
         })?;
-        let taken = match request.try_for.map(parse_trial_duration).transpose()? {
-            Some(lasts) => self.links.try_out(wanted, lasts).await,
-            None => self.links.set(Some(wanted)).await,
+        let result = match request.try_for.map(parse_trial_duration).transpose()? {
+            Some(duration) => self.links.try_out(links, duration).await,
+            None => self.links.set(Some(links)).await,
         };
-        taken.map_err(links_error)?;
+        result.map_err(links_error)?;
         Ok(local_links(&self.node, &self.links))
     }
 }
@@ -198,7 +198,7 @@ impl Serve<ListReach> for Agent {
         // Forward the same pagination parameters. The other nodes have the same member list, or
         // soon will, so they return the same page.
         let reported = self.list_from_members(caller, &request, |member| {
-            members.iter().any(|wanted| wanted.id == member.id)
+            members.iter().any(|listed| listed.id == member.id)
         });
         let reported = reported.await.into_iter();
         // Discard any reachability row that a member reports on behalf of another node.

@@ -186,7 +186,7 @@ async fn write_removal(
     let membership = require_membership(node)?;
     let me = membership.me;
     let mut expected = membership.members.alive();
-    let is_there = expected.remove(&id);
+    let is_online = expected.remove(&id);
     let at_ms = node.now().wall_ms;
     let transaction = membership.replica.transact(caller.actor(), true, move |_, views| {
         // Another caller may have removed the member meanwhile.
@@ -209,7 +209,7 @@ async fn write_removal(
     // outcome.
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     let mut views = membership.replica.views();
-    if is_there && can_refute(&views.borrow(), id) {
+    if is_online && can_refute(&views.borrow(), id) {
         let _ = timeout_at(deadline, views.wait_for(|views| !can_refute(views, id))).await;
     }
     let roster = views.borrow().roster.clone();
@@ -262,7 +262,7 @@ fn find_removable_member<'a>(
     }
     let is_second =
         vote == RemovalVote::Second && member.removed_alone_by().is_some_and(|by| by != me);
-    if let (MembershipState::Removed(ending), false) = (&member.standing, is_second) {
+    if !is_second && let MembershipState::Removed(ending) = &member.standing {
         let message = format!("{} was already removed by {}", member.name, ending.who);
         return Err(refused_error(message));
     }

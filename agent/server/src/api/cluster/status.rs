@@ -12,7 +12,6 @@ use peerage_api::cluster::node::{
 use peerage_api::{ApiResult, Named};
 use peerage_cluster::admission::check::Check;
 use peerage_cluster::invitation::JoinInformation;
-use peerage_crdt::Actor;
 use peerage_host::clock::rfc3339;
 use peerage_node::admission::join::JoinError;
 use peerage_node::admission::steps::Step;
@@ -43,10 +42,10 @@ impl Serve<GetStatus> for Agent {
         memberships.mark_unchanged();
         let status = collect_node_status(self, filter).await;
         // The replica stops before a membership that has ended is withdrawn.
-        match status.is_err() && timeout(TRANSITION_TIMEOUT, memberships.changed()).await.is_ok() {
-            true => collect_node_status(self, filter).await,
-            false => status,
+        if status.is_err() && timeout(TRANSITION_TIMEOUT, memberships.changed()).await.is_ok() {
+            return collect_node_status(self, filter).await;
         }
+        status
     }
 }
 
@@ -156,20 +155,15 @@ impl Serve<CreateDataCenter> for Agent {
     async fn serve(&self, caller: &Caller, request: CreateDataCenter) -> ApiResult<Created> {
         let node = self.node.clone();
         let actor = caller.actor();
-        run_to_completion(async move { create_cluster(&node, actor, request).await }).await
+        run_to_completion(async move {
+            let membership = node.create(&request.name, actor).await.map_err(node_error)?;
+            Ok(Created {
+                datacenter: named_cluster(&membership),
+                node: Named { name: node.name(), id: node.id().to_string() },
+            })
+        })
+        .await
     }
-}
-
-async fn create_cluster(
-    node: &Node,
-    actor: Actor,
-    request: CreateDataCenter,
-) -> ApiResult<Created> {
-    let membership = node.create(&request.name, actor).await.map_err(node_error)?;
-    Ok(Created {
-        datacenter: named_cluster(&membership),
-        node: Named { name: node.name(), id: node.id().to_string() },
-    })
 }
 
 impl Agent {
@@ -201,15 +195,11 @@ async fn join_cluster(node: &Node, request: Join) -> ApiResult<Joined> {
         }
         Err(error) => return Err(node_error(error)),
     };
-    let roster = membership.roster();
     Ok(Joined {
-        datacenter: Named {
-            name: roster.datacenter_name.clone(),
-            id: membership.datacenter.to_string(),
-        },
+        datacenter: named_cluster(&membership),
         node: Named { name: node.name(), id: node.id().to_string() },
         seed,
-        members: u32::try_from(roster.count()).unwrap_or(u32::MAX),
+        members: u32::try_from(membership.roster().count()).unwrap_or(u32::MAX),
         already,
     })
 }
@@ -278,10 +268,7 @@ async fn reconnect_to_cluster(node: &Node, request: Meet) -> ApiResult<Reconnect
         message: message.clone(),
     });
     Ok(ReconnectOutcome {
-        datacenter: Named {
-            name: roster.datacenter_name.clone(),
-            id: membership.datacenter.to_string(),
-        },
+        datacenter: named_cluster(&membership),
         met: met.collect(),
         missed: missed.collect(),
     })

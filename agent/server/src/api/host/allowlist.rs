@@ -5,11 +5,10 @@ use std::time::Duration;
 use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::host::allowlist::{AllowlistVerdict, CheckAllowlist};
-use peerage_crdt::Path;
 use peerage_helper_proto::HostRequest;
 use tokio::time::timeout;
 
-use crate::api::failure::bad_name_error;
+use crate::api::failure::parse_path;
 use crate::api::{Agent, List, Serve};
 
 /// Shorter than the time that another node waits for the answer.
@@ -21,7 +20,7 @@ impl Serve<CheckAllowlist> for Agent {
         caller: &Caller,
         request: CheckAllowlist,
     ) -> ApiResult<List<AllowlistVerdict>> {
-        let path = Path::setting(&request.path).map_err(|error| bad_name_error(&error))?;
+        let path = parse_path(&request.path)?;
         let CheckAllowlist { storage_type, place, commands, secrets, .. } = request.clone();
         let capability = match path.as_str().split('/').next() {
             Some(name @ ("storage" | "network" | "hosts" | "time" | "trust")) => Some(name),

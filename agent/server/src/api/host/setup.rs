@@ -16,11 +16,13 @@ use peerage_datacenter::host_setup::{
     Action, Part, Registrant, Registration, RegistrationError, actor, merge_edits, parse_routes,
 };
 use peerage_node::membership::Membership;
-use peerage_node::replica::{Edits, TransactionError, Views};
+use peerage_node::replica::{Edits, Views};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
-use crate::api::failure::{refused_error, require_membership, write_error_to_api};
+use crate::api::failure::{
+    refused_error, require_membership, transaction_error_to_api, write_error_to_api,
+};
 use crate::api::host_choice::Choice;
 use crate::api::writes::network_records::with_network_records;
 use crate::api::writes::validation;
@@ -87,7 +89,7 @@ impl Agent {
             let membership = memberships.borrow_and_update().clone();
             let is_active = !parts.is_empty() && membership.is_some();
             let mut check_at = None;
-            if let Some(membership) = membership.filter(|_| is_active) {
+            if is_active && let Some(membership) = membership {
                 events.mark_unchanged();
                 match self.reconcile(&membership, parts, &mut takeover_at).await {
                     Ok(()) => check_at = takeover_at,
@@ -186,11 +188,9 @@ impl Agent {
         membership: &Membership,
         decide: impl FnOnce(&Replica, &Views) -> ApiResult<(T, Edits)> + Send + 'static,
     ) -> ApiResult<T> {
-        match membership.replica.transact(actor(), false, decide).await {
-            Ok((result, _)) => Ok(result),
-            Err(TransactionError::Decided(error)) => Err(error),
-            Err(TransactionError::Failed(failure)) => Err(write_error_to_api(failure)),
-        }
+        let transaction = membership.replica.transact(actor(), false, decide);
+        let (result, _) = transaction.await.map_err(transaction_error_to_api)?;
+        Ok(result)
     }
 
     async fn read_choice(&self) -> ApiResult<Choice> {

@@ -36,11 +36,9 @@ impl Serve<AcknowledgeAlert> for Agent {
         let id = match &alerts[..] {
             [only] => &only.id,
             [] => {
-                return Err(ApiError::new(
-                    ErrorCode::NotFound,
-                    format!("{node} has no alert {alert:.80}"),
-                )
-                .hint(format!("`peerage node alerts {node}` lists its alerts")));
+                let message = format!("{node} has no alert {alert:.80}");
+                return Err(ApiError::new(ErrorCode::NotFound, message)
+                    .hint(format!("`peerage node alerts {node}` lists its alerts")));
             }
             several => {
                 let ids = Vec::from_iter(several.iter().map(|alert| alert.id.as_str())).join(", ");

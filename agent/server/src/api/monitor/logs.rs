@@ -23,18 +23,14 @@ const REMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 impl Serve<GetGuestLog> for Agent {
     async fn serve(&self, caller: &Caller, request: GetGuestLog) -> ApiResult<LogPage> {
         // A rule that hides a guest also hides its log.
-        authorize(
-            &self.sign_in.rights().policy(),
-            caller,
-            Privilege::GuestAudit.on(request.resource()),
-        )?;
+        let requirement = Privilege::GuestAudit.on(request.resource());
+        authorize(&self.sign_in.rights().policy(), caller, requirement)?;
         let query = self.log_query(request.tail, request.since, request.after.clone())?;
         match self.resolve_target(&request.node)? {
             Target::Here => {
                 let _permit = self.diagnosis_permits.acquire().await;
-                self.guests
-                    .read_log(&GuestKey { engine: request.engine, key: request.key }, query)
-                    .await
+                let guest = GuestKey { engine: request.engine, key: request.key };
+                self.guests.read_log(&guest, query).await
             }
             Target::There(other) => {
                 let request = GetGuestLog { node: other.id.to_string(), ..request };
@@ -56,14 +52,16 @@ impl Serve<GetAgentLog> for Agent {
             && query.after.as_ref().is_none_or(|cursor| cursor.parse::<u128>().is_err())
         {
             let _permit = self.diagnosis_permits.acquire().await;
-            match self.guests.helper().request_host(&HostRequest::ReadAgentLog(query.clone())).await
+            let read_log = HostRequest::ReadAgentLog(query.clone());
+            if let Ok(HostResponse::Log(mut page)) =
+                self.guests.helper().request_host(&read_log).await
+                && page.cursor.is_some()
             {
-                Ok(HostResponse::Log(mut page)) if page.cursor.is_some() => {
-                    // The journal can have lines that were written without redaction.
-                    page.lines.iter_mut().for_each(|line| line.text = redact(&line.text));
-                    return Ok(page);
+                // The journal can have lines that were written without redaction.
+                for line in &mut page.lines {
+                    line.text = redact(&line.text);
                 }
-                _ => {}
+                return Ok(page);
             }
         }
         let note = query.after.is_none().then(|| "the journal is not available, so these are only the last lines since the agent started".to_owned());
@@ -78,10 +76,11 @@ impl Agent {
         since: Option<Since>,
         after: Option<String>,
     ) -> ApiResult<LogQuery> {
-        let tail = tail.map_or(
-            if since.is_some() || after.is_some() { LINES_MAX } else { DEFAULT_TAIL },
-            |tail| tail as usize,
-        );
+        let tail = match tail {
+            Some(tail) => tail as usize,
+            None if since.is_some() || after.is_some() => LINES_MAX,
+            None => DEFAULT_TAIL,
+        };
         if tail > LINES_MAX {
             return Err(bad_request(format!("at most {LINES_MAX} lines can be read at once")));
         }
@@ -99,16 +98,15 @@ impl Agent {
         other: OtherNode,
         request: &(impl Operation<Answer = JsonResponse<LogPage>> + Sync),
     ) -> ApiResult<LogPage> {
-        let late =
+        let timeout_error =
             ApiError::new(ErrorCode::NodeUnreachable, format!("{} does not answer", other.name));
-        let mut page: LogPage =
-            timeout(REMOTE_TIMEOUT, self.ask(caller, other, request)).await.map_err(|_| late)??;
+        let mut page: LogPage = timeout(REMOTE_TIMEOUT, self.ask(caller, other, request))
+            .await
+            .map_err(|_| timeout_error)??;
         // The other node is not trusted to have escaped its text, or to give a time that can be shown.
         for line in &mut page.lines {
-            *line = LogLine::new(
-                line.time_ms.filter(|time_ms| *time_ms < 1 << 44),
-                line.text.as_bytes(),
-            );
+            let time_ms = line.time_ms.filter(|time_ms| *time_ms < 1 << 44);
+            *line = LogLine::new(time_ms, line.text.as_bytes());
         }
         Ok(page)
     }

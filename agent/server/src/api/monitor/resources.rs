@@ -41,7 +41,7 @@ impl Serve<ListUsage> for Agent {
             !member.state.is_gone() && (member.is_self || !matches!(caller, Caller::Forwarded(_)))
         });
         let is_live = request.live && members.len() <= LIVE_NODES_MAX;
-        let own = if request.live {
+        let local = if request.live {
             self.resources.measure_live().await
         } else {
             self.resources.latest()
@@ -49,7 +49,7 @@ impl Serve<ListUsage> for Agent {
 
         let mut live = BTreeMap::new();
         // Open pages repeat this, so it has its own permits, and does not wait for one.
-        if let Some(_permit) = self.live_permits.try_acquire().ok().filter(|_| is_live) {
+        if is_live && let Ok(_permit) = self.live_permits.try_acquire() {
             let mut answers = self.fan_out(caller, members.clone(), LIVE, |_| request.clone());
             while let Some((member, rows)) = answers.next().await {
                 live.extend(rows.ok().and_then(|mut rows| rows.pop()).map(|row| (member.id, row)));
@@ -59,8 +59,10 @@ impl Serve<ListUsage> for Agent {
         let records = self.resources.records();
         let usage = members.into_iter().map(|member| {
             let answer = live.remove(&member.id);
-            if let Some(own) = own.as_ref().filter(|_| member.is_self) {
-                self.measured_usage(member, own)
+            if member.is_self
+                && let Some(local) = &local
+            {
+                self.measured_usage(member, local)
             } else if let Some(answer) = answer {
                 with_identity(answer, member)
             } else {
@@ -102,32 +104,26 @@ impl Serve<GetHost> for Agent {
             if request.check_disks {
                 self.check_disks_within(DISK_CHECK_WAIT).await;
             }
-            if let Some(own) = self.resources.measure_live().await {
+            if let Some(local) = self.resources.measure_live().await {
                 let system = Some(self.resources.system().await);
                 let disks = Some(self.resources.disks());
-                return Ok(Host { usage: self.measured_usage(member, &own), system, disks });
+                return Ok(Host { usage: self.measured_usage(member, &local), system, disks });
             }
         }
         let request = GetHost { node: id.to_string(), ..request };
-        Ok(match self.ask_if_online(caller, &request.node, &request).await {
-            Some(host) => Host { usage: with_identity(host.usage, member), ..host },
-            None => Host {
-                usage: self.gossiped_usage(
-                    member,
-                    self.resources.records().get(&id).map(|record| &**record),
-                ),
-                system: None,
-                disks: None,
-            },
-        })
+        if let Some(host) = self.ask_if_online(caller, &request.node, &request).await {
+            return Ok(Host { usage: with_identity(host.usage, member), ..host });
+        }
+        let records = self.resources.records();
+        let usage = self.gossiped_usage(member, records.get(&id).map(|record| &**record));
+        Ok(Host { usage, system: None, disks: None })
     }
 }
 
 impl Serve<GetClusterHistory> for Agent {
     async fn serve(&self, _: &Caller, request: GetClusterHistory) -> ApiResult<UsageHistory> {
-        Ok(self
-            .resources
-            .history(Subject::Cluster(require_membership(&self.node)?.datacenter), request.range))
+        let cluster = require_membership(&self.node)?.datacenter;
+        Ok(self.resources.history(Subject::Cluster(cluster), request.range))
     }
 }
 
@@ -174,12 +170,9 @@ impl Agent {
         let Some(membership) = self.node.membership() else { return (0, 0) };
         let records = self.resources.records();
         let alive = membership.members.alive();
-        Record::total_storage(
-            records
-                .iter()
-                .filter(|(node, _)| **node == membership.me || alive.contains(node))
-                .map(|(_, record)| &**record),
-        )
+        let online =
+            records.iter().filter(|(node, _)| **node == membership.me || alive.contains(node));
+        Record::total_storage(online.map(|(_, record)| &**record))
     }
 
     async fn history_on<O: Operation<Answer = JsonResponse<UsageHistory>> + Sync>(
@@ -214,8 +207,8 @@ impl Agent {
         timeout(REMOTE_TIMEOUT, self.ask(caller, other, request)).await.ok()?.ok()
     }
 
-    fn measured_usage(&self, member: Member, own: &Measurement) -> NodeUsage {
-        self.usage(member, Some(own.time_s), own.boot_s(), &own.figures, &own.file_systems)
+    fn measured_usage(&self, member: Member, local: &Measurement) -> NodeUsage {
+        self.usage(member, Some(local.time_s), local.boot_s(), &local.figures, &local.file_systems)
     }
 
     fn gossiped_usage(&self, member: Member, record: Option<&Record>) -> NodeUsage {

@@ -52,6 +52,7 @@ impl Serve<ContinueRollout> for Agent {
         let alive = membership.members.alive();
         let records = read_replica(&membership, RolloutRecords::of).await?;
         let mut unreachable = records.unavailable(roster.others(membership.me), &alive, now_ms);
+        // These refusals count only if the plan, which the transaction reads, drains or migrates.
         let may_drain = self.authorize_drain(caller);
         let may_migrate = self.check_migrate_flag(caller, true, false);
         self.control_rollout(caller, Wait::Local, move |mut rollout, progress| {
@@ -67,27 +68,32 @@ impl Serve<ContinueRollout> for Agent {
                 let message = "no node has failed in this rollout, so there is none to skip";
                 return Err(refused_error(message));
             }
-            // The node at work may be in its reboot.
+
+            // The current node of a running rollout may only be rebooting.
             unreachable.retain(|node| {
                 control.needs(node) && (is_stopped || progress.current != Some(*node))
             });
-            let gives_up = request.force && !unreachable.is_empty();
-            if !is_stopped && !control.paused && !gives_up {
+            let skips_unreachable = request.force && !unreachable.is_empty();
+            if !is_stopped && !control.paused && !skips_unreachable {
                 return Err(refused_error("the rollout is running")
                     .hint("`peerage rollout status` shows which node is running its step"));
             }
-            if let Some(failed) = progress.current.filter(|_| request.skip) {
+
+            if request.skip
+                && let Some(failed) = progress.current
+            {
                 control.skipped.insert(failed);
                 control.watched.insert(failed);
             }
-            if is_stopped || gives_up {
+            if is_stopped || skips_unreachable {
                 check_reachable(&unreachable, &alive, &roster, request.force)?;
                 control.give_up(&unreachable);
             }
             if progress.state == RolloutState::Failed {
                 control.attempt = control.attempt.saturating_add(1);
             }
-            (control.paused, control.since_ms) = (false, now_ms);
+            control.paused = false;
+            control.since_ms = now_ms;
             Ok(rollout.control_edit())
         })
         .await
@@ -105,14 +111,11 @@ impl Serve<CancelRollout> for Agent {
 
 impl Agent {
     fn authorize_drain(&self, caller: &Caller) -> ApiResult<()> {
-        match is_allowed_everywhere(&self.sign_in.rights().policy(), caller, Privilege::GuestPower)
-        {
-            true => Ok(()),
-            false => Err(ApiError::new(
-                ErrorCode::Forbidden,
-                "draining the nodes requires the privilege guest.power on /",
-            )),
+        if is_allowed_everywhere(&self.sign_in.rights().policy(), caller, Privilege::GuestPower) {
+            return Ok(());
         }
+        let message = "draining the nodes requires the privilege guest.power on /";
+        Err(ApiError::new(ErrorCode::Forbidden, message))
     }
 
     async fn rollout_status(&self, caller: &Caller) -> ApiResult<Option<RolloutStatus>> {

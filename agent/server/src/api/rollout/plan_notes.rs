@@ -31,34 +31,18 @@ impl Agent {
         caller: &Caller,
         members: &[Member],
     ) {
-        let own = async {
-            let own = members.iter().find(|member| member.is_self)?;
-            let plan =
-                timeout(DRY_RUNS.total_timeout, self.serve_authorized(caller, drain_dry_run(own)))
-                    .await;
-            Some((own.clone(), plan.ok().and_then(Result::ok)))
+        let local = async {
+            let member = members.iter().find(|member| member.is_self)?;
+            let dry_run = self.serve_authorized(caller, drain_dry_run(member));
+            let plan = timeout(DRY_RUNS.total_timeout, dry_run).await;
+            Some((member.clone(), plan.ok().and_then(Result::ok)))
         };
         let others = Vec::from_iter(members.iter().filter(|member| !member.is_self).cloned());
-        let others = self
-            .fan_out(caller, others, DRY_RUNS, drain_dry_run)
-            .map(|(member, plan)| (member, plan.ok()));
-        let (own, others) = tokio::join!(own, others.collect::<Vec<_>>());
-        for (member, plan) in others.into_iter().chain(own) {
-            let stopped = plan.map(|DrainReport { steps, migrated, .. }| {
-                let steps = steps.into_iter();
-                Vec::from_iter(
-                    steps
-                        .filter(|step| {
-                            step.outcome == StepOutcome::Planned && !migrated.contains(&step.key)
-                        })
-                        .map(|step| step.name),
-                )
-            });
-            notes.0.entry(member.id).or_default().extend(match stopped {
-                Some(names) if names.is_empty() => None,
-                Some(names) => Some(format!("these guests cannot be migrated, and are stopped: {}", list_names(names))),
-                None => Some("it is unknown which guests can be migrated: see `peerage node drain --migrate --dry-run`".to_owned()),
-            });
+        let remote = self.fan_out(caller, others, DRY_RUNS, drain_dry_run);
+        let remote = remote.map(|(member, plan)| (member, plan.ok()));
+        let (local, remote) = tokio::join!(local, remote.collect::<Vec<_>>());
+        for (member, plan) in remote.into_iter().chain(local) {
+            notes.0.entry(member.id).or_default().extend(unmovable_guests_note(plan));
         }
     }
 
@@ -114,6 +98,20 @@ impl Agent {
     }
 }
 
+/// Names the guests that a drain plans to stop. `plan` is `None` if the dry run has failed.
+fn unmovable_guests_note(plan: Option<DrainReport>) -> Option<String> {
+    let Some(DrainReport { mut steps, migrated, .. }) = plan else {
+        let note = "it is unknown which guests can be migrated: see `peerage node drain --migrate --dry-run`";
+        return Some(note.to_owned());
+    };
+    steps.retain(|step| step.outcome == StepOutcome::Planned && !migrated.contains(&step.key));
+    if steps.is_empty() {
+        return None;
+    }
+    let names = list_names(steps.into_iter().map(|step| step.name));
+    Some(format!("these guests cannot be migrated, and are stopped: {}", names))
+}
+
 fn drain_dry_run(member: &Member) -> DrainNode {
     DrainNode { node: member.id.clone(), migrate: true, dry_run: true, ..DrainNode::default() }
 }
@@ -123,18 +121,17 @@ impl PlanNotes {
         for NodeUpdates { id, removals, blocks_removals, .. } in nodes {
             let note = match removals.as_deref() {
                 Some([]) => continue,
-                Some(all) if request.allow_removals || !blocks_removals => {
-                    format!("the upgrade will remove {}", list_removals(all))
+                Some(packages) if request.allow_removals || !blocks_removals => {
+                    format!("the upgrade will remove {}", list_removals(packages))
                 }
-                Some(all) => format!(
+                Some(packages) => format!(
                     "the upgrade will fail, because it would remove {}; --allow-removals allows that",
-                    list_removals(all)
+                    list_removals(packages)
                 ),
-                None if !blocks_removals && !request.allow_removals => {
-"the upgrade may remove packages without asking, because this node has a custom command"
-.to_owned()
-}
-None => continue,
+                None if blocks_removals || request.allow_removals => continue,
+                None => String::from(
+                    "the upgrade may remove packages without asking, because this node has a custom command",
+                ),
             };
             self.0.entry(id).or_default().push(note);
         }

@@ -19,6 +19,7 @@ use peerage_types::id::NodeId;
 use peerage_types::text::list_names;
 use tokio::time::Instant;
 
+use super::plan_notes::PlanNotes;
 use super::status;
 use crate::api::agent::run_to_completion;
 use crate::api::failure::{
@@ -42,46 +43,37 @@ impl Serve<StartRollout> for Agent {
         if request.drain {
             self.authorize_drain(caller)?;
         }
+
+        // Select the nodes.
         let roster = membership.roster();
         let alive = membership.members.alive();
         let members = list_members(&self.node);
-        let versions = check_versions(
-            &request,
-            members.iter().map(|member| (&*member.name, member.version.as_deref(), &member.state)),
-        );
+        let versions =
+            members.iter().map(|member| (&*member.name, member.version.as_deref(), &member.state));
+        // The versions of all members count, but an error in the selection is reported first.
+        let version_check = check_versions(&request, versions);
         let members = select_members(members, &request.on)?;
         let nodes = Vec::from_iter(members.iter().filter_map(|member| member.id.parse().ok()));
-        self.visibility_filter(caller).authorize_on_nodes(Privilege::NodeRollout, &nodes).map_err(
-            |error| error.hint("select only the nodes on which you may run rollouts, with --on"),
-        )?;
-        versions?;
+        let authorized =
+            self.visibility_filter(caller).authorize_on_nodes(Privilege::NodeRollout, &nodes);
+        let hint = "select only the nodes on which you may run rollouts, with --on";
+        authorized.map_err(|error| error.hint(hint))?;
+        version_check?;
         if request.command == SHUTDOWN && (members.len() > 1 || request.reboot) {
             let message = "a shutdown applies to one node, and cannot be combined with a reboot";
             return Err(bad_request(message).hint("run `peerage node shutdown NODE` for each node"));
         }
+
+        // Check that the cluster is ready for a rollout.
         let records = read_replica(&membership, RolloutRecords::of).await?;
         if records.blocks_start("", |node| roster.is_current(node), self.now_ms()) {
             return Err(another_rollout_error());
         }
         let skipped = records.unavailable(roster.others(membership.me), &alive, self.now_ms());
         check_reachable(&skipped, &alive, &roster, request.force)?;
-        let reachable = members
-            .into_iter()
-            .filter(|member| member.id.parse().is_ok_and(|id| !skipped.contains(&id)));
-        let reachable = Vec::from_iter(reachable);
-        let mut hosts = self.updates_of_members(caller, &reachable, true).await;
-        check_commands(&hosts, &request)?;
-        let mut notes = self.notes_on_guests(caller, &request).await;
-        self.add_waiting_backups(&mut notes, caller, &request, &reachable).await;
-        if request.migrate {
-            self.add_unmovable_guests(&mut notes, caller, &reachable).await;
-        }
-        if request.command == UPGRADE {
-            if request.dry_run {
-                hosts = self.updates_of_members(caller, &reachable, false).await;
-            }
-            notes.add_removals(hosts, &request);
-        }
+        let mut reachable = members;
+        reachable.retain(|member| member.id.parse().is_ok_and(|id| !skipped.contains(&id)));
+        let notes = self.inspect_nodes(caller, &request, &reachable).await?;
 
         let StartRollout {
             command, drain, migrate, reboot, allow_removals, force, dry_run, ..
@@ -108,6 +100,7 @@ impl Serve<StartRollout> for Agent {
         if dry_run {
             return Ok(planned);
         }
+
         let agent = self.clone();
         let actor = caller.actor();
         run_to_completion(async move {
@@ -124,6 +117,32 @@ impl Serve<StartRollout> for Agent {
 }
 
 impl Agent {
+    /// Checks that the members allow the rollout's commands, and collects the notes on each.
+    async fn inspect_nodes(
+        &self,
+        caller: &Caller,
+        request: &StartRollout,
+        members: &[Member],
+    ) -> ApiResult<PlanNotes> {
+        let skip_packages = true;
+        let mut hosts = self.updates_of_members(caller, members, skip_packages).await;
+        check_commands(&hosts, request)?;
+
+        let mut notes = self.notes_on_guests(caller, request).await;
+        self.add_waiting_backups(&mut notes, caller, request, members).await;
+        if request.migrate {
+            self.add_unmovable_guests(&mut notes, caller, members).await;
+        }
+        if request.command == UPGRADE {
+            // Only a dry run waits for the nodes to read their package lists.
+            if request.dry_run {
+                hosts = self.updates_of_members(caller, members, false).await;
+            }
+            notes.add_removals(hosts, request);
+        }
+        Ok(notes)
+    }
+
     /// Starts a rollout in two phases, as [`RolloutRecords::blocks_start`] describes.
     async fn propose_and_confirm(
         &self,

@@ -6,8 +6,11 @@ use peerage_api::rollout::{RolloutStatus, RolloutStep};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_rollout_proto::updates::SHUTDOWN;
-use peerage_rollout_proto::{Rollout, RolloutRecords, RolloutState, StepPhase};
+use peerage_rollout_proto::{Rollout, RolloutRecords, RolloutState, Step, StepPhase};
 use peerage_types::id::NodeId;
+
+/// The cap on times that other members wrote, since a year beyond 9999 cannot be formatted.
+const TIME_MS_MAX: u64 = 1 << 44;
 
 /// Returns the status of a rollout in which no node has begun.
 pub(super) fn of_plan(rollout: &Rollout, roster: &Roster) -> RolloutStatus {
@@ -28,15 +31,14 @@ pub(super) fn of_plan(rollout: &Rollout, roster: &Roster) -> RolloutStatus {
         drain: plan.drain,
         reboot: plan.reboot,
         by: plan.by.clone(),
-        // Another member wrote the time, and a year beyond 9999 cannot be formatted.
-        started: rfc3339(plan.started_ms.min(1 << 44)),
+        started: rfc3339(plan.started_ms.min(TIME_MS_MAX)),
         state: RolloutState::Planned,
         stopping: false,
         steps: steps.collect(),
     }
 }
 
-/// Returns the status of the latest rollout. `online` has the members that are, with this node.
+/// Returns the status of the latest rollout. `online` holds the online members and this node.
 pub(super) fn of_latest(
     records: &RolloutRecords,
     roster: &Roster,
@@ -46,41 +48,50 @@ pub(super) fn of_latest(
     let rollout = records.latest.as_ref()?;
     let progress = records.progress(|node| roster.is_current(node), now_ms)?;
     let mut status = of_plan(rollout, roster);
-    let mut state = progress.state;
-    for (node, shown) in rollout.plan.nodes.iter().zip(&mut status.steps) {
-        match (records.step(node), &progress.failure) {
-            (_, Some(why)) if progress.current == Some(*node) => {
-                (shown.phase, shown.message) = (StepPhase::Failed, why.clone());
+    status.state = progress.state;
+    let has_stop_request = rollout.control.paused || rollout.cancelled_by.is_some();
+    status.stopping = has_stop_request && progress.state == RolloutState::Running;
+
+    // Each row starts as waiting or skipped, and is updated from what its node has recorded.
+    for (node, row) in rollout.plan.nodes.iter().zip(&mut status.steps) {
+        if progress.current == Some(*node)
+            && let Some(why) = &progress.failure
+        {
+            row.phase = StepPhase::Failed;
+            row.message = why.clone();
+            continue;
+        }
+        let Some(step) = records.step(node) else { continue };
+        let is_online = online.contains(node);
+
+        if step.phase != StepPhase::Done && !roster.is_current(node) {
+            row.message = "the node is no longer a member".to_owned();
+        } else if step.is_powering_off(now_ms) && is_online {
+            // A node records its shutdown as done before it runs the command, which may yet fail.
+            status.state = RolloutState::Running;
+            row.phase = StepPhase::Running;
+            row.message = "the host is still online after its shutdown command".to_owned();
+        } else if step.phase == StepPhase::Rebooting && step.is_active(now_ms) {
+            let is_shutdown = rollout.plan.command == SHUTDOWN;
+            row.phase = if is_shutdown { StepPhase::Running } else { StepPhase::Rebooting };
+            if !is_online {
+                row.message = offline_message(step);
             }
-            (Some(step), _) if step.phase != StepPhase::Done && !roster.is_current(node) => {
-                shown.message = "the node is no longer a member".to_owned();
-            }
-            // A node records its shutdown as done beforehand, and a failure of the command afterwards.
-            (Some(step), _) if step.is_powering_off(now_ms) && online.contains(node) => {
-                (state, shown.phase) = (RolloutState::Running, StepPhase::Running);
-                shown.message = "the host is still online after its shutdown command".to_owned();
-            }
-            (Some(step), _) if step.phase == StepPhase::Rebooting && step.is_active(now_ms) => {
-                shown.phase =
-                    if rollout.plan.command == SHUTDOWN { StepPhase::Running } else { step.phase };
-                if !online.contains(node) {
-                    let limit = rfc3339(step.lease_until_ms.min(1 << 44) / 1000 * 1000);
-                    shown.message = format!(
-                        "the node is offline; all rollouts wait for it until {limit}, or until it is removed"
-                    );
-                }
-            }
-            (Some(step), _) if step.phase == StepPhase::Done || step.is_active(now_ms) => {
-                (shown.phase, shown.message) = (step.phase, step.message.clone());
-                if let Some(why) = step.waiting_for.as_ref().filter(|_| step.is_active(now_ms)) {
-                    shown.message = format!("waiting, because {why}");
-                }
-            }
-            (Some(step), _) if shown.phase == StepPhase::Skipped => shown.message = step.failure(),
-            _ => {}
+        } else if step.phase == StepPhase::Done || step.is_active(now_ms) {
+            row.phase = step.phase;
+            row.message = match &step.waiting_for {
+                Some(why) if step.is_active(now_ms) => format!("waiting, because {why}"),
+                _ => step.message.clone(),
+            };
+        } else if row.phase == StepPhase::Skipped {
+            row.message = step.failure();
         }
     }
-    let is_stopped = rollout.control.paused || rollout.cancelled_by.is_some();
-    let stopping = is_stopped && progress.state == RolloutState::Running;
-    Some(RolloutStatus { state, stopping, ..status })
+    Some(status)
+}
+
+/// Says until which second a rebooting node holds its lease.
+fn offline_message(step: &Step) -> String {
+    let limit = rfc3339(step.lease_until_ms.min(TIME_MS_MAX) / 1000 * 1000);
+    format!("the node is offline; all rollouts wait for it until {limit}, or until it is removed")
 }

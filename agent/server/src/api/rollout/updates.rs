@@ -74,20 +74,19 @@ impl Agent {
             node: member.id.clone(),
             ..*request
         });
-        let own = async {
+        let local = async {
             let member = members.iter().find(|member| member.is_self)?;
             let updates = timeout(NODES_TIMEOUT, self.local_updates(request)).await;
             Some((member.clone(), updates.map_err(|_| MemberError::TimedOut)))
         };
-        let (own, others) = tokio::join!(own, others.collect::<Vec<_>>());
+        let (local, others) = tokio::join!(local, others.collect::<Vec<_>>());
 
         let mut answers = BTreeMap::from_iter(
-            own.into_iter().chain(others).map(|(member, report)| (member.id, report)),
+            local.into_iter().chain(others).map(|(member, report)| (member.id, report)),
         );
         let updates = members.iter().map(|member| match answers.remove(&member.id) {
-            Some(Ok(mut details)) => {
-                (details.node, details.id) = (member.name.clone(), member.id.clone());
-                details
+            Some(Ok(updates)) => {
+                NodeUpdates { node: member.name.clone(), id: member.id.clone(), ..updates }
             }
             Some(Err(MemberError::TimedOut)) => unanswered(member, TOO_SLOW),
             Some(Err(MemberError::Failed(error))) if error.code != ErrorCode::NodeUnreachable => {
@@ -103,29 +102,19 @@ impl Agent {
         let updates =
             NodeUpdates { node: self.node.name(), id: self.id(), version, ..Default::default() };
         let GetUpdates { summary, skip_packages, .. } = *request;
-        let _permit = match skip_packages {
-            true => None,
-            false => Some(self.diagnosis_permits.acquire().await),
-        };
-        let report = match self
-            .guests
-            .helper()
-            .request_host(&HostRequest::CheckUpdates { skip_packages })
-            .await
-        {
+        let _permit =
+            if skip_packages { None } else { Some(self.diagnosis_permits.acquire().await) };
+        let check = HostRequest::CheckUpdates { skip_packages };
+        let report = match self.guests.helper().request_host(&check).await {
             Ok(HostResponse::Updates(report)) => report,
-            response => {
-                return NodeUpdates {
-                    message: response.err().map(|error| error.to_string()),
-                    ..updates
-                };
-            }
+            Ok(_) => return updates,
+            Err(error) => return NodeUpdates { message: Some(error.to_string()), ..updates },
         };
         let is_known = report.error.is_none() && !skip_packages;
         // Only apt has an environment setting that blocks removals in a custom command.
         let blocks_removals =
             report.has_default_upgrade || report.manager.as_deref() == Some("apt");
-        let updates = NodeUpdates {
+        NodeUpdates {
             manager: report.manager,
             pending: is_known.then_some(report.packages.len() as u64),
             lists_age_s: report
@@ -135,10 +124,10 @@ impl Agent {
             commands: Some(report.commands),
             packages: if summary { Vec::new() } else { report.packages },
             message: report.error,
+            removals: (is_known || !report.removals.is_empty()).then_some(report.removals),
+            blocks_removals,
             ..updates
-        };
-        let removals = (is_known || !report.removals.is_empty()).then_some(report.removals);
-        NodeUpdates { removals, blocks_removals, ..updates }
+        }
     }
 }
 

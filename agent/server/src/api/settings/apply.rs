@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use peerage_access_proto::Caller;
 use peerage_api::settings::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::settings::{Document, WrittenChange};
-use peerage_api::{ApiError, ApiResult, WaitOutcome};
+use peerage_api::{ApiError, ApiResult, Wait, WaitOutcome};
 use peerage_apply::HostUnderlay;
 use peerage_crdt::{Edit, EditOutcome, Path, Replica, SignedChange};
 use peerage_node::node::Node;
@@ -13,7 +13,7 @@ use peerage_node::replica::{Edits, WriteFailure};
 use peerage_types::sealing::is_sealed;
 
 use super::template_syntax::check_templates;
-use crate::api::failure::{bad_name_error, require_membership, write_error_to_api};
+use crate::api::failure::{parse_path, read_replica, require_membership};
 use crate::api::writes::commit::commit_and_wait;
 use crate::api::writes::network_records::with_network_records;
 use crate::api::writes::write_options::WriteOptions;
@@ -36,55 +36,62 @@ async fn apply_documents(
     check_templates(node, Vec::from_iter(wanted.iter().map(|(path, edit)| (path, edit)))).await?;
     let prune_fields = parse_prefix(prune_fields.or_else(|| prune.clone()))?;
     let prune = parse_prefix(prune)?;
-    let edits = move |replica: &Replica, visibility: &VisibilityFilter| {
+    let plan_edits = move |replica: &Replica, visibility: &VisibilityFilter| {
         let wanted = with_pruned_fields(wanted, prune_fields, replica, visibility);
         let edits = with_prune_removals(wanted, prune, replica, visibility)?;
-        validation::prepare_edits(
-            replica,
-            edits,
-            WriteOptions { dry_run, ..WriteOptions::new(visibility) },
-        )
+        let options = WriteOptions { dry_run, ..WriteOptions::new(visibility) };
+        validation::prepare_edits(replica, edits, options)
     };
-    if !dry_run {
-        let underlay = HostUnderlay(require_membership(node)?);
-        let commit =
-            commit_and_wait(node, visibility, wait, timeout, move |replica, views, visibility| {
-                Ok(with_network_records(edits(replica, visibility)?, replica, views, &underlay))
-            });
-        let committed = commit.await?;
-        let outcomes =
-            committed.written.into_iter().map(|EditOutcome { path, change, .. }| DocumentOutcome {
-                path,
-                changed: change.is_some(),
-                removed: change.is_some_and(|change| change.remove),
-            });
-        return Ok(summarize_outcomes(outcomes.collect(), dry_run, committed.wait, visibility));
+    if dry_run {
+        return preview_edits(node, visibility, wait, plan_edits).await;
     }
 
+    let underlay = HostUnderlay(require_membership(node)?);
+    let commit =
+        commit_and_wait(node, visibility, wait, timeout, move |replica, views, visibility| {
+            Ok(with_network_records(plan_edits(replica, visibility)?, replica, views, &underlay))
+        });
+    let committed = commit.await?;
+    let outcomes =
+        committed.written.into_iter().map(|EditOutcome { path, change, .. }| DocumentOutcome {
+            path,
+            changed: change.is_some(),
+            removed: change.is_some_and(|change| change.remove),
+        });
+    Ok(summarize_outcomes(outcomes.collect(), committed.wait, visibility))
+}
+
+/// Reports what the edits would change, without writing them.
+async fn preview_edits(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    wait: Wait,
+    plan_edits: impl FnOnce(&Replica, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
+) -> ApiResult<Applied> {
     let membership = require_membership(node)?;
     let now = node.now();
     let viewer = visibility.clone();
-    let look = membership.replica.read(move |replica| {
-        let mut edits = edits(replica, &viewer)?;
+    let preview = read_replica(&membership, move |replica| {
+        let mut edits = plan_edits(replica, &viewer)?;
         edits.retain(|(path, _)| !path.is_reserved());
-        let outcomes = edits.iter().map(|(path, edit)| DocumentOutcome {
+        let mut outcomes = Vec::from_iter(edits.iter().map(|(path, edit)| DocumentOutcome {
             path: path.clone(),
             changed: false,
             removed: edit.remove,
-        });
-        let mut outcomes: Vec<_> = outcomes.collect();
-        let would = replica.would_write(edits, &viewer.caller.actor(), now);
-        let would = would.map_err(|rule| viewer.redacted_write_error(WriteFailure::Rule(rule)))?;
-        for (outcome, change) in outcomes.iter_mut().zip(&would) {
+        }));
+        let changes = replica
+            .would_write(edits, &viewer.caller.actor(), now)
+            .map_err(|rule| viewer.redacted_write_error(WriteFailure::Rule(rule)))?;
+        for (outcome, change) in outcomes.iter_mut().zip(&changes) {
             outcome.changed = change.is_some();
         }
-        let changes: Vec<_> =
-            would.iter().flatten().map(|change| planned_change(replica, change, &viewer)).collect();
-        Ok::<_, ApiError>((outcomes, changes))
+        let planned =
+            changes.iter().flatten().map(|change| planned_change(replica, change, &viewer));
+        Ok::<_, ApiError>((outcomes, Vec::from_iter(planned)))
     });
-    let (outcomes, changes) = look.await.map_err(write_error_to_api)??;
+    let (outcomes, changes) = preview.await??;
     let wait = commit::local_only_wait_outcome(&membership.roster(), wait);
-    Ok(Applied { changes, ..summarize_outcomes(outcomes, dry_run, wait, visibility) })
+    Ok(Applied { changes, dry_run: true, ..summarize_outcomes(outcomes, wait, visibility) })
 }
 
 /// Returns the path to report for a changed document. The path of a pruned document is redacted if
@@ -103,7 +110,6 @@ struct DocumentOutcome {
 
 fn summarize_outcomes(
     outcomes: Vec<DocumentOutcome>,
-    dry_run: bool,
     wait: WaitOutcome,
     visibility: &VisibilityFilter,
 ) -> Applied {
@@ -117,7 +123,7 @@ fn summarize_outcomes(
         removed,
         paths: paths.collect(),
         changes: Vec::new(),
-        dry_run,
+        dry_run: false,
         wait,
     }
 }
@@ -145,7 +151,7 @@ fn planned_change(
 
 /// Returns the edit that sets a document's fields to the given ones.
 fn document_edit(document: Document) -> ApiResult<(Path, Edit)> {
-    let path = Path::setting(&document.path).map_err(|e| bad_name_error(&e))?;
+    let path = parse_path(&document.path)?;
     let set =
         super::parse_fields(document.fields).map_err(|error| error.in_document(path.as_str()))?;
     Ok((path, Edit { set, ..Edit::default() }))
@@ -153,8 +159,7 @@ fn document_edit(document: Document) -> ApiResult<(Path, Edit)> {
 
 /// Parses the path below which to prune. It rejects an empty one, which would prune all documents.
 fn parse_prefix(path: Option<String>) -> ApiResult<Option<Path>> {
-    let parsed = path.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
-    parsed.map_err(|error| bad_name_error(&error))
+    path.map(|path| parse_path(path.trim_end_matches('/'))).transpose()
 }
 
 /// Unsets the fields that `edits` lack in their documents at or below `prefix`. Secrets stay, because
@@ -191,12 +196,12 @@ fn with_prune_removals(
     visibility: &VisibilityFilter,
 ) -> ApiResult<Edits> {
     let Some(prune) = prune else { return Ok(edits) };
-    let named: BTreeSet<&Path> = edits.iter().map(|(path, _)| path).collect();
-    let there = replica.documents(prune.as_str()).map(|(path, _)| path);
-    let gone = there.filter(|path| path.is_at_or_below(&prune) && !named.contains(*path));
-    let removals: Edits =
-        gone.map(|path| (path.clone(), Edit { remove: true, ..Edit::default() })).collect();
-    removals.iter().try_for_each(|(path, _)| visibility.authorize_indirect_write(path))?;
-    edits.extend(removals);
+    let listed: BTreeSet<Path> = edits.iter().map(|(path, _)| path.clone()).collect();
+    for (path, _) in replica.documents(prune.as_str()) {
+        if path.is_at_or_below(&prune) && !listed.contains(path) {
+            visibility.authorize_indirect_write(path)?;
+            edits.push((path.clone(), Edit { remove: true, ..Edit::default() }));
+        }
+    }
     Ok(edits)
 }

@@ -12,7 +12,7 @@ use peerage_settings::{Section, TYPE};
 
 use super::no_document_error;
 use crate::api::failure::{
-    bad_name_error, bad_request, failed_error, read_replica, require_membership,
+    bad_request, failed_error, parse_path, read_replica, require_membership,
 };
 use crate::api::redaction::HIDDEN;
 use crate::api::writes::validation::{dangling_references, stored_problems};
@@ -27,47 +27,47 @@ impl Serve<ListApplyStatus> for Agent {
         caller: &Caller,
         request: ListApplyStatus,
     ) -> ApiResult<List<NodeApplyStatus>> {
-        let path = Path::setting(&request.path).map_err(|error| bad_name_error(&error))?;
+        let path = parse_path(&request.path)?;
         let membership = require_membership(&self.node)?;
-        let mut effects = vec![self.local_apply_status(&path).await?];
+        let mut statuses = vec![self.local_apply_status(&path).await?];
         if !matches!(caller, Caller::Forwarded(_)) {
             let reported = self.list_from_members(caller, &request, |_| true).await.into_iter();
             // Discard any status that a member reports on behalf of another node.
             let reported =
-                reported.filter(|(from, effect): &(_, NodeApplyStatus)| effect.id == *from);
-            effects.extend(reported.map(|(_, effect)| effect));
-            if effects.iter().all(|effect| effect.stamp.is_none() && effect.uses.is_empty()) {
+                reported.filter(|(from, status): &(_, NodeApplyStatus)| status.id == *from);
+            statuses.extend(reported.map(|(_, status)| status));
+            if statuses.iter().all(|status| status.stamp.is_none() && status.uses.is_empty()) {
                 return Err(no_document_error(&request.path));
             }
-            let silent = membership.roster();
-            let silent =
-                silent.current().map(|member| (member.name.clone(), member.id.to_string()));
-            let silent = silent.filter(|(_, id)| effects.iter().all(|effect| effect.id != *id));
-            let silent = silent.map(|(name, id)| NodeApplyStatus {
-                name,
-                id,
-                answered: false,
-                stamp: None,
-                uses: Vec::new(),
-                pending: None,
-            });
-            effects.extend(silent.collect::<Vec<_>>());
+            for member in membership.roster().current() {
+                let id = member.id.to_string();
+                if statuses.iter().all(|status| status.id != id) {
+                    statuses.push(NodeApplyStatus {
+                        name: member.name.clone(),
+                        id,
+                        answered: false,
+                        stamp: None,
+                        uses: Vec::new(),
+                        pending: None,
+                    });
+                }
+            }
         }
-        effects.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        statuses.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
 
         let visibility = self.visibility_filter(caller);
-        let effects = read_replica(&membership, move |replica| {
-            for effect in &mut effects {
-                for usage in &mut effect.uses {
+        let statuses = read_replica(&membership, move |replica| {
+            for status in &mut statuses {
+                for usage in &mut status.uses {
                     redact_hidden_documents(usage, replica, &visibility);
                 }
                 // This also names documents, so it is derived from what the caller sees.
-                let pending = effect.uses.iter().filter(|usage| usage.is_pending());
-                effect.pending = Some(pending.map(|usage| usage.by.clone()).collect());
+                let pending = status.uses.iter().filter(|usage| usage.is_pending());
+                status.pending = Some(pending.map(|usage| usage.by.clone()).collect());
             }
-            effects
+            statuses
         });
-        Ok(List::from_vec(effects.await?))
+        Ok(List::from_vec(statuses.await?))
     }
 }
 
@@ -124,14 +124,14 @@ fn leading_path(text: &str, can_read: impl Fn(&str) -> Option<bool>) -> Option<(
 
 impl Serve<TestTarget> for Agent {
     async fn serve(&self, caller: &Caller, TestTarget { path }: TestTarget) -> ApiResult<Tested> {
-        let target = Path::setting(&path).map_err(|error| bad_name_error(&error))?;
+        let target = parse_path(&path)?;
         let at = target.clone();
-        let fits = read_replica(&require_membership(&self.node)?, move |replica| {
+        let is_target = read_replica(&require_membership(&self.node)?, move |replica| {
             let document = replica.document(&at).filter(|document| document.exists())?;
             Some(TestTarget::is_target(at.as_str(), document.value(TYPE)))
         })
         .await?;
-        if !fits.ok_or_else(|| no_document_error(&path))? {
+        if !is_target.ok_or_else(|| no_document_error(&path))? {
             return Err(bad_request(format!(
                 "{path} is not a notification target or a metric server"
             ))
@@ -146,6 +146,17 @@ impl Serve<TestTarget> for Agent {
             Err(why) => Err(failed_error(format!("{node} cannot send to {path}: {why}"))
                 .hint(format!("check the server, and what `peerage settings get {path}` shows"))),
         }
+    }
+}
+
+fn failed_use(by: &str, at: &str, why: String) -> Use {
+    Use { by: by.to_owned(), at: at.to_owned(), stamp: None, why: Some(why) }
+}
+
+/// Adds a failed use, unless another one gives the same reason.
+fn add_failure(uses: &mut Vec<Use>, by: &str, at: &str, why: String) {
+    if uses.iter().all(|usage| usage.why.as_ref() != Some(&why)) {
+        uses.push(failed_use(by, at, why));
     }
 }
 
@@ -165,11 +176,9 @@ impl Agent {
         let stored = read_replica(&membership, move |replica| {
             let document = replica.document(&at);
             let problems = document.map(|document| {
-                [
-                    dangling_references(replica, &at, document),
-                    stored_problems(&at, document, &roster),
-                ]
-                .concat()
+                let mut problems = dangling_references(replica, &at, document);
+                problems.extend(stored_problems(&at, document, &roster));
+                problems
             });
             let stamp = document.and_then(Document::stamp);
             let exists = document.is_some_and(Document::exists);
@@ -181,26 +190,15 @@ impl Agent {
         let mut uses = self.programs.uses(path, stamp, exists);
         // Report here if the destination of the document's secrets is not approved. The programs
         // that use a secret would report that only when they next need it.
-        let why = approved.err().map(|error| error.to_string());
-        let why = why.filter(|why| uses.iter().all(|usage| usage.why.as_ref() != Some(why)));
-        uses.extend(why.map(|why| Use {
-            by: "secrets".to_owned(),
-            at: "their destination".to_owned(),
-            stamp: None,
-            why: Some(why),
-        }));
+        if let Err(error) = approved {
+            add_failure(&mut uses, "secrets", "their destination", error.to_string());
+        }
         for why in problems.into_iter().flatten() {
-            if uses.iter().all(|usage| usage.why.as_ref() != Some(&why)) {
-                let by = "validation".to_owned();
-                let at = "the document".to_owned();
-                uses.push(Use { by, at, stamp: None, why: Some(why) });
-            }
+            add_failure(&mut uses, "validation", "the document", why);
         }
         if is_stored_only {
-            let by = STORED_ONLY.to_owned();
-            let at = "the document".to_owned();
-            let why = Some("peerage stores this setting, but does not apply it".to_owned());
-            uses.push(Use { by, at, stamp: None, why });
+            let why = "peerage stores this setting, but does not apply it".to_owned();
+            uses.push(failed_use(STORED_ONLY, "the document", why));
         }
         Ok(NodeApplyStatus {
             pending: None,

@@ -8,12 +8,12 @@ use peerage_api::settings::approvals::{ApproveDestination, ListPendingApprovals,
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_certs_proto::{CERTS, Entry, Slot};
 use peerage_cluster::roster::Roster;
-use peerage_crdt::{Path, Replica, WriteError};
+use peerage_crdt::{Replica, WriteError};
 use peerage_node::replica::WriteFailure;
 use tokio::sync::oneshot;
 
 use super::{fields_to_api, no_document_error};
-use crate::api::failure::{bad_name_error, read_replica, write_error_to_api};
+use crate::api::failure::{parse_path, read_replica, write_error_to_api};
 use crate::api::writes::commit::commit_and_wait;
 use crate::api::{Agent, List, Serve, VisibilityFilter};
 
@@ -52,7 +52,7 @@ fn pending_to_api(pending: Pending, replica: &Replica, roster: &Roster) -> Pendi
 impl Serve<ApproveDestination> for Agent {
     async fn serve(&self, caller: &Caller, request: ApproveDestination) -> ApiResult<WriteOutcome> {
         let ApproveDestination { path: named, if_match, wait, timeout } = request;
-        let path = Path::setting(&named).map_err(|error| bad_name_error(&error))?;
+        let path = parse_path(&named)?;
         let now_ms = self.now_ms();
         let name = path.to_string();
         let (report, version) = oneshot::channel();

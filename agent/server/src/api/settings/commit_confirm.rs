@@ -7,50 +7,46 @@ use peerage_api::settings::commit_confirm::ConfirmTrial;
 use peerage_api::settings::{Fields, WriteOutcome, WrittenChange};
 use peerage_api::{ApiError, ApiResult, ErrorCode};
 use peerage_crdt as replica;
-use peerage_crdt::{Field, Path, SignedChange};
-use peerage_node::node::Node;
+use peerage_crdt::{Field, SignedChange};
 
-use crate::api::failure::bad_name_error;
+use crate::api::failure::parse_path;
 use crate::api::writes::commit::{commit_and_wait, single_write_outcome};
 use crate::api::writes::secrets;
 use crate::api::writes::write_options::WriteOptions;
-use crate::api::{Agent, Serve, VisibilityFilter};
+use crate::api::{Agent, Serve};
 
 impl Serve<ConfirmTrial> for Agent {
     async fn serve(&self, caller: &Caller, request: ConfirmTrial) -> ApiResult<WriteOutcome> {
-        confirm_trial(&self.node, &self.visibility_filter(caller), request).await
-    }
-}
-
-async fn confirm_trial(
-    node: &Node,
-    visibility: &VisibilityFilter,
-    request: ConfirmTrial,
-) -> ApiResult<WriteOutcome> {
-    let ConfirmTrial { path: named, if_match, wait, timeout } = request;
-    let path = Path::setting(&named).map_err(|e| bad_name_error(&e))?;
-    let commit = commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
-        let fields =
-            replica.document(&path).map(replica::Document::confirmation_values).unwrap_or_default();
-        if fields.is_empty() {
-            let message = format!("{named} has no trial in progress");
-            return Err(ApiError::new(ErrorCode::NotFound, message).hint(format!(
-                "`peerage settings history {named}` shows its earlier changes, also \
+        let node = &self.node;
+        let visibility = &self.visibility_filter(caller);
+        let ConfirmTrial { path: named, if_match, wait, timeout } = request;
+        let path = parse_path(&named)?;
+        let commit =
+            commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
+                let fields = replica
+                    .document(&path)
+                    .map(replica::Document::confirmation_values)
+                    .unwrap_or_default();
+                if fields.is_empty() {
+                    let message = format!("{named} has no trial in progress");
+                    return Err(ApiError::new(ErrorCode::NotFound, message).hint(format!(
+                        "`peerage settings history {named}` shows its earlier changes, also \
                      those of `settings try`"
-            )));
-        }
-        // Write the trial's values permanently. They need no validation here, because they were
-        // validated when the trial started.
-        let mut edit = replica::Edit { if_tag: if_match, ..replica::Edit::default() };
-        for (field, value) in fields {
-            match value {
-                Some(value) => drop(edit.set.insert(field, value)),
-                None => drop(edit.unset.insert(field)),
-            }
-        }
-        secrets::encrypt_secrets(replica, vec![(path, edit)], WriteOptions::new(visibility))
-    });
-    single_write_outcome(commit.await?)
+                    )));
+                }
+                // Write the trial's values permanently. They need no validation here, because they were
+                // validated when the trial started.
+                let mut edit = replica::Edit { if_tag: if_match, ..replica::Edit::default() };
+                for (field, value) in fields {
+                    match value {
+                        Some(value) => drop(edit.set.insert(field, value)),
+                        None => drop(edit.unset.insert(field)),
+                    }
+                }
+                secrets::encrypt_secrets(replica, vec![(path, edit)], WriteOptions::new(visibility))
+            });
+        single_write_outcome(commit.await?)
+    }
 }
 
 /// Returns the current values of the fields that a trial change touched. They can differ from the

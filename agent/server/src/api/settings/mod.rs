@@ -11,7 +11,7 @@ mod section_status;
 mod streams;
 mod template_syntax;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,8 +36,8 @@ use serde_json::Value;
 
 use self::template_syntax::check_templates;
 use super::failure::{
-    bad_name_error, bad_request, read_replica, refused_error, require_membership,
-    write_error_to_api,
+    bad_name_error, bad_request, parse_field, parse_path, read_replica, refused_error,
+    require_membership, write_error_to_api,
 };
 use super::writes::commit::{commit_and_wait, single_write_outcome};
 use super::writes::network_records::with_network_records;
@@ -50,27 +50,25 @@ const META_BYTES: usize = 160;
 
 impl Serve<ListDocuments> for Agent {
     async fn serve(&self, _: &Caller, request: ListDocuments) -> ApiResult<List<Document>> {
-        list_documents(&self.node, request).await
+        let node = &self.node;
+        let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
+        if request.prefix.starts_with('@') {
+            return Err(bad_name_error(&replica::NameError::Reserved));
+        }
+        if let Some(at) = request.at {
+            let now_ms = node.now().wall_ms;
+            let roster = membership.roster();
+            let at_ms = at.ms(now_ms);
+            let read_documents = move |replica: &Replica| {
+                documents_at(replica, &roster, &request.prefix, at_ms, now_ms)
+            };
+            return Ok(List::from_vec(read_replica(&membership, read_documents).await?));
+        }
+        let snapshot =
+            read_replica(&membership, move |replica| snapshot_documents(replica, &request.prefix))
+                .await?;
+        Ok(snapshot_to_list(snapshot, membership.roster(), request.full))
     }
-}
-
-async fn list_documents(node: &Node, request: ListDocuments) -> ApiResult<List<Document>> {
-    let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
-    if request.prefix.starts_with('@') {
-        return Err(bad_name_error(&replica::NameError::Reserved));
-    }
-    if let Some(at) = request.at {
-        let now_ms = node.now().wall_ms;
-        let roster = membership.roster();
-        let at_ms = at.ms(now_ms);
-        let read_documents =
-            move |replica: &Replica| documents_at(replica, &roster, &request.prefix, at_ms, now_ms);
-        return Ok(List::from_vec(read_replica(&membership, read_documents).await?));
-    }
-    let snapshot =
-        membership.replica.read(move |replica| snapshot_documents(replica, &request.prefix));
-    let snapshot = snapshot.await.map_err(write_error_to_api)?;
-    Ok(snapshot_to_list(snapshot, membership.roster(), request.full))
 }
 
 /// Returns the documents as of `at_ms`. Omits documents whose history has been discarded.
@@ -96,11 +94,7 @@ pub(super) fn documents_at(
 
 /// Takes a snapshot of the documents below `prefix`.
 pub(super) fn snapshot_documents(replica: &Replica, prefix: &str) -> Vec<DocumentFragment> {
-    let mut snapshot = Vec::new();
-    replica
-        .documents(prefix)
-        .for_each(|(_, document)| snapshot.extend(snapshot_document(document)));
-    snapshot
+    replica.documents(prefix).flat_map(|(_, document)| snapshot_document(document)).collect()
 }
 
 /// Converts a snapshot to a lazy list of documents. `full` adds the author of each field.
@@ -138,21 +132,15 @@ impl Serve<GetDocument> for Agent {
         caller: &Caller,
         request: GetDocument,
     ) -> ApiResult<Lazy<StampedDocument>> {
+        let path = parse_path(&request.path)?;
         if request.reveal {
-            let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
             self.authorize_reveal(caller, path.as_str())?;
         }
-        get_document(&self.node, request).await
+        let membership = require_membership(&self.node)?;
+        let roster = membership.roster();
+        read_replica(&membership, move |replica| document_to_api(replica, roster, path, request))
+            .await?
     }
-}
-
-async fn get_document(node: &Node, request: GetDocument) -> ApiResult<Lazy<StampedDocument>> {
-    let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
-    let membership = require_membership(node)?;
-    let roster = membership.roster();
-    let document =
-        membership.replica.read(move |replica| document_to_api(replica, roster, path, request));
-    document.await.map_err(write_error_to_api)?
 }
 
 /// Returns a document's current state, or its state right after an earlier change.
@@ -166,21 +154,18 @@ pub(super) fn document_to_api(
         return document_as_of(replica, &roster, &path, &request.path, stamp, request.reveal);
     }
     let document = replica.document(&path).filter(|document| document.exists());
-    let found = document.and_then(|document| {
-        let stamp = document.stamp()?.to_string();
-        let in_force = peerage_settings::last_valid_state(&path, document);
-        let mut wrong = validation::dangling_references(replica, &path, document);
-        wrong.extend(
-            peerage_settings::validate_by_custom_schema(replica, &path, document)
-                .iter()
-                .map(ToString::to_string),
-        );
-        wrong.extend(validation::stored_problems(&path, document, &roster));
-        let also = (unconfirmed_changes(document, &roster), wrong);
-        Some((stamp, document.tag(), snapshot_document(document), in_force, also))
-    });
-    let (stamp, etag, snapshot, in_force, (tried, dangling)) =
-        found.ok_or_else(|| no_document_error(&request.path))?;
+    let document = document.ok_or_else(|| no_document_error(&request.path))?;
+    let stamp = document.stamp().ok_or_else(|| no_document_error(&request.path))?.to_string();
+    let etag = document.tag();
+    let last_valid = peerage_settings::last_valid_state(&path, document);
+    let trials = unconfirmed_changes(document, &roster);
+
+    let mut problems = validation::dangling_references(replica, &path, document);
+    let violations = peerage_settings::validate_by_custom_schema(replica, &path, document);
+    problems.extend(violations.iter().map(ToString::to_string));
+    problems.extend(validation::stored_problems(&path, document, &roster));
+
+    let snapshot = snapshot_document(document);
     let full = request.full;
     let bytes = json_size_estimate(&snapshot) + if full { meta_bytes(&snapshot) } else { 0 };
     let mut opened = Fields::new();
@@ -197,9 +182,9 @@ pub(super) fn document_to_api(
             stamp,
             etag,
             meta: full.then(|| field_metadata(&snapshot, &roster)),
-            faults: [validation::violation_messages(path.as_str(), &fields), dangling].concat(),
-            in_force: in_force.map(|fields| fields_to_api(&path, &fields, &roster)),
-            tried,
+            faults: [validation::violation_messages(path.as_str(), &fields), problems].concat(),
+            in_force: last_valid.map(|fields| fields_to_api(&path, &fields, &roster)),
+            tried: trials,
             unopened,
             path: path.to_string(),
             fields,
@@ -212,52 +197,46 @@ pub(super) fn document_to_api(
 fn document_as_of(
     replica: &Replica,
     roster: &Roster,
-    at: &Path,
-    path: &str,
+    path: &Path,
+    requested_path: &str,
     stamp: String,
     reveal: bool,
 ) -> ApiResult<Lazy<StampedDocument>> {
-    let document = replica.document(at);
-    let then = fields_as_of(document, path, &stamp, TrialMode::AsThen)?;
-    let etag = document.map(replica::Document::tag).unwrap_or_default();
-    let mut fields = fields_to_api(at, &then, roster);
-    let unopened = match reveal {
-        true => secrets::decrypt_fields(replica, roster, at, &mut fields),
-        false => BTreeMap::new(),
-    };
-    let path = at.to_string();
-    let faults = validation::violation_messages(at.as_str(), &fields);
-    let meta = None;
-    let in_force = None;
-    let tried = Vec::new();
-    let document =
-        StampedDocument { path, stamp, etag, fields, meta, faults, in_force, tried, unopened };
-    Ok(Lazy::from_value(document))
+    let document = replica.document(path);
+    let old_fields = fields_as_of(document, requested_path, &stamp, TrialMode::AsThen)?;
+    let mut fields = fields_to_api(path, &old_fields, roster);
+    let mut unopened = BTreeMap::new();
+    if reveal {
+        unopened = secrets::decrypt_fields(replica, roster, path, &mut fields);
+    }
+    Ok(Lazy::from_value(StampedDocument {
+        path: path.to_string(),
+        stamp,
+        etag: document.map(replica::Document::tag).unwrap_or_default(),
+        faults: validation::violation_messages(path.as_str(), &fields),
+        fields,
+        meta: None,
+        in_force: None,
+        tried: Vec::new(),
+        unopened,
+    }))
 }
 
 impl Serve<SetFields> for Agent {
     async fn serve(&self, caller: &Caller, request: SetFields) -> ApiResult<WriteOutcome> {
-        set_fields(&self.node, &self.visibility_filter(caller), request).await
+        let node = &self.node;
+        let visibility = &self.visibility_filter(caller);
+        let SetFields { wait, timeout, secret, .. } = request;
+        let edit = parse_edit(node, request).await?;
+        let underlay = HostUnderlay(require_membership(node)?);
+        let commit =
+            commit_and_wait(node, visibility, wait, timeout, move |replica, views, visibility| {
+                let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
+                let edits = validation::prepare_edits(replica, vec![edit], options)?;
+                Ok(with_network_records(edits, replica, views, &underlay))
+            });
+        single_write_outcome(commit.await?)
     }
-}
-
-async fn set_fields(
-    node: &Node,
-    visibility: &VisibilityFilter,
-    request: SetFields,
-) -> ApiResult<WriteOutcome> {
-    let wait = request.wait;
-    let timeout = request.timeout;
-    let secret = request.secret;
-    let edit = parse_edit(node, request).await?;
-    let underlay = HostUnderlay(require_membership(node)?);
-    let commit =
-        commit_and_wait(node, visibility, wait, timeout, move |replica, views, visibility| {
-            let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
-            let edits = validation::prepare_edits(replica, vec![edit], options)?;
-            Ok(with_network_records(edits, replica, views, &underlay))
-        });
-    single_write_outcome(commit.await?)
 }
 
 impl Agent {
@@ -287,32 +266,30 @@ async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica
     if set.is_empty() && unset.is_empty() {
         return Err(bad_request("specify at least one field to set or unset"));
     }
-    let until_ms = try_for
-        .map(parse_trial_duration)
-        .transpose()?
-        .map(|lasts| node.now().wall_ms + lasts.as_millis() as u64);
+    let duration = try_for.map(parse_trial_duration).transpose()?;
+    let until_ms = duration.map(|duration| node.now().wall_ms + duration.as_millis() as u64);
     let mut edit = replica::Edit { if_tag: if_match, until_ms, ..replica::Edit::default() };
     edit.set = parse_fields(set)?;
     for name in unset {
-        let field = Field::named(&name).map_err(|e| bad_name_error(&e))?;
+        let field = parse_field(&name)?;
         if edit.set.contains_key(&field) {
             return Err(bad_request(format!("{field} cannot be both set and unset")));
         }
         edit.unset.insert(field);
     }
-    let path = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
+    let path = parse_path(&path)?;
     check_templates(node, [(&path, &edit)]).await?;
     Ok((path, edit))
 }
 
 /// Validates the requested duration of a trial.
 pub(super) fn parse_trial_duration(span: Span) -> ApiResult<Duration> {
-    let lasts = span.duration();
-    if lasts.is_zero() || lasts > TRIAL_MAX {
+    let duration = span.duration();
+    if duration.is_zero() || duration > TRIAL_MAX {
         let message = format!("a trial must last from one second to one day, not {span}");
         return Err(bad_request(message));
     }
-    Ok(lasts)
+    Ok(duration)
 }
 
 /// Returns a document's unconfirmed (trial) changes.
@@ -336,7 +313,7 @@ fn unconfirmed_changes(document: &replica::Document, roster: &Roster) -> Vec<Unc
 pub(super) fn parse_fields(fields: Fields) -> ApiResult<BTreeMap<Field, Value>> {
     let mut named = BTreeMap::new();
     for (name, value) in fields {
-        let field = Field::named(&name).map_err(|e| bad_name_error(&e))?;
+        let field = parse_field(&name)?;
         if named.insert(field, value).is_some() {
             // Two different strings can normalize to one name, such as a combining accent and the
             // precomposed letter.
@@ -349,55 +326,44 @@ pub(super) fn parse_fields(fields: Fields) -> ApiResult<BTreeMap<Field, Value>> 
 
 impl Serve<RemoveDocument> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveDocument) -> ApiResult<WriteOutcome> {
-        remove_document(&self.node, &self.visibility_filter(caller), request).await
+        let node = &self.node;
+        let visibility = &self.visibility_filter(caller);
+        let RemoveDocument { path, force, if_match, wait, timeout } = request;
+        let path = parse_path(&path)?;
+        let requested_path = path.clone();
+        let commit =
+            commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
+                let removal = replica::Edit { remove: true, ..replica::Edit::default() };
+                let mut edits =
+                    vec![(path.clone(), replica::Edit { if_tag: if_match, ..removal.clone() })];
+                if force {
+                    for referrer in validation::transitive_referrers(replica, &path) {
+                        visibility.authorize_indirect_write(&referrer)?;
+                        edits.push((referrer, removal.clone()));
+                    }
+                }
+                validation::prepare_edits(replica, edits, WriteOptions::new(visibility))
+            });
+        let mut committed = commit.await?;
+        committed.written.retain(|written| written.path == requested_path);
+        single_write_outcome(committed)
     }
-}
-
-async fn remove_document(
-    node: &Node,
-    visibility: &VisibilityFilter,
-    request: RemoveDocument,
-) -> ApiResult<WriteOutcome> {
-    let RemoveDocument { path, force, if_match, wait, timeout } = request;
-    let path = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
-    let named = path.clone();
-    let commit = commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
-        let removal = replica::Edit { remove: true, ..replica::Edit::default() };
-        let referring =
-            if force { validation::transitive_referrers(replica, &path) } else { BTreeSet::new() };
-        referring.iter().try_for_each(|path| visibility.authorize_indirect_write(path))?;
-        let also = referring.into_iter().map(|path| (path, removal.clone())).collect::<Vec<_>>();
-        let first = (path, replica::Edit { if_tag: if_match, ..removal });
-        validation::prepare_edits(
-            replica,
-            [vec![first], also].concat(),
-            WriteOptions::new(visibility),
-        )
-    });
-    let mut committed = commit.await?;
-    committed.written.retain(|written| written.path == named);
-    single_write_outcome(committed)
 }
 
 impl Serve<Revert> for Agent {
     async fn serve(&self, caller: &Caller, request: Revert) -> ApiResult<WriteOutcome> {
-        revert_document(&self.node, &self.visibility_filter(caller), request).await
+        let node = &self.node;
+        let visibility = &self.visibility_filter(caller);
+        let Revert { path, stamp, if_match, wait, timeout } = request;
+        let at = parse_path(&path)?;
+        let commit =
+            commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
+                let edit = revert_edit(replica.document(&at), &path, &stamp)?;
+                let edits = vec![(at, replica::Edit { if_tag: if_match, ..edit })];
+                validation::prepare_edits(replica, edits, WriteOptions::for_revert(visibility))
+            });
+        single_write_outcome(commit.await?)
     }
-}
-
-async fn revert_document(
-    node: &Node,
-    visibility: &VisibilityFilter,
-    request: Revert,
-) -> ApiResult<WriteOutcome> {
-    let Revert { path, stamp, if_match, wait, timeout } = request;
-    let at = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
-    let commit = commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
-        let edit = revert_edit(replica.document(&at), &path, &stamp)?;
-        let edits = vec![(at, replica::Edit { if_tag: if_match, ..edit })];
-        validation::prepare_edits(replica, edits, WriteOptions::for_revert(visibility))
-    });
-    single_write_outcome(commit.await?)
 }
 
 impl Serve<SettleConflict> for Agent {
@@ -412,14 +378,14 @@ async fn resolve_conflict(
     request: SettleConflict,
 ) -> ApiResult<WriteOutcome> {
     let SettleConflict { path, field, take, value, wait, timeout } = request;
-    let at = Path::setting(&path).map_err(|e| bad_name_error(&e))?;
-    let field = Field::named(&field).map_err(|e| bad_name_error(&e))?;
+    let at = parse_path(&path)?;
+    let field = parse_field(&field)?;
     let me = node.id();
-    let given = replica::Edit {
+    let value_edit = replica::Edit {
         set: value.iter().map(|value| (field.clone(), value.clone())).collect(),
         ..replica::Edit::default()
     };
-    check_templates(node, [(&at, &given)]).await?;
+    check_templates(node, [(&at, &value_edit)]).await?;
 
     let commit = commit_and_wait(node, visibility, wait, timeout, move |replica, _, visibility| {
         let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
@@ -457,12 +423,12 @@ fn chosen_conflict_value(
     me: NodeId,
 ) -> ApiResult<Option<Value>> {
     let sides = std::iter::once(&conflict.winner).chain(&conflict.losers);
-    let mut meant = sides.clone().filter(|side| match take {
+    let mut matching = sides.clone().filter(|side| match take {
         "mine" => side.change.dot.writer.node == me,
         "theirs" => side.change.dot.writer.node != me,
         stamp => side.change.stamp().to_string() == stamp,
     });
-    match (meant.next(), meant.next()) {
+    match (matching.next(), matching.next()) {
         (Some(side), None) => Ok(side.value.clone()),
         (first, _) => {
             let message = match (take, first) {
@@ -486,10 +452,11 @@ fn revert_edit(
     path: &str,
     stamp: &str,
 ) -> ApiResult<replica::Edit> {
-    let then = fields_as_of(document, path, stamp, TrialMode::Over)?;
-    let now = document.into_iter().flat_map(replica::Document::fields).map(|(field, _, _)| field);
-    let unset = now.filter(|field| !then.contains_key(*field)).cloned().collect();
-    Ok(replica::Edit { set: then, unset, ..replica::Edit::default() })
+    let old_fields = fields_as_of(document, path, stamp, TrialMode::Over)?;
+    let current_fields =
+        document.into_iter().flat_map(replica::Document::fields).map(|(field, _, _)| field);
+    let unset = current_fields.filter(|field| !old_fields.contains_key(*field)).cloned().collect();
+    Ok(replica::Edit { set: old_fields, unset, ..replica::Edit::default() })
 }
 
 /// Returns the fields that a document had right after an earlier change.
@@ -500,7 +467,7 @@ fn fields_as_of(
     trials: TrialMode,
 ) -> ApiResult<BTreeMap<Field, Value>> {
     let document = document.ok_or_else(|| no_document_error(path))?;
-    let then = document.as_of(stamp, trials).ok_or_else(|| {
+    let old_fields = document.as_of(stamp, trials).ok_or_else(|| {
         let message = format!("{path} has no stored change {stamp:?}");
         ApiError::new(ErrorCode::NotFound, message)
             .hint(format!("`peerage settings history {path}` shows the stamp of each change"))
@@ -514,23 +481,19 @@ fn fields_as_of(
             "`peerage settings history {path}` shows the stored changes; set the fields by hand"
         )));
     }
-    Ok(then)
+    Ok(old_fields)
 }
 
 impl Serve<GetHistory> for Agent {
     async fn serve(&self, _: &Caller, request: GetHistory) -> ApiResult<List<HistoryEntry>> {
-        get_document_history(&self.node, request).await
+        let path = parse_path(&request.path)?;
+        let membership = require_membership(&self.node)?;
+        let roster = membership.roster();
+        let history = read_replica(&membership, move |replica| {
+            document_history(replica, roster, &path, &request.path)
+        });
+        history.await?
     }
-}
-
-async fn get_document_history(node: &Node, request: GetHistory) -> ApiResult<List<HistoryEntry>> {
-    let path = Path::setting(&request.path).map_err(|e| bad_name_error(&e))?;
-    let membership = require_membership(node)?;
-    let roster = membership.roster();
-    let history = membership
-        .replica
-        .read(move |replica| document_history(replica, roster, &path, &request.path));
-    history.await.map_err(write_error_to_api)?
 }
 
 /// Returns a document's history, newest first.
@@ -575,42 +538,40 @@ type ConflictSnapshot = (Field, Vec<SignedChange>);
 
 impl Serve<ListConflicts> for Agent {
     async fn serve(&self, _: &Caller, _: ListConflicts) -> ApiResult<List<Conflict>> {
-        list_conflicts(&self.node).await
+        let Some(membership) = self.node.membership() else {
+            return Ok(List::from_vec(Vec::new()));
+        };
+        let roster = membership.roster();
+        let snapshot = membership.replica.read(move |replica| {
+            let mut snapshot: Vec<ConflictSnapshot> = Vec::new();
+            for conflict in replica.conflicts().flat_map(|(_, list)| list) {
+                let sides = std::iter::once(conflict.winner).chain(conflict.losers);
+                snapshot.push((conflict.field, sides.map(|side| side.change).collect()));
+            }
+            snapshot
+        });
+        let snapshot = snapshot.await.map_err(write_error_to_api)?;
+
+        let sides: usize = snapshot.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
+        let held_bytes = size_of_val(&*snapshot) + sides;
+        let conflicts = snapshot.into_iter().map(move |(field, sides)| {
+            let roster = roster.clone();
+            let bytes = sides.iter().map(|change| 2 * change.size_bytes()).sum();
+            Lazy::new(bytes, move || Conflict {
+                path: sides[0].path.to_string(),
+                winner: edit_to_api(&sides[0], &field, &roster),
+                losers: sides[1..]
+                    .iter()
+                    .map(|change| LosingEdit {
+                        edit: edit_to_api(change, &field, &roster),
+                        change: written_change_to_api(change, &roster),
+                    })
+                    .collect(),
+                field: field.to_string(),
+            })
+        });
+        Ok(List::new(held_bytes, conflicts))
     }
-}
-
-async fn list_conflicts(node: &Node) -> ApiResult<List<Conflict>> {
-    let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
-    let roster = membership.roster();
-    let snapshot = membership.replica.read(move |replica| {
-        let mut snapshot: Vec<ConflictSnapshot> = Vec::new();
-        for conflict in replica.conflicts().flat_map(|(_, list)| list) {
-            let sides = std::iter::once(conflict.winner).chain(conflict.losers);
-            snapshot.push((conflict.field, sides.map(|side| side.change).collect()));
-        }
-        snapshot
-    });
-    let snapshot = snapshot.await.map_err(write_error_to_api)?;
-
-    let sides: usize = snapshot.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
-    let held_bytes = size_of_val(&*snapshot) + sides;
-    let conflicts = snapshot.into_iter().map(move |(field, sides)| {
-        let roster = roster.clone();
-        let bytes = sides.iter().map(|change| 2 * change.size_bytes()).sum();
-        Lazy::new(bytes, move || Conflict {
-            path: sides[0].path.to_string(),
-            winner: edit_to_api(&sides[0], &field, &roster),
-            losers: sides[1..]
-                .iter()
-                .map(|change| LosingEdit {
-                    edit: edit_to_api(change, &field, &roster),
-                    change: written_change_to_api(change, &roster),
-                })
-                .collect(),
-            field: field.to_string(),
-        })
-    });
-    Ok(List::new(held_bytes, conflicts))
 }
 
 /// Describes how a change sets a field. The value is `None` if the change unsets it.
@@ -675,11 +636,11 @@ pub(super) fn snapshot_document(document: &replica::Document) -> Vec<DocumentFra
         fragment.1.push(field.clone());
     }
     let fragments = by_change.into_values().map(|(change, fields)| {
-        let is_over = document.is_expired_trial(&change);
-        let says_all = !is_over && fields.len() == change.set.len();
+        let is_expired_trial = document.is_expired_trial(&change);
+        let provides_all_fields = !is_expired_trial && fields.len() == change.set.len();
         DocumentFragment {
-            field_subset: (!says_all).then(|| fields.into()),
-            is_expired_trial: is_over,
+            field_subset: (!provides_all_fields).then(|| fields.into()),
+            is_expired_trial,
             change,
         }
     });
@@ -717,8 +678,8 @@ pub(super) fn fields_to_api<'f>(
     fields: impl IntoIterator<Item = (&'f Field, &'f Value)>,
     roster: &Roster,
 ) -> Fields {
-    let fields = fields.into_iter();
     fields
+        .into_iter()
         .map(|(field, value)| {
             (field.to_string(), peerage_settings::display_value(path, field, value, roster))
         })

@@ -1,9 +1,14 @@
 //! Serves the operations that read settings from a backup file, without a running agent.
+//!
+//! A backup contains a replica, so the responses are built by the same functions as the agent's.
+//! No privileges are checked: whoever can read the file can read all of it.
 
 use std::path::Path;
 
 use peerage_api::cluster_backups::BackupContents;
-use peerage_api::settings::{GetDocument, GetHistory, ListDocuments, StampedDocument};
+use peerage_api::settings::{
+    Document, GetDocument, GetHistory, HistoryEntry, ListDocuments, StampedDocument,
+};
 use peerage_api::{ApiError, ApiResult, ErrorCode, Operation, Outline, is_sealed};
 use peerage_crdt as replica;
 use peerage_node::backup::Backup;
@@ -11,7 +16,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::api::failure::{backup_error, bad_name_error, bad_request, refused_error};
+use super::{
+    document_history, document_to_api, documents_at, snapshot_documents, snapshot_to_list,
+};
+use crate::api::failure::{backup_error, bad_name_error, bad_request, parse_path, refused_error};
 
 /// Returns a summary of a backup's contents.
 ///
@@ -36,46 +44,58 @@ pub fn list_missing_secrets(path: &Path) -> ApiResult<Vec<String>> {
 /// The backup cannot be read, or the operation fails.
 pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult<Value> {
     let backup = read_backup(path)?;
-    let replica = &backup.replica;
-    let roster = backup.roster.clone();
-    if operation.path == ListDocuments::PATH {
-        let ListDocuments { prefix, full, at } = parse_request(fields)?;
-        if prefix.starts_with('@') {
-            return Err(bad_name_error(&replica::NameError::Reserved));
+    match operation.path {
+        ListDocuments::PATH => to_json(&list_documents(&backup, parse_request(fields)?)?),
+        GetHistory::PATH => to_json(&get_history(&backup, parse_request(fields)?)?),
+        // Writes to a document have the same path.
+        GetDocument::PATH if operation.method.is_read_only() => {
+            to_json(&get_document(&backup, parse_request(fields)?)?)
         }
-        if let Some(at) = at {
-            // A relative time counts back from the backup's latest change.
-            let latest = replica.changes().map(|change| change.at.wall_ms()).max().unwrap_or(0);
-            return to_json(&super::documents_at(replica, &roster, &prefix, at.ms(latest), latest));
-        }
-        let look = super::snapshot_documents(replica, &prefix);
-        return to_json(&super::snapshot_to_list(look, roster, full).all());
+        _ => Err(bad_request("this request is not supported for a backup")
+            .hint("use `settings list`, `get` or `history` to read a backup")),
     }
-    if operation.path == GetHistory::PATH {
-        let GetHistory { path: named } = parse_request(fields)?;
-        let path = replica::Path::setting(&named).map_err(|e| bad_name_error(&e))?;
-        return to_json(&super::document_history(replica, roster, &path, &named)?.all());
-    }
-    if operation.path == GetDocument::PATH && operation.method.is_read_only() {
-        let get: GetDocument = parse_request(fields)?;
-        if get.reveal && !backup.has_secrets() {
-            let message =
-                "the secrets in this backup are encrypted, and it contains no key to decrypt them";
-            return Err(refused_error(message));
-        }
-        let path = replica::Path::setting(&get.path).map_err(|e| bad_name_error(&e))?;
-        let reveal = get.reveal;
-        let get = GetDocument { reveal: false, ..get };
-        let mut document = super::document_to_api(replica, roster, path.clone(), get)?.make();
-        if reveal {
-            reveal_secrets(&backup, &path, &mut document);
-        }
-        return to_json(&document);
-    }
-    Err(bad_request("this request is not supported for a backup")
-        .hint("use `settings list`, `get` or `history` to read a backup"))
 }
 
+fn list_documents(backup: &Backup, request: ListDocuments) -> ApiResult<Vec<Document>> {
+    let ListDocuments { prefix, full, at } = request;
+    let Backup { replica, roster, .. } = backup;
+    if prefix.starts_with('@') {
+        return Err(bad_name_error(&replica::NameError::Reserved));
+    }
+    if let Some(at) = at {
+        // A relative time counts back from the backup's latest change.
+        let latest_ms = replica.changes().map(|change| change.at.wall_ms()).max().unwrap_or(0);
+        return Ok(documents_at(replica, roster, &prefix, at.ms(latest_ms), latest_ms));
+    }
+    let snapshot = snapshot_documents(replica, &prefix);
+    Ok(snapshot_to_list(snapshot, roster.clone(), full).all())
+}
+
+fn get_history(backup: &Backup, request: GetHistory) -> ApiResult<Vec<HistoryEntry>> {
+    let path = parse_path(&request.path)?;
+    Ok(document_history(&backup.replica, backup.roster.clone(), &path, &request.path)?.all())
+}
+
+fn get_document(backup: &Backup, mut request: GetDocument) -> ApiResult<StampedDocument> {
+    // The secrets are decrypted below, by the backup instead of its replica.
+    let reveal = request.reveal;
+    request.reveal = false;
+    if reveal && !backup.has_secrets() {
+        let message =
+            "the secrets in this backup are encrypted, and it contains no key to decrypt them";
+        return Err(refused_error(message));
+    }
+
+    let path = parse_path(&request.path)?;
+    let roster = backup.roster.clone();
+    let mut document = document_to_api(&backup.replica, roster, path.clone(), request)?.make();
+    if reveal {
+        reveal_secrets(backup, &path, &mut document);
+    }
+    Ok(document)
+}
+
+/// Decrypts the document's secrets in place, and records why the others stay encrypted.
 fn reveal_secrets(backup: &Backup, path: &replica::Path, document: &mut StampedDocument) {
     for (name, value) in document.fields.iter_mut().filter(|(_, value)| is_sealed(value)) {
         match name.parse().ok().and_then(|field| backup.secret(path, &field, value)) {

@@ -1,4 +1,7 @@
 //! Handler that summarizes where the documents of a section are in effect.
+//!
+//! Each document gets a row for every node to which it applies. A row starts as "unknown", and is
+//! replaced by that node's report if the node has the same version of the document.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +12,21 @@ use peerage_api::settings::section_status::{
     DocumentOnNode, DocumentState, DocumentStatus, ListSectionStatus,
 };
 use peerage_api::{ApiError, ApiResult, ErrorCode};
-use peerage_crdt::Path;
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Path, Replica};
 use peerage_settings::{Section, TYPE, effective_fields};
 use serde_json::Value;
 
 use super::apply_status::{STORED_ONLY, redact_hidden_documents};
 use crate::api::failure::{read_replica, require_membership};
-use crate::api::{Agent, List, Serve};
+use crate::api::{Agent, List, Serve, VisibilityFilter};
+
+/// A document as this node stores it.
+struct StoredDocument {
+    path: Path,
+    stamp: Option<String>,
+    fields: Fields,
+}
 
 impl Serve<ListSectionStatus> for Agent {
     async fn serve(
@@ -26,102 +37,114 @@ impl Serve<ListSectionStatus> for Agent {
         let section =
             Section::of(&request.section).filter(|section| section.name == request.section);
         let section = section.ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::NotFound,
-                format!("there is no section {:.80?}", request.section),
-            )
-            .hint("`peerage settings schema` lists the sections")
+            let message = format!("there is no section {:.80?}", request.section);
+            ApiError::new(ErrorCode::NotFound, message)
+                .hint("`peerage settings schema` lists the sections")
         })?;
 
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
         let me = membership.me;
-        let members = roster.clone();
         let visibility = self.visibility_filter(caller);
-        let documents = read_replica(&membership, move |replica| {
-            let documents = replica.documents(section.name).filter(|(path, _)| {
-                Section::of(path.as_str()).is_some() && visibility.can_read(path.as_str())
-            });
-            let mut documents = Vec::from_iter(documents.map(|(path, document)| {
-                (
-                    path.clone(),
-                    document.stamp().map(|stamp| stamp.to_string()),
-                    effective_fields(path, document, &members),
-                )
-            }));
-            if section.name == "network" {
-                let all = peerage_network::read_documents(replica, &members);
-                let nodes = peerage_network::nodes_by_document(&all);
-                for (path, _, fields) in &mut documents {
-                    inherit_scope(path, fields, &nodes, section);
-                }
-            }
-            documents
-        })
-        .await?;
+        let documents = {
+            let roster = roster.clone();
+            read_replica(&membership, move |replica| {
+                readable_documents(replica, &roster, section, &visibility)
+            })
+            .await?
+        };
 
-        let is_forwarded = matches!(caller, Caller::Forwarded(_));
-        let asked = roster.current().filter(|member| {
-            if is_forwarded {
-                member.id == me
-            } else {
-                request.node.as_ref().is_none_or(|name| *name == member.name)
-            }
+        // A forwarded request is about this node alone.
+        let selected = roster.current().filter(|member| match caller {
+            Caller::Forwarded(_) => member.id == me,
+            _ => request.node.as_ref().is_none_or(|name| *name == member.name),
         });
-        let asked =
-            BTreeMap::from_iter(asked.map(|member| (member.name.as_str(), member.id.to_string())));
-        let documents = Vec::from_iter(
-            documents
-                .into_iter()
-                .map(|(path, stamp, fields)| (path, stamp, unreported_nodes(&fields, &asked))),
+        let ids_by_name = BTreeMap::from_iter(
+            selected.map(|member| (member.name.as_str(), member.id.to_string())),
         );
-        let named = documents
-            .iter()
-            .flat_map(|(_, _, nodes)| nodes)
-            .filter(|status| status.state != DocumentState::Disabled);
-        let named = BTreeSet::from_iter(named.map(|status| status.node.clone()));
+        let mut statuses = Vec::from_iter(documents.iter().map(|document| DocumentStatus {
+            path: document.path.to_string(),
+            stamp: document.stamp.clone(),
+            nodes: unreported_nodes(&document.fields, &ids_by_name),
+        }));
 
-        let mut reports = BTreeMap::new();
-        let mut answered = BTreeSet::new();
-        if !named.is_empty() {
-            let request = ListSectionStatus { section: section.name.to_owned(), node: None };
-            for (from, status) in self
-                .list_from_members(caller, &request, |member| named.contains(&member.name))
-                .await
-            {
-                let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
-                // A node is believed only about itself.
-                let own = status.nodes.into_iter().find(|status| status.node == name);
-                answered.insert(name.clone());
-                reports.extend(own.map(|own| ((status.path, name), (status.stamp, own))));
-            }
-        }
-
+        let mut reports = self.collect_reports(caller, &roster, section, &statuses).await;
         let own_name = roster.name_of(&me);
-        let mut all = Vec::new();
-        for (path, stamp, mut nodes) in documents {
-            for status in nodes.iter_mut().filter(|status| status.state != DocumentState::Disabled)
-            {
-                if status.node == own_name {
-                    (status.state, status.reason) =
-                        summarize(self.visible_uses(caller, &path).await?);
-                } else if let Some((_, report)) = reports
-                    .remove(&(path.to_string(), status.node.clone()))
-                    .filter(|report| report.0 == stamp)
-                {
-                    *status = report;
-                } else if answered.contains(&status.node) {
-                    // The node has another version of the document, or none yet.
-                    (status.state, status.reason) = (DocumentState::Pending, None);
+        for (document, status) in documents.iter().zip(&mut statuses) {
+            for row in status.nodes.iter_mut().filter(|row| row.state != DocumentState::Disabled) {
+                if row.node == own_name {
+                    (row.state, row.reason) =
+                        summarize(self.visible_uses(caller, &document.path).await?);
+                } else if let Some(node_reports) = reports.get_mut(&row.node) {
+                    match node_reports.remove(&status.path) {
+                        Some((stamp, reported_row)) if stamp == status.stamp => *row = reported_row,
+                        // The node has another version of the document, or none yet.
+                        _ => (row.state, row.reason) = (DocumentState::Pending, None),
+                    }
                 }
             }
-            all.push(DocumentStatus { path: path.to_string(), stamp, nodes });
         }
-        Ok(List::from_vec(all))
+        Ok(List::from_vec(statuses))
     }
 }
 
+/// What one node reports for each path: the stamp of its version of the document, and its row.
+type NodeReports = BTreeMap<String, (Option<String>, DocumentOnNode)>;
+
+fn readable_documents(
+    replica: &Replica,
+    roster: &Roster,
+    section: &Section,
+    visibility: &VisibilityFilter,
+) -> Vec<StoredDocument> {
+    let mut documents = Vec::new();
+    for (path, document) in replica.documents(section.name) {
+        if Section::of(path.as_str()).is_some() && visibility.can_read(path.as_str()) {
+            let stamp = document.stamp().map(|stamp| stamp.to_string());
+            let fields = effective_fields(path, document, roster);
+            documents.push(StoredDocument { path: path.clone(), stamp, fields });
+        }
+    }
+    if section.name == "network" {
+        let networks = peerage_network::read_documents(replica, roster);
+        let nodes = peerage_network::nodes_by_document(&networks);
+        for document in &mut documents {
+            inherit_scope(&document.path, &mut document.fields, &nodes, section);
+        }
+    }
+    documents
+}
+
 impl Agent {
+    /// Asks the other nodes that have a row in `statuses`. Returns their reports by node name.
+    async fn collect_reports(
+        &self,
+        caller: &Caller,
+        roster: &Roster,
+        section: &Section,
+        statuses: &[DocumentStatus],
+    ) -> BTreeMap<String, NodeReports> {
+        let rows = statuses.iter().flat_map(|status| &status.nodes);
+        let enabled = rows.filter(|row| row.state != DocumentState::Disabled);
+        let names = BTreeSet::from_iter(enabled.map(|row| &row.node));
+        let mut reports = BTreeMap::<String, NodeReports>::new();
+        if names.is_empty() {
+            return reports;
+        }
+
+        let request = ListSectionStatus { section: section.name.to_owned(), node: None };
+        let responses =
+            self.list_from_members(caller, &request, |member| names.contains(&member.name));
+        for (from, status) in responses.await {
+            let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
+            // A node is believed only about itself.
+            let row = status.nodes.into_iter().find(|row| row.node == name);
+            let node_reports = reports.entry(name).or_default();
+            node_reports.extend(row.map(|row| (status.path, (status.stamp, row))));
+        }
+        reports
+    }
+
     async fn visible_uses(&self, caller: &Caller, path: &Path) -> ApiResult<Vec<Use>> {
         let mut uses = self.local_apply_status(path).await?.uses;
         let visibility = self.visibility_filter(caller);

@@ -44,18 +44,15 @@ impl Serve<FollowEvents> for Agent {
         let subscription = self.node.events().follow(from, request.follow);
         let subscription = subscription.map_err(|e| feed_position_error(&e))?;
         // The events of earlier runs come first, unless the feed has dropped some in between.
-        let past = self
-            .node
-            .tasks()
-            .past_events()
-            .iter()
-            .filter(|_| from.is_none() && subscription.from.ends_with("-0"));
+        let includes_past = from.is_none() && subscription.from.ends_with("-0");
         let filter = self.visibility_filter(caller).notice_filter();
-        let past = past
-            .map(|event| {
-                (event.id.clone(), Lazy::from_value(event_to_api(event.clone(), || filter)))
-            })
-            .collect();
+        let mut past = Vec::new();
+        if includes_past {
+            for event in self.node.tasks().past_events() {
+                let item = Lazy::from_value(event_to_api(event.clone(), || filter));
+                past.push((event.id.clone(), item));
+            }
+        }
         let agent = self.clone();
         let caller = caller.clone();
         let steps = spawn_stream(past, subscription, move |FeedEntry { id, at_ms, thing }| {
@@ -69,7 +66,7 @@ impl Serve<FollowEvents> for Agent {
 }
 
 impl Agent {
-    /// Returns up to `most` events that match `event_filter` and that the caller may see, newest first.
+    /// Returns up to `max_count` events that match `event_filter` and that the caller may see, newest first.
     ///
     /// # Errors
     /// The caller may not read events.
@@ -86,14 +83,8 @@ impl Agent {
         let newest = newest.map(|FeedEntry { id, at_ms, thing }| {
             StoredEvent::new(id, at_ms, FeedEvent::clone(&thing))
         });
-        let past = self
-            .node
-            .tasks()
-            .past_events()
-            .iter()
-            .rev()
-            .filter(|event| event_filter(&event.to_feed_event()))
-            .cloned();
+        let past = self.node.tasks().past_events().iter().rev();
+        let past = past.filter(|event| event_filter(&event.to_feed_event())).cloned();
         let newest =
             newest.chain(past).map(|event| event_to_api(event, || visibility.notice_filter()));
         Ok(newest.filter(|event| visibility.is_visible(event)).take(max_count).collect())
@@ -122,16 +113,15 @@ impl Serve<WatchSettings> for Agent {
         let from = last_event_id.unwrap_or_else(|| node.changes().latest());
         let subscription =
             node.changes().follow(Some(&from), true).map_err(|e| feed_position_error(&e))?;
-        let steps = spawn_stream(
-            Vec::new(),
-            subscription,
-            move |entry: FeedEntry<SignedChange>| {
+        let steps =
+            spawn_stream(Vec::new(), subscription, move |entry: FeedEntry<SignedChange>| {
                 let path = &entry.thing.path;
-                let wanted = !path.is_reserved() && path.begins_with(&prefix);
+                let is_watched = !path.is_reserved() && path.begins_with(&prefix);
                 let node = node.clone();
-                async move { if wanted { Some(to_watched_change(&node, entry).await) } else { None } }
-            },
-        );
+                async move {
+                    if is_watched { Some(to_watched_change(&node, entry).await) } else { None }
+                }
+            });
         Ok(ItemStream { steps, end: stream_limits(duration, limit) })
     }
 }
@@ -208,7 +198,7 @@ async fn to_watched_change(node: &Node, entry: FeedEntry<SignedChange>) -> Lazy<
     };
     let bytes = change.size_bytes() + after.as_deref().map_or(0, json_size_estimate);
     Lazy::new(bytes, move || {
-        let fields = after.as_deref().map(|look| snapshot_to_fields(look, &roster));
+        let fields = after.as_deref().map(|snapshot| snapshot_to_fields(snapshot, &roster));
         let written = match change.trial.is_some() {
             true => current_trial_fields(&change, fields.as_ref()),
             false => written_change_to_api(&change, &roster),

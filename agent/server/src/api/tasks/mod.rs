@@ -1,4 +1,7 @@
 //! Handlers that merge the task logs of all nodes.
+//!
+//! Each node keeps its own log, and a task's ID names its node. If a node does not answer, the copy
+//! of its recent tasks on another node is used.
 
 mod jobs;
 mod recording;
@@ -35,19 +38,37 @@ const SINGLE_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many nodes are asked at once.
 const CONCURRENCY: usize = 64;
 
+struct TaskQuery {
+    filter: TaskFilter,
+    visibility: VisibilityFilter,
+    limit: usize,
+    deadline: Instant,
+}
+
+/// One member's part of a page.
+#[derive(Default)]
+struct MemberTasks {
+    tasks: Vec<Task>,
+    has_more: bool,
+    missing: Option<MissingNode>,
+}
+
 impl Serve<ListTasks> for Agent {
     async fn serve(&self, caller: &Caller, request: ListTasks) -> ApiResult<TaskPage> {
         let limit =
             request.limit.map_or(DEFAULT_LIMIT, NonZeroU32::get).min(ListTasks::LIMIT_MAX) as usize;
         let filter = self.task_filter(&request)?;
         let visibility = self.visibility_filter(caller);
-        let only = request.node.as_deref().map(|node| self.resolve_node_id(node)).transpose()?;
-        let only = if matches!(caller, Caller::Forwarded(_)) {
-            only.filter(|id| *id != self.node.id())
-                .map_or(Ok(Some(self.node.id())), |_| Err(forwarded_error()))?
-        } else {
-            only
-        };
+        let mut only =
+            request.node.as_deref().map(|node| self.resolve_node_id(node)).transpose()?;
+        if matches!(caller, Caller::Forwarded(_)) {
+            if only.is_some_and(|id| id != self.node.id()) {
+                return Err(bad_request(
+                    "a request that is forwarded to a node returns only that node's tasks",
+                ));
+            }
+            only = Some(self.node.id());
+        }
         // Each node gets absolute times, since its clock may differ.
         let since = (filter.since_ms > 0).then_some(Since::At(filter.since_ms));
         let request =
@@ -55,52 +76,28 @@ impl Serve<ListTasks> for Agent {
         let deadline = Instant::now() + TOTAL_TIMEOUT;
         let node_timeout = if only.is_some() { SINGLE_NODE_TIMEOUT } else { NODE_TIMEOUT };
         let limits = FanOut { node_timeout, ..FanOut::new(CONCURRENCY, TOTAL_TIMEOUT) };
-        let filter = &filter;
-        let visibility = &visibility;
-        let read = |(member, answer): (Member, Result<TaskPage, MemberError>)| async move {
-            let id: NodeId = member.id.parse().ok()?;
-            let mut has_more = false;
-            let mut missing = None;
-            let records = if member.is_self {
-                self.search_own(filter.clone(), limit + 1, visibility).await
-            } else if let Ok(page) = answer {
-                has_more = page.next.is_some();
-                page.tasks.into_iter().map(to_entry).collect()
-            } else {
-                let copy = timeout_at(deadline, self.copied_tasks(id)).await.ok().flatten();
-                missing = may_see_node(visibility, &member)
-                    .then(|| missing_node(&member, copy.is_some()));
-                copy.unwrap_or_default()
-            };
-            let tasks = records
-                .into_iter()
-                .filter(|task| filter.matches(task) && visibility.can_see_task(task, &member.id))
-                .filter_map(|task| to_task(task, &member, visibility));
-            let tasks = tasks.map(without_output);
-            Some((
-                Vec::from_iter(tasks.take(limit + 1 + ListTasks::LIMIT_MAX as usize)),
-                has_more,
-                missing,
-            ))
-        };
+        let query = TaskQuery { filter, visibility, limit, deadline };
         let mut members = list_members(&self.node);
         members.retain(|member| {
             only.map_or(!member.state.is_gone(), |id| id.to_string() == member.id)
         });
-        let answers = self.fan_out(caller, members, limits, |_| request.clone());
-        let mut answers = answers.map(read).buffer_unordered(CONCURRENCY);
+        let responses = self.fan_out(caller, members, limits, |_| request.clone());
+        let mut parts = responses
+            .map(|(member, response)| self.tasks_of_member(&query, member, response))
+            .buffer_unordered(CONCURRENCY);
+
+        // Merge the parts as they arrive, newest task first, so that only one page is kept.
         let mut page = TaskPage::default();
         let mut has_more = false;
-        while let Some(answer) = answers.next().await {
-            let (tasks, node_has_more, missing) = answer.unwrap_or_default();
-            page.tasks.extend(tasks);
+        while let Some(part) = parts.next().await {
+            page.tasks.extend(part.tasks);
             page.tasks.sort_by(|a, b| b.record.id.cmp(&a.record.id));
-            has_more |= node_has_more || page.tasks.len() > limit;
+            has_more |= part.has_more || page.tasks.len() > limit;
             page.tasks.truncate(limit);
-            page.missing.extend(missing);
+            page.missing.extend(part.missing);
         }
         page.missing.sort_by(|a, b| a.node.cmp(&b.node));
-        page.next = page.tasks.last().filter(|_| has_more).map(|details| details.record.id.clone());
+        page.next = page.tasks.last().filter(|_| has_more).map(|task| task.record.id.clone());
         Ok(page)
     }
 }
@@ -123,6 +120,38 @@ impl Serve<GetTask> for Agent {
 }
 
 impl Agent {
+    /// Returns a member's matching tasks: from the local log, from its response, or from a copy.
+    async fn tasks_of_member(
+        &self,
+        query: &TaskQuery,
+        member: Member,
+        response: Result<TaskPage, MemberError>,
+    ) -> MemberTasks {
+        let TaskQuery { filter, visibility, limit, deadline } = query;
+        let mut part = MemberTasks::default();
+        let Ok(id) = member.id.parse() else { return part };
+        let entries = if member.is_self {
+            self.search_own(filter.clone(), limit + 1, visibility).await
+        } else if let Ok(page) = response {
+            part.has_more = page.next.is_some();
+            page.tasks.into_iter().map(to_entry).collect()
+        } else {
+            let copy = timeout_at(*deadline, self.copied_tasks(id)).await.ok().flatten();
+            if may_see_node(visibility, &member) {
+                part.missing = Some(missing_node(&member, copy.is_some()));
+            }
+            copy.unwrap_or_default()
+        };
+        part.tasks = entries
+            .into_iter()
+            .filter(|task| filter.matches(task) && visibility.can_see_task(task, &member.id))
+            .filter_map(|task| to_task(task, &member, visibility))
+            .map(without_output)
+            .take(limit + 1 + ListTasks::LIMIT_MAX as usize)
+            .collect();
+        part
+    }
+
     /// Returns the member that a task's ID names.
     pub(super) fn node_of_task(&self, id: &str) -> ApiResult<Member> {
         let (_, node) = TaskRecord::parse_id(id).ok_or_else(|| no_task_error(id))?;
@@ -166,8 +195,8 @@ impl Agent {
             let may_cancel = job.is_owned_by(&visibility.caller)
                 || visibility.can_control_task(&task, &self.id());
             let state = task.job.get_or_insert_default();
-            (state.progress, state.can_cancel) =
-                (job.progress(), may_cancel && job.is_cancellable());
+            state.progress = job.progress();
+            state.can_cancel = may_cancel && job.is_cancellable();
         }
         task
     }
@@ -181,6 +210,7 @@ impl Agent {
         }) {
             return Err(bad_request("`before` must be the ID of a task"));
         }
+        // An ID starts with its time in hexadecimal, so `until` becomes another bound on the ID.
         let until = until
             .filter(|until| *until != Since::Ever)
             .map(|until| format!("{:011x}", until.ms(self.now_ms()).min((1 << 44) - 1)));
@@ -225,10 +255,9 @@ impl Agent {
 
     async fn copied_tasks(&self, node: NodeId) -> Option<Vec<TaskEntry>> {
         let mut tasks = self.task_copies.as_ref()?.recall(node).await?;
-        tasks
-            .iter_mut()
-            .filter(|task| task.status == TaskStatus::Running)
-            .for_each(|task| task.status = TaskStatus::Unknown);
+        for task in tasks.iter_mut().filter(|task| task.status == TaskStatus::Running) {
+            task.status = TaskStatus::Unknown;
+        }
         Some(tasks)
     }
 }
@@ -251,12 +280,12 @@ fn to_entry(task: Task) -> TaskEntry {
     TaskEntry { job: task.job, ..task.record.into() }
 }
 
-fn without_output(mut details: Task) -> Task {
-    details.record.output = String::new();
-    if let Some(job) = &mut details.job {
+fn without_output(mut task: Task) -> Task {
+    task.record.output = String::new();
+    if let Some(job) = &mut task.job {
         (job.result, job.error) = (None, None);
     }
-    details
+    task
 }
 
 pub(super) fn no_task_error(id: &str) -> ApiError {
@@ -279,8 +308,4 @@ fn missing_node(member: &Member, has_copy: bool) -> MissingNode {
         false => format!("{name} does not answer, and no other node has a copy of its tasks"),
     };
     MissingNode { node: name.clone(), message }
-}
-
-fn forwarded_error() -> ApiError {
-    bad_request("a request that is forwarded to a node returns only that node's tasks")
 }

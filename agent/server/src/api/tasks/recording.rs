@@ -88,12 +88,10 @@ impl Agent {
     {
         Box::pin(async move {
             let recorded = match request.task() {
-                Some(spec) if !request.is_dry_run() => Some(self.begin_task(
-                    spec,
-                    caller,
-                    request.requirement(),
-                    small_fields(&request),
-                )),
+                Some(spec) if !request.is_dry_run() => {
+                    let fields = small_fields(&request);
+                    Some(self.begin_task(spec, caller, request.requirement(), fields))
+                }
                 _ => None,
             };
             let mut reply = None;
@@ -125,24 +123,22 @@ impl Agent {
         requirement: Requirement<'_>,
         fields: &Value,
     ) -> TaskRecord {
-        let own = (self.node.name(), self.node.id());
+        let own_name = self.node.name();
+        let own_id = self.node.id();
+        // The target is what the list shows. The subject decides who may see the task.
         let (target, subject) = match (requirement.privilege.area(), requirement.on) {
-            (PrivilegeArea::Access, on) => {
-                let named = Vec::from_iter(
-                    ACCESS_TARGETS
-                        .iter()
-                        .filter_map(|name| fields[name].as_str())
-                        .map(without_token_secret),
-                );
+            (PrivilegeArea::Access, resource) => {
+                let names = ACCESS_TARGETS.iter().filter_map(|name| fields[name].as_str());
+                let names = Vec::from_iter(names.map(without_token_secret));
+                let is_about_caller = names.is_empty() && resource == Resource::Own;
+                let target = if is_about_caller { own_name } else { names.join(" ") };
                 // Any user may manage their own credentials, as often as they like.
                 let policy = self.sign_in.rights().policy();
                 let is_self_service = requirement.privilege == Privilege::AccessKeys
                     && !decide(&policy, caller, Privilege::AccessKeys.on(Resource::Access))
                         .allows();
-                (
-                    if named.is_empty() && on == Resource::Own { own.0 } else { named.join(" ") },
-                    if is_self_service { "access/own" } else { "access" }.to_owned(),
-                )
+                let subject = if is_self_service { "access/own" } else { "access" };
+                (target, subject.to_owned())
             }
             (_, Resource::Setting(path)) => (path.to_owned(), format!("settings/{path}")),
             (_, Resource::Cert(name)) => (name.to_owned(), format!("certs/{name}")),
@@ -151,19 +147,17 @@ impl Agent {
             }
             (PrivilegeArea::Settings, _) => (String::new(), "settings".to_owned()),
             (_, Resource::Node(name)) => node_task(self.name_and_id(name)),
-            (_, Resource::ThisNode) => node_task(own),
+            (_, Resource::ThisNode) => node_task((own_name, own_id)),
             (_, Resource::Guest { node: name, engine, key }) => {
                 let (name, id) = self.name_and_id(name);
-                (
-                    format!("{name}/{key}"),
-                    if id == own.1 {
-                        format!("guest/{engine}/{key}")
-                    } else {
-                        format!("guest-on/{id}/{engine}/{key}")
-                    },
-                )
+                let subject = if id == own_id {
+                    format!("guest/{engine}/{key}")
+                } else {
+                    format!("guest-on/{id}/{engine}/{key}")
+                };
+                (format!("{name}/{key}"), subject)
             }
-            _ => (own.0, "cluster".to_owned()),
+            _ => (own_name, "cluster".to_owned()),
         };
         let subject = spec.subject.map_or(subject, str::to_owned);
         TaskRecord::new(spec.action, spec.target.unwrap_or(&target), subject)

@@ -1,6 +1,6 @@
 //! Decides what a caller sees of a task. Some tasks concern more than their subject.
 
-use peerage_access_proto::{Caller, Privilege, Requirement, Resource, decide};
+use peerage_access_proto::{Caller, Privilege, Requirement, Resource};
 use peerage_monitor_proto::tasks::{TaskEntry, TaskRecord, TaskStatus};
 
 use crate::api::VisibilityFilter;
@@ -11,17 +11,19 @@ const OUTPUT_HIDDEN: &str =
 impl VisibilityFilter {
     /// Returns whether the caller may see a task of the node with this ID.
     pub(super) fn can_see_task(&self, task: &TaskRecord, node: &str) -> bool {
-        decide(&self.policy, &self.caller, task.requirement(node)).allows()
-            && match (task.action.as_str(), task.subject.as_str()) {
-                ("cluster.backup", _) if task.target.starts_with("storage/") => {
-                    self.can_read(&task.target)
-                }
-                ("backup-schedule.set", _) if !task.target.is_empty() => self
-                    .can_read(&format!("storage/{}", task.target.trim_start_matches("storage/"))),
-                // Version 0.2 does not record which guest of another node it was.
-                ("guest.tag", "cluster") => self.is_allowed_everywhere(Privilege::GuestAudit),
-                _ => true,
+        if !self.is_allowed(task.requirement(node)) {
+            return false;
+        }
+        let target = &task.target;
+        match (task.action.as_str(), task.subject.as_str()) {
+            ("cluster.backup", _) if target.starts_with("storage/") => self.can_read(target),
+            ("backup-schedule.set", _) if !target.is_empty() => {
+                self.can_read(&format!("storage/{}", target.trim_start_matches("storage/")))
             }
+            // Version 0.2 does not record which guest of another node it was.
+            ("guest.tag", "cluster") => self.is_allowed_everywhere(Privilege::GuestAudit),
+            _ => true,
+        }
     }
 
     /// Returns whether the caller has the privilege that a job's action needs.
@@ -48,37 +50,34 @@ impl VisibilityFilter {
     /// Returns whether the caller may follow a task. Whoever may start a job may also learn its
     /// result, even without access to the task log, unless a deny rule hides it.
     pub(super) fn can_follow_task(&self, task: &TaskEntry, node: &str) -> bool {
-        let list = Privilege::EventsAudit.on(Resource::Anywhere);
-        decide(&self.policy, &self.caller, list).allows() && self.can_see_task(task, node)
-            || self.can_control_task(task, node) && !self.is_denied(task.requirement(node))
+        let can_list = self.is_allowed(Privilege::EventsAudit.on(Resource::Anywhere));
+        (can_list && self.can_see_task(task, node))
+            || (self.can_control_task(task, node) && !self.is_denied(task.requirement(node)))
     }
 
     /// Hides the output of a task that covers many documents, unless the caller may read them all.
     /// `node` is the ID of the task's node.
     pub(super) fn redact_task(&self, mut task: TaskEntry, node: &str) -> TaskEntry {
-        if task.action == "image.remove" && task.status == TaskStatus::Failed {
+        let has_failed = task.status == TaskStatus::Failed;
+        if task.action == "image.remove" && has_failed {
             task.output = self.redact_vms(&task.output, node);
             if let Some(error) = task.job.as_mut().and_then(|job| job.error.as_mut()) {
                 self.redact_vms_in_json(error, node);
             }
         }
+
+        let is_about_backups =
+            task.action.starts_with("backup-schedule.") || task.action.starts_with("backup-job.");
         let can_read_all = match task.subject.as_str() {
             _ if task.output.is_empty() && task.job.is_none() => true,
             "settings" => self.is_allowed_everywhere(Privilege::SettingsAudit),
             "settings/network" => self.can_read_below("network"),
             // An error can name the document that another conflicts with.
-            subject
-                if subject.starts_with("settings/network/")
-                    && task.status == TaskStatus::Failed =>
-            {
+            subject if subject.starts_with("settings/network/") && has_failed => {
                 self.can_read_below("network")
             }
             "settings/storage" => self.can_read_below("storage"),
-            _ if task.action.starts_with("backup-schedule.")
-                || task.action.starts_with("backup-job.") =>
-            {
-                self.can_read_below("storage")
-            }
+            _ if is_about_backups => self.can_read_below("storage"),
             _ => true,
         };
         if !can_read_all {

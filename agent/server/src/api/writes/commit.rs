@@ -125,15 +125,17 @@ pub(crate) async fn commit_until_unchanged(
     if !first.has_changes {
         return Ok((0, first.wait));
     }
-    let mut done = (1, first.wait);
-    for commits in 2..=COMMITS_MAX {
+    let mut commits = 1;
+    let mut last_wait = first.wait;
+    while commits < COMMITS_MAX {
         let committed = commit_and_wait(node, visibility, wait, timeout, decide.clone()).await?;
         if !committed.has_changes {
             break;
         }
-        done = (commits, committed.wait);
+        commits += 1;
+        last_wait = committed.wait;
     }
-    Ok(done)
+    Ok((commits, last_wait))
 }
 
 pub(crate) fn single_write_outcome(
@@ -203,7 +205,7 @@ async fn wait_for_replication(
         if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(describe_black_hole) {
             return Some(format!("{} is {why}", member.name));
         }
-        let why = lag.iter().find(|one| one.name == member.name)?.message.as_ref()?;
+        let why = lag.iter().find(|lag| lag.name == member.name)?.message.as_ref()?;
         Some(format!("{} reports: {why}", member.name))
     });
     WaitOutcome {

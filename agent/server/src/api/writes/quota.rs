@@ -12,14 +12,14 @@ use crate::api::{Agent, Serve};
 
 /// Returns a replica's quota usage, including the size of its journal.
 pub(crate) fn settings_usage(replica: &Replica, journal_bytes: u64) -> SettingsUsage {
-    let room = replica.usage();
+    let usage = replica.usage();
     SettingsUsage {
-        live_bytes: room.settings.live as u64,
-        limit_bytes: room.limit as u64,
-        history_bytes: (room.settings.history + room.records.history) as u64,
-        marker_bytes: (room.settings.markers + room.records.markers) as u64,
-        record_bytes: room.records.live as u64,
-        reserve_bytes: room.reserve as u64,
+        live_bytes: usage.settings.live as u64,
+        limit_bytes: usage.limit as u64,
+        history_bytes: (usage.settings.history + usage.records.history) as u64,
+        marker_bytes: (usage.settings.markers + usage.records.markers) as u64,
+        record_bytes: usage.records.live as u64,
+        reserve_bytes: usage.reserve as u64,
         writers: replica.durable_vector().len() as u64,
         agreements: replica.stored_gc_watermark().version().cuts,
         journal_bytes,
@@ -39,18 +39,13 @@ impl Serve<CompactSettings> for Agent {
             failed_error(message)
                 .hint("compaction temporarily needs disk space for a second copy of the journal")
         })?;
-        Ok(Compacted {
-            forgotten,
-            before,
-            after: current_usage(&self.node, &membership.replica).await?,
-        })
+        let after = current_usage(&self.node, &membership.replica).await?;
+        Ok(Compacted { forgotten, before, after })
     }
 }
 
 async fn current_usage(node: &Node, replica: &ReplicaHandle) -> ApiResult<SettingsUsage> {
     let journal_bytes = node.journal_bytes();
-    replica
-        .read(move |replica| settings_usage(replica, journal_bytes))
-        .await
-        .map_err(write_error_to_api)
+    let usage = replica.read(move |replica| settings_usage(replica, journal_bytes));
+    usage.await.map_err(write_error_to_api)
 }

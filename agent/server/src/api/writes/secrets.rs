@@ -70,17 +70,17 @@ pub(crate) fn decrypt_fields(
     path: &Path,
     fields: &mut Fields,
 ) -> BTreeMap<String, String> {
-    let mut why = BTreeMap::new();
+    let mut reasons = BTreeMap::new();
     for (name, value) in fields.iter_mut().filter(|(_, value)| is_sealed(value)) {
         let Ok(field) = Field::named(name) else { continue };
         match replica.open(path, &field, value) {
             Ok(opened) => *value = opened,
-            Err(unopened) => {
-                drop(why.insert(name.clone(), decrypt_error_message(&unopened, roster)))
+            Err(error) => {
+                reasons.insert(name.clone(), decrypt_error_message(&error, roster));
             }
         }
     }
-    why
+    reasons
 }
 
 /// Returns whether this encrypted value occurs in the document's history. If so, a write is allowed
@@ -120,15 +120,15 @@ pub(crate) fn encrypt_secrets(
     mut edits: Edits,
     options: WriteOptions,
 ) -> ApiResult<Edits> {
-    let WriteOptions { visibility, all_secret: are_secret, revert: returns, dry_run } = options;
+    let WriteOptions { visibility, all_secret, revert, dry_run } = options;
     let roster = &*visibility.policy.roster;
     let mut supplied = BTreeSet::new();
     let mut sealer = Sealer::new(replica, roster);
     let has_any_secrets = secrets::has_secrets(replica);
     for (path, edit) in edits.iter_mut().filter(|(path, _)| !path.is_reserved()) {
         let document = replica.document(path);
-        let is_free = Section::of(path.as_str()).is_none();
-        if path.as_str() == "options" && returns != RevertScope::Whole {
+        let has_section = Section::of(path.as_str()).is_some();
+        if path.as_str() == "options" && revert != RevertScope::Whole {
             move_proxy_password(edit, document)?;
         }
         for (field, value) in &mut edit.set {
@@ -140,13 +140,13 @@ pub(crate) fn encrypt_secrets(
                 continue;
             }
             let is_secret = is_secret(path, document, field, has_any_secrets);
-            if are_secret && !is_free && !is_secret {
+            if all_secret && has_section && !is_secret {
                 let message = format!("{path}: {field} is not a secret field of its section");
                 let hint =
                     "omit `--secret`: the secret fields of built-in sections are always encrypted";
                 return Err(bad_request(message).hint(hint));
             }
-            if !(are_secret || is_secret) {
+            if !(all_secret || is_secret) {
                 continue;
             }
 
@@ -174,7 +174,7 @@ pub(crate) fn encrypt_secrets(
         can_read_secrets: &|path| visibility.can_read_secrets(path),
         can_read_secrets_below: &|path| visibility.can_read_secrets_below(path),
         supplied: &supplied,
-        is_revert: returns == RevertScope::Whole,
+        is_revert: revert == RevertScope::Whole,
     };
     let records = approval_record_edits(replica, &edits, author)
         .map_err(|error| denied_error(&error, visibility))?;

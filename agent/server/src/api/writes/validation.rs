@@ -60,43 +60,25 @@ pub(crate) fn prepare_edits(
     for (path, _) in of_sections {
         let before = replica.document(path).map(document_fields).unwrap_or_default();
         let now = borrow_fields(&after[path]);
-        let mut violations = peerage_settings::new_violations(path.as_str(), &before, &now);
-        match options.revert {
-            RevertScope::None => {}
-            RevertScope::OneField => {
-                // An immutable field may change here, but its violation hides those of its value.
-                let mut unfixed = before.clone();
-                for fault in &violations {
-                    if matches!(fault.wrong, ViolationKind::Fixed { .. }) {
-                        unfixed.remove(fault.place.as_str());
-                    }
-                }
-                violations = peerage_settings::new_violations(path.as_str(), &unfixed, &now);
-                violations.retain(|fault| !matches!(fault.wrong, ViolationKind::Fixed { .. }));
-            }
-            RevertScope::Whole => violations.clear(),
-        }
+        let mut violations = schema_violations(path, &before, &now, options.revert);
         violations.extend(missing_references(path, &before, &now, replica, &after));
         violations.extend(unknown_nodes(path, &before, &now));
         if !violations.is_empty() {
             // In a revert, the violations would reveal stored values. Hide the details if the
             // caller is not allowed to read the document.
-            let is_hidden =
-                options.revert == RevertScope::Whole && !visibility.can_read(path.as_str());
-            return Err(if is_hidden {
-                hidden_document_error()
-            } else {
-                validation_error(path, &violations)
-            });
+            if options.revert == RevertScope::Whole && !visibility.can_read(path.as_str()) {
+                return Err(hidden_document_error());
+            }
+            return Err(validation_error(path, &violations));
         }
         if options.revert != RevertScope::Whole {
             check_usable(replica, path, &before, &now)?;
         }
         if now.is_empty()
             && !before.is_empty()
-            && let Some(left) = referrers.get(path.as_str())
+            && let Some(remaining) = referrers.get(path.as_str())
         {
-            return Err(still_referenced_error(path, left, visibility));
+            return Err(still_referenced_error(path, remaining, visibility));
         }
     }
 
@@ -107,20 +89,46 @@ pub(crate) fn prepare_edits(
     secrets::encrypt_secrets(replica, edits, options)
 }
 
+/// Returns the violations of the section's schema that a write adds, and that `revert` does not allow.
+fn schema_violations(
+    path: &Path,
+    before: &peerage_settings::Fields,
+    now: &peerage_settings::Fields,
+    revert: RevertScope,
+) -> Vec<Violation> {
+    let mut violations = peerage_settings::new_violations(path.as_str(), before, now);
+    match revert {
+        RevertScope::None => {}
+        RevertScope::OneField => {
+            // An immutable field may change here, but its violation hides those of its value.
+            let mut unfixed = before.clone();
+            for fault in &violations {
+                if matches!(fault.wrong, ViolationKind::Fixed { .. }) {
+                    unfixed.remove(fault.place.as_str());
+                }
+            }
+            violations = peerage_settings::new_violations(path.as_str(), &unfixed, now);
+            violations.retain(|fault| !matches!(fault.wrong, ViolationKind::Fixed { .. }));
+        }
+        RevertScope::Whole => violations.clear(),
+    }
+    violations
+}
+
 /// Returns all documents that refer to `path`, directly or transitively.
 pub(crate) fn transitive_referrers(replica: &Replica, path: &Path) -> BTreeSet<Path> {
     let referrers = referrers_by_path(replica, &FieldsAfterWrite::new());
-    let mut all = BTreeSet::new();
-    let mut new = vec![path];
-    while let Some(path) = new.pop() {
-        for one in referrers.get(path.as_str()).into_iter().flatten() {
-            if all.insert(one.clone()) {
-                new.push(one);
+    let mut found = BTreeSet::new();
+    let mut to_visit = vec![path];
+    while let Some(path) = to_visit.pop() {
+        for referrer in referrers.get(path.as_str()).into_iter().flatten() {
+            if found.insert(referrer.clone()) {
+                to_visit.push(referrer);
             }
         }
     }
-    all.remove(path);
-    all
+    found.remove(path);
+    found
 }
 
 /// Maps each referenced path to the documents that refer to it after the write.
@@ -129,27 +137,28 @@ fn referrers_by_path(
     after: &FieldsAfterWrite,
 ) -> BTreeMap<String, BTreeSet<Path>> {
     let mut referrers: BTreeMap<String, BTreeSet<Path>> = BTreeMap::new();
-    let mut note = |path: &Path, fields: &peerage_settings::Fields| {
-        for one in peerage_settings::references(path.as_str(), fields) {
-            referrers.entry(one.path).or_default().insert(path.clone());
+    let mut add_references = |path: &Path, fields: &peerage_settings::Fields| {
+        for reference in peerage_settings::references(path.as_str(), fields) {
+            referrers.entry(reference.path).or_default().insert(path.clone());
         }
     };
-    let names_any = |section: &&Section| {
+    let has_references = |section: &&Section| {
         peerage_settings::SECTIONS.iter().any(|other| section.can_reference(other))
     };
-    for section in peerage_settings::SECTIONS.iter().filter(names_any) {
+    for section in peerage_settings::SECTIONS.iter().filter(has_references) {
         let documents = replica.documents(section.name);
         for (path, document) in documents.filter(|(path, _)| !after.contains_key(*path)) {
-            note(path, &document_fields(document));
+            add_references(path, &document_fields(document));
             // Also count the references that the document will have again if its unconfirmed trial
             // change is rolled back.
-            if let Some(lasting) = document.after_trials() {
-                note(path, &lasting.iter().map(|(name, value)| (name.as_str(), value)).collect());
+            if let Some(after_rollback) = document.after_trials() {
+                let fields = after_rollback.iter().map(|(name, value)| (name.as_str(), value));
+                add_references(path, &fields.collect());
             }
         }
     }
     for (path, fields) in after {
-        note(path, &borrow_fields(fields));
+        add_references(path, &borrow_fields(fields));
     }
     referrers
 }
@@ -162,22 +171,21 @@ fn missing_references(
     replica: &Replica,
     after: &FieldsAfterWrite,
 ) -> Vec<Violation> {
-    let known: Vec<_> = peerage_settings::references(path.as_str(), before)
-        .into_iter()
-        .map(|one| one.path)
-        .collect();
-    let named = peerage_settings::references(path.as_str(), now).into_iter();
-    let missing =
-        named.filter(|one| !known.contains(&one.path) && !has_target(one, replica, after));
-    missing
-        .map(|one| {
-            let what = match one.types {
-                [] => one.path,
-                types => format!("{} (of type {})", one.path, types.join(" or ")),
-            };
-            Violation { place: one.place, wrong: ViolationKind::Nowhere { what } }
-        })
-        .collect()
+    let old_references = peerage_settings::references(path.as_str(), before);
+    let mut violations = Vec::new();
+    for reference in peerage_settings::references(path.as_str(), now) {
+        let is_old = old_references.iter().any(|old| old.path == reference.path);
+        if is_old || has_target(&reference, replica, after) {
+            continue;
+        }
+        let what = match reference.types {
+            [] => reference.path,
+            types => format!("{} (of type {})", reference.path, types.join(" or ")),
+        };
+        violations
+            .push(Violation { place: reference.place, wrong: ViolationKind::Nowhere { what } });
+    }
+    violations
 }
 
 /// Returns whether the document that `reference` names exists after the write, with a fitting type.
@@ -217,18 +225,18 @@ pub(crate) fn dangling_references(
 /// Validates edits against user-defined schemas, including schemas that the same write sets.
 /// Violations that a document already had are tolerated.
 fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> ApiResult<()> {
-    let own = edits.iter().filter(|(path, _)| {
+    let custom_edits = edits.iter().filter(|(path, _)| {
         !path.is_reserved() && peerage_settings::may_hold_schema(path.as_str())
     });
     let Ok(field) = Field::named(peerage_settings::SCHEMA) else { return Ok(()) };
-    let mut holders: BTreeMap<&str, &Edit> = BTreeMap::new();
-    for (path, edit) in own.clone() {
+    let mut schema_edits: BTreeMap<&str, &Edit> = BTreeMap::new();
+    for (path, edit) in custom_edits.clone() {
         if edit.remove || edit.set.contains_key(&field) || edit.unset.contains(&field) {
-            holders.insert(path.as_str(), edit);
+            schema_edits.insert(path.as_str(), edit);
         }
     }
 
-    for (path, edit) in own {
+    for (path, edit) in custom_edits {
         if let Some(schema) = edit.set.get(&field) {
             if is_secret {
                 let message = format!(
@@ -245,7 +253,7 @@ fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Ap
 
         let schema = peerage_settings::schemas_above(path.as_str()).find_map(|above| {
             let stored = above.parse().ok().and_then(|above| replica.document(&above));
-            match holders.get(above) {
+            match schema_edits.get(above) {
                 Some(edit) => fields_after_edit(stored, edit).remove(peerage_settings::SCHEMA),
                 None => stored?.value(peerage_settings::SCHEMA).cloned(),
             }
@@ -441,8 +449,9 @@ fn still_referenced_error(
     referrers: &BTreeSet<Path>,
     visibility: &VisibilityFilter,
 ) -> ApiError {
-    let seen = referrers.iter().filter(|path| visibility.can_read(path.as_str())).take(LISTED_MAX);
-    let mut named: Vec<String> = seen.map(Path::to_string).collect();
+    let readable =
+        referrers.iter().filter(|path| visibility.can_read(path.as_str())).take(LISTED_MAX);
+    let mut named: Vec<String> = readable.map(Path::to_string).collect();
     match referrers.len() - named.len() {
         0 => {}
         1 if named.is_empty() => named.push("another document".to_owned()),

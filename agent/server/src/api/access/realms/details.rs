@@ -83,7 +83,7 @@ impl Agent {
         let name = &realm.name;
         let mut problems = Vec::new();
         let access = &policy.access;
-        let status = policy.access.realms().status(realm);
+        let status = access.realms().status(realm);
 
         if realm.is_contested {
             problems.push(Finding::failed(
@@ -112,11 +112,8 @@ impl Agent {
             );
             problems.push(Finding { level: failed_sync, ..finding });
         } else if is_late {
-            problems.push(Finding::warning(
-                "sync",
-                "the sync with the directory is overdue",
-                &test,
-            ));
+            let message = "the sync with the directory is overdue";
+            problems.push(Finding::warning("sync", message, &test));
         }
         if let Some(success) = status.success
             && success.revision == revision

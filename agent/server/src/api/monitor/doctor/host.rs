@@ -21,15 +21,11 @@ impl Agent {
     pub(super) async fn check_alerts(&self, caller: &Caller) -> Vec<Finding> {
         let mut findings = vec![Finding::ok("disk-space", "there is no alert for any file system")];
         if !self.check_disks_within(DISK_CHECK_WAIT).await {
-            findings.push(Finding::warning(
-                "skipped",
-                "the disks are still being checked",
-                "run this again in a minute",
-            ));
+            let message = "the disks are still being checked";
+            findings.push(Finding::warning("skipped", message, "run this again in a minute"));
         }
-        for alert in
-            self.visible_alerts(caller).await.into_iter().filter(|alert| alert.needs_attention())
-        {
+        let alerts = self.visible_alerts(caller).await;
+        for alert in alerts.into_iter().filter(|alert| alert.needs_attention()) {
             let (check, remedy) = match alert.kind {
                 AlertKind::Space | AlertKind::Inodes | AlertKind::Storage => {
                     ("disk-space", "delete files, or enlarge it")
@@ -59,16 +55,19 @@ impl Agent {
             _ => None,
         };
         let mesh = self.node.mesh().local_address().ok().map(|address| ("listen", address));
-        let gone = mesh.into_iter().chain(web).filter(|(_, address)| is_address_gone(*address));
-        gone.map(|(key, address)| {
-            Finding::failed(
-                "port",
-                format!("the agent listens on {address}, but this host no longer has that address"),
-                format!(
+        let mut findings = Vec::new();
+        for (key, address) in mesh.into_iter().chain(web) {
+            if is_address_gone(address) {
+                let message = format!(
+                    "the agent listens on {address}, but this host no longer has that address"
+                );
+                let remedy = format!(
                     "add the address again, or correct `{key}` in peerage.toml and restart the agent"
-                ),
-            )
-        }).collect()
+                );
+                findings.push(Finding::failed("port", message, remedy));
+            }
+        }
+        findings
     }
 
     pub(super) async fn check_config(&self) -> Option<Finding> {
@@ -84,13 +83,14 @@ impl Agent {
             ));
         };
         keys.retain(|key| !JOIN_KEYS.contains(key));
-        (!keys.is_empty()).then(|| {
-            Finding::warning(
-                "config",
-                format!("the configuration was edited after the agent started, and this is not in effect: {}", keys.join(", ")),
-                "run `systemctl restart peerage`",
-            )
-        })
+        if keys.is_empty() {
+            return None;
+        }
+        let message = format!(
+            "the configuration was edited after the agent started, and this is not in effect: {}",
+            keys.join(", ")
+        );
+        Some(Finding::warning("config", message, "run `systemctl restart peerage`"))
     }
 }
 

@@ -12,7 +12,7 @@ use peerage_access_proto::Caller;
 use peerage_api::ApiResult;
 use peerage_api::cluster::node::{GetStatus, Status};
 use peerage_api::monitor::doctor::{CheckNode, Finding, Level};
-use peerage_api::settings::section_status::{DocumentState, ListSectionStatus};
+use peerage_api::settings::section_status::{DocumentState, DocumentStatus, ListSectionStatus};
 use peerage_helper::vms::host_support;
 use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
@@ -59,16 +59,33 @@ impl Serve<CheckNode> for Agent {
             self.check_vms(caller)
         );
         let addresses = self.check_listen_addresses();
-        let web_and_clock = self.check_web_and_clock(&status);
-        let mut findings =
-            [paths, helper, alerts, addresses, targets, realms, web_and_clock].concat();
+        let mut findings = [paths, helper, alerts, addresses, targets, realms].concat();
+        findings.extend(self.check_web(&status));
+        findings.extend(check_clock(&status));
         findings.extend(config);
         findings.extend(vms);
         findings.extend(self.check_expiries(caller).await);
         // The findings for single documents say more than their common notice.
         let has_document_findings = settings.iter().any(|finding| finding.level != Level::Ok);
+        findings.extend(self.check_notices(caller, has_document_findings));
+        findings.extend(settings);
+
+        // A check that has found a problem does not also report that it has passed.
+        let problems = findings.iter().filter(|finding| finding.level != Level::Ok);
+        let failed_checks = Vec::from_iter(problems.map(|finding| finding.check.clone()));
+        findings.retain(|finding| {
+            finding.level != Level::Ok || !failed_checks.contains(&finding.check)
+        });
+        Ok(findings)
+    }
+}
+
+impl Agent {
+    /// Converts the node's notices, except those that another check covers.
+    fn check_notices(&self, caller: &Caller, has_document_findings: bool) -> Vec<Finding> {
         let notices = self.node.notices().subscribe().borrow().clone();
         let filter = self.visibility_filter(caller).notice_filter();
+        let mut findings = Vec::new();
         for (topic, notice) in notices.active() {
             let (check, level) = match topic {
                 NoticeTopic::Consumers if has_document_findings => continue,
@@ -88,43 +105,30 @@ impl Serve<CheckNode> for Agent {
             let remedy = notice.hint.as_deref().unwrap_or("see `peerage guide troubleshooting`");
             findings.push(Finding { level, ..Finding::failed(check, &notice.message, remedy) });
         }
-        findings.extend(settings);
-        let troubled = Vec::from_iter(
-            findings
-                .iter()
-                .filter(|finding| finding.level != Level::Ok)
-                .map(|finding| finding.check.clone()),
-        );
-        findings.retain(|finding| finding.level != Level::Ok || !troubled.contains(&finding.check));
-        Ok(findings)
-    }
-}
-
-impl Agent {
-    fn check_web_and_clock(&self, status: &Status) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        if let Some(web) = &status.web {
-            let soon =
-                peerage_host::clock::rfc3339(self.now_ms() + EXPIRY_MARGIN.as_millis() as u64);
-            findings.extend(match (&web.message, &web.expires, web.port) {
-                _ if matches!(self.web, WebStatus::Off) => Some(Finding::ok("web", "the web UI is turned off")),
-                (Some(why), ..) => Some(Finding::failed("web", format!("the web UI is not served as configured: {why}"), "free the port or correct the `web` keys in peerage.toml, then restart the agent")),
-                (_, Some(expires), _) if *expires < soon => Some(Finding::warning("web", format!("the certificate of the web UI expires at {expires}"), "renew it: `peerage cert list` shows those that peerage manages")),
-                (.., port) => port.map(|port| Finding::ok("web", format!("the web UI listens on TCP port {port}"))),
-            });
-        }
-        findings.extend(status.clock.as_ref().map(|clock| match clock.ahead_ms.unsigned_abs() {
-            offset_ms if offset_ms < CLOCK_OFFSET_MS => Finding::ok(
-                "clock",
-                format!("the clock is within {offset_ms} ms of the other nodes"),
-            ),
-            offset_ms => Finding::warning(
-                "clock",
-                format!("the clock differs from the other nodes by {} s", offset_ms / 1000),
-                "synchronize it: `timedatectl set-ntp true`",
-            ),
-        }));
         findings
+    }
+
+    fn check_web(&self, status: &Status) -> Option<Finding> {
+        let web = status.web.as_ref()?;
+        if matches!(self.web, WebStatus::Off) {
+            return Some(Finding::ok("web", "the web UI is turned off"));
+        }
+        if let Some(why) = &web.message {
+            let message = format!("the web UI is not served as configured: {why}");
+            let remedy =
+                "free the port or correct the `web` keys in peerage.toml, then restart the agent";
+            return Some(Finding::failed("web", message, remedy));
+        }
+        let soon = peerage_host::clock::rfc3339(self.now_ms() + EXPIRY_MARGIN.as_millis() as u64);
+        if let Some(expires) = &web.expires
+            && *expires < soon
+        {
+            let message = format!("the certificate of the web UI expires at {expires}");
+            let remedy = "renew it: `peerage cert list` shows those that peerage manages";
+            return Some(Finding::warning("web", message, remedy));
+        }
+        let port = web.port?;
+        Some(Finding::ok("web", format!("the web UI listens on TCP port {port}")))
     }
 
     async fn check_notify_targets(&self, caller: &Caller) -> Vec<Finding> {
@@ -194,29 +198,40 @@ impl Agent {
                     )];
                 }
             };
-            for document in documents.iter().filter(|document| visibility.is_visible(*document)) {
-                for status in
-                    document.nodes.iter().filter(|status| status.state == DocumentState::Failed)
-                {
-                    let path = &document.path;
-                    let reason = status.reason.as_deref().unwrap_or_default();
-                    findings.push(Finding::failed("settings", format!("{path} is not in effect: {reason}"), format!("remove that cause, or correct the setting: `peerage settings edit {path}`")));
-                }
-                let active =
-                    document.nodes.iter().filter(|status| status.state == DocumentState::Active);
-                findings.extend(active.filter_map(|status| status.reason.as_ref()).map(
-                    |warning| {
-                        Finding::warning(
-                            "settings",
-                            format!("{}: {warning}", document.path),
-                            "see `peerage guide network`",
-                        )
-                    },
-                ));
-            }
+            let visible = documents.iter().filter(|document| visibility.is_visible(*document));
+            findings.extend(visible.flat_map(check_document));
         }
         findings
     }
+}
+
+fn check_clock(status: &Status) -> Option<Finding> {
+    let offset_ms = status.clock.as_ref()?.ahead_ms.unsigned_abs();
+    if offset_ms < CLOCK_OFFSET_MS {
+        let message = format!("the clock is within {offset_ms} ms of the other nodes");
+        return Some(Finding::ok("clock", message));
+    }
+    let message = format!("the clock differs from the other nodes by {} s", offset_ms / 1000);
+    Some(Finding::warning("clock", message, "synchronize it: `timedatectl set-ntp true`"))
+}
+
+/// Returns the failures of a document, and the warnings of one that is in effect.
+fn check_document(document: &DocumentStatus) -> Vec<Finding> {
+    let path = &document.path;
+    let mut findings = Vec::new();
+    for status in document.nodes.iter().filter(|status| status.state == DocumentState::Failed) {
+        let reason = status.reason.as_deref().unwrap_or_default();
+        let message = format!("{path} is not in effect: {reason}");
+        let remedy =
+            format!("remove that cause, or correct the setting: `peerage settings edit {path}`");
+        findings.push(Finding::failed("settings", message, remedy));
+    }
+    let active = document.nodes.iter().filter(|status| status.state == DocumentState::Active);
+    for warning in active.filter_map(|status| status.reason.as_ref()) {
+        let message = format!("{}: {warning}", document.path);
+        findings.push(Finding::warning("settings", message, "see `peerage guide network`"));
+    }
+    findings
 }
 
 fn describe_allowlist(allowed: &[&str], denied: &[&str]) -> String {

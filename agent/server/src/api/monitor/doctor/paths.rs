@@ -1,7 +1,7 @@
 //! Probes the UDP ports of other members, as a new connection would reach them.
 //!
 //! An established connection passes a stateful firewall in both directions, and so proves nothing.
-//! The probe comes from a new socket. It is a QUIC packet of a reserved version, which every QUIC
+//! The probe comes from a new socket. It is a QUIC packet of a reserved version, to which every QUIC
 //! server sends back a Version Negotiation packet (RFC 9000, sections 6.1 and 15).
 
 use std::io;
@@ -86,18 +86,22 @@ impl Agent {
     /// Sends a large request over the existing connection. Any response, also an error, shows that it
     /// arrived.
     async fn drops_large_packets(&self, caller: &Caller, member: &Member) -> bool {
-        let is_direct =
-            |member: &Member| member.state == MemberState::Alive && member.path == "direct";
-        let (true, Ok(Target::There(other))) = (is_direct(member), self.resolve_target(&member.id))
-        else {
+        let Ok(Target::There(other)) = self.resolve_target(&member.id) else { return false };
+        if !is_directly_reached(member) {
             return false;
-        };
+        }
         let request = GetTask { id: "0".repeat(2 * FULL_BYTES) };
-        timeout(LARGE_REQUEST_TIMEOUT, self.ask(caller, other, &request)).await.is_err()
-            && list_members(&self.node)
-                .iter()
-                .any(|current| current.id == member.id && is_direct(current))
+        if timeout(LARGE_REQUEST_TIMEOUT, self.ask(caller, other, &request)).await.is_ok() {
+            return false;
+        }
+        // The member may instead have gone offline meanwhile.
+        let members = list_members(&self.node);
+        members.iter().any(|current| current.id == member.id && is_directly_reached(current))
     }
+}
+
+fn is_directly_reached(member: &Member) -> bool {
+    member.state == MemberState::Alive && member.path == "direct"
 }
 
 /// Returns the problems of a member's addresses. They are warnings if another address works, or if
@@ -125,12 +129,10 @@ async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
 }
 
 async fn check_address(own: &str, name: &str, address: &str) -> Option<Finding> {
-    let resolved = timeout(DNS_TIMEOUT, lookup_host(address))
-        .await
-        .ok()
-        .and_then(Result::ok)
-        .map(Vec::from_iter)
-        .unwrap_or_default();
+    let resolved = match timeout(DNS_TIMEOUT, lookup_host(address)).await {
+        Ok(Ok(addresses)) => Vec::from_iter(addresses),
+        _ => Vec::new(),
+    };
     let Some(port) = resolved.first().map(SocketAddr::port) else {
         return Some(Finding::failed(
             "dns",
