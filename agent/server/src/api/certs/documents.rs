@@ -16,6 +16,7 @@ use peerage_settings::{Section, TYPE};
 use crate::api::failure::{
     bad_request, parse_field, parse_path, read_replica, require_membership, standalone_error,
 };
+use crate::api::settings::snapshot::{snapshot_document, snapshot_to_fields};
 use crate::api::writes::validation::prepare_edits;
 use crate::api::writes::write_options::{RevertScope, WriteOptions};
 use crate::api::{Agent, settings};
@@ -35,8 +36,7 @@ impl Agent {
         let roster = membership.roster();
         read_replica(&membership, move |replica| {
             let shown = replica.documents(&prefix).filter_map(|(path, document)| {
-                let mut fields =
-                    settings::snapshot_to_fields(&settings::snapshot_document(document), &roster);
+                let mut fields = snapshot_to_fields(&snapshot_document(document), &roster);
                 fields.retain(|_, value| !is_sealed(value));
                 Some((Section::of(path.as_str())?.id_in(path.as_str())?.to_owned(), fields))
             });

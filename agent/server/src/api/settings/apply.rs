@@ -12,6 +12,7 @@ use peerage_node::node::Node;
 use peerage_node::replica::{Edits, WriteFailure};
 use peerage_types::sealing::is_sealed;
 
+use super::snapshot::{snapshot_document, snapshot_to_fields};
 use super::template_syntax::check_templates;
 use crate::api::failure::{parse_path, read_replica, require_membership};
 use crate::api::writes::commit::commit_and_wait;
@@ -137,8 +138,8 @@ fn planned_change(
     let roster = &visibility.policy.roster;
     let WrittenChange { set, unset, removed } = super::written_change_to_api(change, roster);
     let now = replica.document(&change.path).filter(|_| visibility.can_read(change.path.as_str()));
-    let now = now.map(super::snapshot_document).unwrap_or_default();
-    let mut was = super::snapshot_to_fields(&now, roster);
+    let now = now.map(snapshot_document).unwrap_or_default();
+    let mut was = snapshot_to_fields(&now, roster);
     was.retain(|field, _| removed || set.contains_key(field) || unset.contains(field));
     PlannedChange {
         path: reported_path(&change.path, removed, visibility),

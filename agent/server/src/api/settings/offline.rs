@@ -16,9 +16,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{
-    document_history, document_to_api, documents_at, snapshot_documents, snapshot_to_list,
-};
+use super::read::{document_history, document_to_api, documents_at};
+use super::snapshot::{snapshot_documents, snapshot_to_list};
 use crate::api::failure::{backup_error, bad_name_error, bad_request, parse_path, refused_error};
 
 /// Returns a summary of a backup's contents.

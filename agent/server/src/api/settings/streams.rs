@@ -20,10 +20,10 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::commit_confirm::current_trial_fields;
-use super::{
+use super::snapshot::{
     DocumentFragment, json_size_estimate, snapshot_document, snapshot_to_fields,
-    written_change_to_api,
 };
+use super::written_change_to_api;
 use crate::api::failure::feed_position_error;
 use crate::api::redaction::NoticeFilter;
 use crate::api::{
