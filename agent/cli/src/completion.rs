@@ -309,8 +309,8 @@ fn fields_of_document() -> BTreeSet<(String, String)> {
     let Some(section) = section else {
         return fields.into_keys().map(|field| (field, String::new())).collect();
     };
-    let type_fields = section.types.iter().filter(|kind| Some(&kind.name) == of_type.as_ref());
-    let schema_fields = type_fields.flat_map(|kind| &kind.fields).chain(&section.fields);
+    let types = section.types.iter().filter(|kind| Some(&kind.name) == of_type.as_ref());
+    let schema_fields = types.flat_map(|kind| &kind.fields).chain(&section.fields);
     let mut schema_fields: BTreeSet<_> =
         schema_fields.map(|field| (field.name.clone(), field.about.clone())).collect();
     if !section.types.is_empty() {

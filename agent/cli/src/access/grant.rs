@@ -10,7 +10,7 @@ use crate::output::confirm::Confirmation;
 use crate::output::details::{find_named, print_details};
 use crate::output::local_time::LifetimeArg;
 use crate::output::table::Table;
-use crate::output::text::or_unknown;
+use crate::output::text::{or_unknown, to_single_line};
 use crate::{CliResult, Client, Console};
 
 /// Grant or deny roles.
@@ -80,41 +80,12 @@ pub(crate) async fn run_grant_command(
     console: &mut Console,
 ) -> CliResult {
     match command {
-        GrantCommand::Add(args) => {
-            let AddArgs {
-                to,
-                user,
-                group,
-                role,
-                path,
-                bare_path,
-                no_propagate,
-                until,
-                reason,
-                forbid,
-            } = args;
-            let user = user.map(|name| format!("user:{name}"));
-            let group = group.map(|name| format!("group:{name}"));
-            let to = to.or(user).or(group).unwrap_or_default();
-            let path = path.or(bare_path).unwrap_or_default();
-            let until = until.map(|until| until.resolve(console));
-            let propagate = !no_propagate;
-            let request = AddGrant { to, role, path, propagate, until, reason, forbid };
-            let checked = client.call(&request).await?;
-            if console.wants_json() {
-                console.print_json(&checked)?;
-            } else {
-                print_grant(&checked.grant, "", console)?;
-                warn_if_default_replaced(&checked.grant, console);
-            }
-            warn_if_unmatched(&checked, console);
-            Ok(())
-        }
+        GrantCommand::Add(args) => add_grant(args, client, console).await,
         GrantCommand::List => list_grants(client, console).await,
         GrantCommand::Show { id } => {
-            let all = client.call(&ListGrants {}).await?;
+            let grants = client.call(&ListGrants {}).await?;
             let checked =
-                find_named("grant", &id, all, |checked| (&checked.grant.id, &checked.grant.id))?;
+                find_named("grant", &id, grants, |checked| (&checked.grant.id, &checked.grant.id))?;
             let grant = &checked.grant;
             let rows = [
                 ("ID", &*grant.id),
@@ -132,21 +103,41 @@ pub(crate) async fn run_grant_command(
             if lasts.is_none() {
                 confirmation.ask(&format!("Remove the permission {id} permanently?"), console)?;
             }
-            let before = match lasts {
+            let prefix = match lasts {
                 Some(lasts) => format!("suspended for {lasts}: "),
                 None => "removed: ".to_owned(),
             };
-            print_grant(&client.call(&RemoveGrant { id, try_for: lasts }).await?, &before, console)
+            print_grant(&client.call(&RemoveGrant { id, try_for: lasts }).await?, &prefix, console)
         }
     }
 }
 
+async fn add_grant(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
+    let user = args.user.map(|name| format!("user:{name}"));
+    let group = args.group.map(|name| format!("group:{name}"));
+    let request = AddGrant {
+        to: args.to.or(user).or(group).unwrap_or_default(),
+        role: args.role,
+        path: args.path.or(args.bare_path).unwrap_or_default(),
+        propagate: !args.no_propagate,
+        until: args.until.map(|until| until.resolve(console)),
+        reason: args.reason,
+        forbid: args.forbid,
+    };
+    let checked = client.call(&request).await?;
+    if console.wants_json() {
+        console.print_json(&checked)?;
+    } else {
+        print_grant(&checked.grant, "", console)?;
+        warn_if_default_replaced(&checked.grant, console);
+    }
+    warn_if_unmatched(&checked, console);
+    Ok(())
+}
+
 fn warn_if_unmatched(CheckedGrant { grant, warning }: &CheckedGrant, console: &mut Console) {
     if let Some(warning) = warning {
-        console.warn(crate::output::text::to_single_line(&format!(
-            "permission {}: {warning}",
-            short_id(grant)
-        )));
+        console.warn(to_single_line(&format!("permission {}: {warning}", short_id(grant))));
     }
 }
 

@@ -83,8 +83,8 @@ pub(crate) async fn run_group_command(
             print_group_result(&group, "is changed", console)
         }
         GroupCommand::Show { name } => {
-            let all = client.call(&ListGroups {}).await?;
-            let group = find_named("group", &name, all, |group| (&group.name, &group.id))?;
+            let groups = client.call(&ListGroups {}).await?;
+            let group = find_named("group", &name, groups, |group| (&group.name, &group.id))?;
             let rows = [
                 ("Name", &*group.name),
                 ("Member of", &group.groups.join(" ")),
@@ -225,8 +225,8 @@ pub(crate) async fn run_role_command(
             print_role_result(&role, "is changed", console)
         }
         RoleCommand::Show { name } => {
-            let all = client.call(&ListRoles {}).await?;
-            let role = find_named("role", &name, all, |role| (&role.name, &role.id))?;
+            let roles = client.call(&ListRoles {}).await?;
+            let role = find_named("role", &name, roles, |role| (&role.name, &role.id))?;
             let rows = [
                 ("Name", &*role.name),
                 ("Built in", if role.built_in { "yes" } else { "no" }),

@@ -105,16 +105,14 @@ pub(super) async fn run_account_command(
             print_account(&client.call(&GetAccount { name }).await?, console)
         }
         AccountCommand::Update { account: AccountNameArg { name }, contact } => {
-            let account = console
-                .with_progress(CONTACTING_CA, client.call(&UpdateAccount { name, contact }))
-                .await?;
+            let request = UpdateAccount { name, contact };
+            let account = console.with_progress(CONTACTING_CA, client.call(&request)).await?;
             let message = format!("the account's contact is now {}", account.contact.join(", "));
             console.print_result(&account, message)
         }
         AccountCommand::Rollover(AccountNameArg { name }) => {
-            let account = console
-                .with_progress(CONTACTING_CA, client.call(&RolloverAccount { name }))
-                .await?;
+            let request = RolloverAccount { name };
+            let account = console.with_progress(CONTACTING_CA, client.call(&request)).await?;
             let message = format!("the account {} has a new key", account.name);
             console.print_result(&account, message)
         }
@@ -124,9 +122,8 @@ pub(super) async fn run_account_command(
                     format!("this closes {name} permanently, and its certificates are not renewed");
                 require_confirmation(&consequence, "Deactivate it?", console)?;
             }
-            let account = console
-                .with_progress(CONTACTING_CA, client.call(&DeactivateAccount { name }))
-                .await?;
+            let request = DeactivateAccount { name };
+            let account = console.with_progress(CONTACTING_CA, client.call(&request)).await?;
             let message = format!("the account {} is deactivated", account.name);
             console.print_result(&account, message)
         }

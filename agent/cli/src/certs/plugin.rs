@@ -94,8 +94,8 @@ pub(super) async fn run_plugin_command(
             test_plugin(&TestPlugin { name, domain }, client, console).await
         }
         PluginCommand::Show { name } => {
-            let all = client.call(&ListPlugins {}).await?;
-            let plugin = find_named("acme plugin", &name, all, |plugin| (&plugin.name, ""))?;
+            let plugins = client.call(&ListPlugins {}).await?;
+            let plugin = find_named("acme plugin", &name, plugins, |plugin| (&plugin.name, ""))?;
             let rows = [
                 ("Name", &*plugin.name),
                 ("Challenge", &plugin.challenge),
@@ -167,10 +167,9 @@ async fn test_plugin(request: &TestPlugin, client: &Client, console: &mut Consol
         false => console.print_table(&show::findings_table(&test.findings))?,
     }
     if !test.passed {
-        let error = ApiError::new(ErrorCode::Failed, format!("{name} cannot validate {domain}"));
-        return Err(error
-            .hint("fix the problems that the nodes found and test again; no CA was contacted")
-            .into());
+        let message = format!("{name} cannot validate {domain}");
+        let hint = "fix the problems that the nodes found and test again; no CA was contacted";
+        return Err(ApiError::new(ErrorCode::Failed, message).hint(hint).into());
     }
     console.print_info(format_args!("{name} can validate {domain}"));
     Ok(())

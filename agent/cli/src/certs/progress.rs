@@ -47,10 +47,11 @@ pub(super) async fn wait_for_order(
         None => None,
     };
     let on = on.as_deref();
-    let begun = Instant::now();
+
+    let started_at = Instant::now();
     let mut printed = BTreeMap::new();
     while state_and_reason(&cert, on).0.is_under_way()
-        && begun.elapsed() < wait_args.timeout.duration()
+        && started_at.elapsed() < wait_args.timeout.duration()
     {
         for instance in cert.instances.iter().filter(|instance| instance.state.is_under_way()) {
             let CertInstance { node, holder, step: Some(done), .. } = instance else { continue };
@@ -59,9 +60,11 @@ pub(super) async fn wait_for_order(
                 console.print_info(format_args!("{who}: {}", step_description(*done)));
             }
         }
-        sleep((begun.elapsed() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
+        sleep((started_at.elapsed() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
         cert = client.call(&GetCert { name: name.clone() }).await?;
     }
+
+    // The order has ended, or the time is up.
     let (state, why) = state_and_reason(&cert, on);
     let mut message = format!("{name} is {}", state_name(state));
     if let (CertState::Valid, Some(until_ms)) = (cert.state, cert.until_ms) {
@@ -90,9 +93,9 @@ pub(super) async fn wait_for_order(
 /// Resolves a node name or id prefix to the node's name.
 async fn resolve_node_name(node: &str, client: &Client) -> String {
     let members = client.call(&ListMembers {}).await.unwrap_or_default();
-    let named = members.iter().find(|member| member.name.eq_ignore_ascii_case(node));
-    let member_found = named.or_else(|| members.iter().find(|member| member.id.starts_with(node)));
-    member_found.map_or(node, |member| &member.name).to_owned()
+    let by_name = members.iter().find(|member| member.name.eq_ignore_ascii_case(node));
+    let member = by_name.or_else(|| members.iter().find(|member| member.id.starts_with(node)));
+    member.map_or(node, |member| &member.name).to_owned()
 }
 
 fn state_and_reason<'c>(cert: &'c Cert, on: Option<&str>) -> (CertState, Option<&'c str>) {

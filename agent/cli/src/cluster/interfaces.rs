@@ -46,7 +46,7 @@ pub(super) async fn print_interfaces(
             or_unknown(interface.master.as_deref()),
             &interface.guest_ports.to_string(),
             if interface.managed { "peerage" } else { "the host" },
-            or_unknown(Some(addresses.as_str()).filter(|text| !text.is_empty())),
+            or_unknown(Some(&addresses)),
         ]);
     }
     console.print_table(&table)

@@ -27,19 +27,19 @@ pub(crate) async fn reconnect_to_members(
     console: &mut Console,
 ) -> CliResult {
     let token = read_token(args.token.as_deref(), args.file.as_deref(), console)?;
-    let met = console
-        .with_progress("reconnecting to the other members", client.call(&Meet { token }))
-        .await?;
+    let request = Meet { token };
+    let outcome =
+        console.with_progress("reconnecting to the other members", client.call(&request)).await?;
     if console.wants_json() {
-        return console.print_json(&met);
+        return console.print_json(&outcome);
     }
-    let names: Vec<_> = met.met.iter().map(|member| member.name.as_str()).collect();
+    let names: Vec<_> = outcome.met.iter().map(|member| member.name.as_str()).collect();
     console.print_info(format_args!(
         "reconnected to {} of {}",
         names.join(", "),
-        met.datacenter.name
+        outcome.datacenter.name
     ));
-    for missed in &met.missed {
+    for missed in &outcome.missed {
         console.print_info(format_args!("not reached: {}", missed.message));
     }
     Ok(())

@@ -75,9 +75,9 @@ impl BackupRequest {
         client: &Client,
         console: &mut Console,
     ) -> Result<BackupContents, CliError> {
-        let look = client.backups()?.look;
+        let inspect = client.backups()?.look;
         let Self::Encrypted(request) = self else {
-            let contents = look(backup).map_err(verification_error)?;
+            let contents = inspect(backup).map_err(verification_error)?;
             // The node's own keys decrypt the secrets.
             if !contents.identity && warn_of_missing_secrets(backup, client, console)? {
                 console.warn("to include the secrets, give a passphrase with --passphrase-stdin");
@@ -86,7 +86,7 @@ impl BackupRequest {
         };
         let plain = BackupInput::decrypt(backup, "it".to_owned(), &request.passphrase);
         let plain = plain.map_err(verification_error)?;
-        let contents = look(plain.path()).map_err(verification_error)?;
+        let contents = inspect(plain.path()).map_err(verification_error)?;
         warn_of_missing_secrets(plain.path(), client, console)?;
         Ok(BackupContents { bytes: fs::metadata(backup)?.len(), ..contents })
     }

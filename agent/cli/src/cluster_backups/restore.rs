@@ -215,7 +215,7 @@ pub fn print_identity_restore(
     outcome: Result<RestoredIdentity, ApiError>,
     console: &mut Console,
 ) -> Exit {
-    let shown = outcome.map_err(Into::into).and_then(|restored| {
+    let printed = outcome.map_err(Into::into).and_then(|restored| {
         if console.wants_json() {
             return console.print_json(&restored);
         }
@@ -236,5 +236,5 @@ pub fn print_identity_restore(
         console.print_info("start its agent now; it will catch up from the other members");
         Ok(())
     });
-    console.report_outcome(shown)
+    console.report_outcome(printed)
 }

@@ -127,20 +127,18 @@ async fn fetch(
     mut request: ListTasks,
     limit: usize,
 ) -> Result<TaskPage, ApiError> {
-    let mut merged = TaskPage::default();
+    let mut total = TaskPage::default();
     loop {
         request.limit =
-            NonZeroU32::new((limit - merged.tasks.len()).min(ListTasks::LIMIT_MAX as usize) as u32);
+            NonZeroU32::new((limit - total.tasks.len()).min(ListTasks::LIMIT_MAX as usize) as u32);
         let page = client.call(&request).await?;
-        merged.tasks.extend(page.tasks);
-        merged
-            .missing
-            .retain(|known| page.missing.iter().all(|missing| missing.node != known.node));
-        merged.missing.extend(page.missing);
+        total.tasks.extend(page.tasks);
+        total.missing.retain(|known| page.missing.iter().all(|missing| missing.node != known.node));
+        total.missing.extend(page.missing);
         request.before = page.next.clone();
-        merged.next = page.next;
-        if merged.next.is_none() || merged.tasks.len() >= limit {
-            return Ok(merged);
+        total.next = page.next;
+        if total.next.is_none() || total.tasks.len() >= limit {
+            return Ok(total);
         }
     }
 }

@@ -219,7 +219,7 @@ fn read_token(
     console: &mut Console,
 ) -> Result<ApiToken, CliError> {
     // With another PEERAGE_URL, the variable has the token of that server.
-    if environment.url_variable()?.is_none_or(|named| named == *url)
+    if environment.url_variable()?.is_none_or(|variable| variable == *url)
         && let Some(token) = environment.token_variable()?
     {
         return Ok(token);

@@ -40,8 +40,8 @@ pub(super) async fn export_documents(
         let error = ApiError::new(ErrorCode::BadRequest, "--json conflicts with --format");
         return Err(error.hint("leave one of them out").into());
     }
-    let all = ListDocuments::default();
-    let documents = console.with_progress("querying the agent", client.call(&all)).await?;
+    let request = ListDocuments::default();
+    let documents = console.with_progress("querying the agent", client.call(&request)).await?;
     let format = match args.format {
         // Always print indented JSON, even without `--json`, so that two exports can be diffed.
         ExportFormat::Json => return console.print_json_pretty(&documents),
@@ -124,8 +124,8 @@ pub(super) async fn apply_documents(
 /// Rejects a file that lists a document twice. In separate parts, the later entry would otherwise
 /// silently overwrite the earlier one.
 fn check_no_duplicates(documents: &[Document]) -> Result<(), ApiError> {
-    let mut named = BTreeSet::new();
-    match documents.iter().find(|document| !named.insert(to_nfc(&document.path))) {
+    let mut paths = BTreeSet::new();
+    match documents.iter().find(|document| !paths.insert(to_nfc(&document.path))) {
         None => Ok(()),
         Some(twice) => {
             let message = format!("{} is named twice", twice.path);

@@ -61,13 +61,13 @@ pub(super) async fn with_replication_progress<T>(
 
 /// Describes how many members are in sync with this node, and names those that are not.
 fn progress_text(members: &[Lag]) -> String {
-    let late = members.iter().filter(|member| !member.in_sync);
-    let named = late.clone().take(NAMED_MAX).map(|member| match &member.message {
+    let lagging = Vec::from_iter(members.iter().filter(|member| !member.in_sync));
+    let names = lagging.iter().take(NAMED_MAX).map(|member| match &member.message {
         Some(why) => format!("{} ({why})", member.name),
         None => member.name.clone(),
     });
-    let late = late.count();
-    let named = named.collect::<Vec<_>>().join(", ");
+    let named = Vec::from_iter(names).join(", ");
+    let late = lagging.len();
     let there = members.len() - late;
     let of = members.len();
     match late {

@@ -126,13 +126,13 @@ fn fields_table(fields: &Fields, meta: Option<&BTreeMap<String, FieldMeta>>) -> 
         Some(_) => Table::new(&["FIELD", "VALUE", "STAMP", "WRITER", "ACTOR"]),
         None => Table::default(),
     };
-    for (field, shown) in fields {
-        let shown = format_value(shown);
+    for (field, value) in fields {
+        let value = format_value(value);
         match meta.map(|meta| meta.get(field)) {
-            None => table.add_row([field, &shown]),
-            Some(None) => table.add_row([field, &shown, "-", "-", "-"]),
+            None => table.add_row([field, &value]),
+            Some(None) => table.add_row([field, &value, "-", "-", "-"]),
             Some(Some(meta)) => {
-                table.add_row([field, &shown, &meta.stamp, &meta.writer, &meta.actor]);
+                table.add_row([field, &value, &meta.stamp, &meta.writer, &meta.actor]);
             }
         }
     }
@@ -379,9 +379,9 @@ fn conflict_table(Conflict { winner, losers, .. }: &Conflict) -> Table {
 }
 
 fn conflict_edit_row(role: &str, edit: &Edit, note: &str) -> [String; 5] {
-    let shown = edit.value.as_ref().map_or("(unset)".to_owned(), format_value);
+    let value = edit.value.as_ref().map_or("(unset)".to_owned(), format_value);
     let by = format!("by {} on {}", edit.actor, edit.writer);
-    [role.to_owned(), shown, by, edit.at.clone(), note.to_owned()]
+    [role.to_owned(), value, by, edit.at.clone(), note.to_owned()]
 }
 
 #[cfg(test)]
