@@ -117,9 +117,9 @@ impl RevertReport {
         visibility: &VisibilityFilter,
     ) {
         let can_read = visibility.can_read(path.as_str());
-        let shown = |name: &str| if can_read { name } else { HIDDEN }.to_owned();
-        let path = shown(path.as_str());
-        let field = |field: &Field| shown(field.as_str());
+        let redact = |name: &str| if can_read { name } else { HIDDEN }.to_owned();
+        let path = redact(path.as_str());
+        let field = |field: &Field| redact(field.as_str());
         self.lost.extend(lost.map(|change| LostField { path: path.clone(), field: field(change) }));
         let set = Vec::from_iter(set.map(field));
         let unset = Vec::from_iter(unset.map(field));

@@ -33,8 +33,8 @@ impl Serve<ListStorage> for Agent {
         for (from, storage) in self.list_from_members(caller, &ListStorage {}, |_| true).await {
             // A member reports only for itself.
             let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
-            let own = storage.nodes.into_iter().find(|status| status.node == name);
-            reports.extend(own.map(|status| ((storage.id, name), status)));
+            let report = storage.nodes.into_iter().find(|status| status.node == name);
+            reports.extend(report.map(|status| ((storage.id, name), status)));
         }
 
         let own_name = roster.name_of(&me);

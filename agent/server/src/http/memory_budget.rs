@@ -121,13 +121,13 @@ impl MemoryBudget {
     ) -> Result<(Body, T), ApiError> {
         let permit = self.reserve(client, lazy.bytes()).await?;
         let mut bytes = Vec::with_capacity(lazy.bytes());
-        let thing = lazy.make();
-        write_json(&mut bytes, &thing);
+        let value = lazy.make();
+        write_json(&mut bytes, &value);
         bytes.push(b'\n');
-        Ok((Body::from(attach_permit(bytes, permit)), thing))
+        Ok((Body::from(attach_permit(bytes, permit)), value))
     }
 
-    /// Returns a body that streams, in chunks, the items for which `shows` is true. The stream is
+    /// Returns a body that streams, in chunks, the items for which `filter` is true. The stream is
     /// aborted if there is no memory for the next chunk within five seconds.
     ///
     /// # Errors
@@ -136,14 +136,14 @@ impl MemoryBudget {
         &self,
         client: LimiterKey,
         list: List<T>,
-        shows: impl Fn(&T) -> bool + Send + 'static,
+        filter: impl Fn(&T) -> bool + Send + 'static,
         snapshot_reservation: LimiterPermit,
     ) -> Result<Body, ApiError> {
         let mut list = ListWriter {
             budget: self.clone(),
             client,
             items: list.into_iter().peekable(),
-            filter: shows,
+            filter,
             state: ListProgress::NotStarted,
             _snapshot_reservation: snapshot_reservation,
         };
@@ -160,10 +160,10 @@ fn budget_exhausted_error(limit_error: LimitReachedError) -> ApiError {
     let message = match limit_error.held {
         0 => "the agent's memory for responses is used up by clients that do not read them"
             .to_owned(),
-        snapshot_reservation => format!(
+        held => format!(
             "your requests and responses use {:.1} MB of the agent's memory, and no more is \
              available now",
-            snapshot_reservation as f64 / 1e6
+            held as f64 / 1e6
         ),
     };
     let hint = "read the pending responses or close their connections, then try again";
@@ -201,7 +201,7 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
         }
         let mut bytes = Vec::new();
         let mut permit = None::<LimiterPermit>;
-        let mut passed_over = 0;
+        let mut filtered_bytes = 0;
         while let Some(lazy) = self.items.peek() {
             let more = lazy.bytes();
             let is_full = match &mut permit {
@@ -222,9 +222,9 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
                     Some(permit) if !bytes.is_empty() => permit.resize(bytes.capacity()),
                     _ => permit = None,
                 }
-                passed_over += more;
-                if passed_over > CHUNK_BYTES {
-                    passed_over = 0;
+                filtered_bytes += more;
+                if filtered_bytes > CHUNK_BYTES {
+                    filtered_bytes = 0;
                     // Yield, so that a long run of filtered items does not starve other tasks.
                     yield_now().await;
                 }
@@ -238,11 +238,10 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
             write_json(&mut bytes, &item);
         }
         if self.items.peek().is_none() {
-            bytes.extend_from_slice(if self.state == ListProgress::NotStarted {
-                b"[]\n"
-            } else {
-                b"]\n"
-            });
+            if self.state == ListProgress::NotStarted {
+                bytes.push(b'[');
+            }
+            bytes.extend_from_slice(b"]\n");
             self.state = ListProgress::Finished;
         }
         Ok(Some(match permit {
@@ -311,9 +310,9 @@ mod tests {
         let large = (0..200).map(|_| Lazy::new(1 << 20, move || "x".repeat(1 << 20)));
         let [first, last] = ["first", "last"].map(|text| Lazy::from_value(text.to_owned()));
         let list = List::new(0, std::iter::once(first).chain(large).chain([last]));
-        let shows = |text: &String| text.len() < 10;
+        let filter = |text: &String| text.len() < 10;
         let body = budget
-            .list_body(USER, list, shows, budget.try_reserve(USER, 0).unwrap())
+            .list_body(USER, list, filter, budget.try_reserve(USER, 0).unwrap())
             .await
             .unwrap();
         let text = body.collect().await.unwrap().to_bytes();

@@ -60,10 +60,10 @@ impl Peer {
         let groups = match credentials.pid() {
             // If the process's status file cannot be read, use no supplementary groups, which
             // grants no extra privileges.
-            Some(pid) => process_groups(
-                &read_to_string(format!("/proc/{pid}/status")).unwrap_or_default(),
-                uid,
-            ),
+            Some(pid) => {
+                let status = read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+                process_groups(&status, uid)
+            }
             None => Vec::new(),
         };
         let process = Process { uid, gid: credentials.gid(), user, groups, session: None };

@@ -315,9 +315,10 @@ pub const METRICS: &[Metric] = &[
         "Expiry of each certificate of this node, in Unix seconds; the one without a name is that \
          of the web UI.",
         |a| {
-            let named = a.certificates.iter().map(|(name, ms)| (name.as_str(), *ms));
-            let all = a.certificate_expires_ms.map(|ms| ("", ms)).into_iter().chain(named);
-            all.map(|(name, ms)| labelled_sample(name, ms as f64 / 1e3)).collect()
+            let managed = a.certificates.iter().map(|(name, ms)| (name.as_str(), *ms));
+            let web_ui = a.certificate_expires_ms.map(|ms| ("", ms));
+            let expiries = web_ui.into_iter().chain(managed);
+            expiries.map(|(name, ms)| labelled_sample(name, ms as f64 / 1e3)).collect()
         },
     ),
     host_gauge(

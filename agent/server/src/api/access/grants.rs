@@ -76,7 +76,7 @@ fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Gran
                 }
                 None => (name, None),
             };
-            let rank = Rank::ALL.into_iter().find(|one| one.as_str() == rank);
+            let rank = Rank::ALL.into_iter().find(|candidate| candidate.as_str() == rank);
             Some(Grantee::Local(rank.ok_or_else(|| invalid_grantee(text))?, node))
         }
         _ => return Err(invalid_grantee(text)),
@@ -158,13 +158,13 @@ fn add_grant(tx: &AccessTxContext<'_>, request: AddGrant, id: GrantId) -> ApiRes
     Ok(((), edits))
 }
 
-fn has_same_effect(one: &Grant, other: &Grant) -> bool {
-    one.to == other.to
-        && one.role == other.role
-        && one.place == other.place
-        && one.propagate == other.propagate
-        && one.forbid == other.forbid
-        && one.until_ms == other.until_ms
+fn has_same_effect(a: &Grant, b: &Grant) -> bool {
+    a.to == b.to
+        && a.role == b.role
+        && a.place == b.place
+        && a.propagate == b.propagate
+        && a.forbid == b.forbid
+        && a.until_ms == b.until_ms
 }
 
 impl Serve<RemoveGrant> for Agent {
@@ -201,7 +201,7 @@ fn remove_grant(
         }
         let mut defaults = tx.access.defaults_of(policy.me);
         let default = defaults
-            .find(|grant| matches!(grant.to, Grantee::Local(one, _) if one.as_str() == rank))
+            .find(|grant| matches!(grant.to, Grantee::Local(to, _) if to.as_str() == rank))
             .ok_or_else(|| not_found_error("grant", &request.id))?;
         let auditor = BuiltInRole::Auditor.reference();
         let mut edit = Grant::new(default.to, auditor, ResourcePath::root()).create_edit(stamp);

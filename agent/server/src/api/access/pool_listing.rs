@@ -82,7 +82,7 @@ impl VisibilityFilter {
         let access = &self.policy.access;
         let mut members: BTreeMap<PoolId, Vec<PoolGuest>> = BTreeMap::new();
         // The guests that were added, under each of their hosts.
-        let mut seen = BTreeSet::new();
+        let mut added = BTreeSet::new();
 
         for guest in guests {
             let Ok(node) = guest.node_id.parse::<NodeId>() else { continue };
@@ -98,7 +98,7 @@ impl VisibilityFilter {
                     conflict: pools.sure.is_none(),
                 });
                 let hosts = access.pve_hosts().hosts_of(&node, guest.engine, &guest.key);
-                seen.extend(hosts.into_iter().map(|host| (host, guest.engine, &guest.key)));
+                added.extend(hosts.into_iter().map(|host| (host, guest.engine, &guest.key)));
             }
         }
 
@@ -107,7 +107,7 @@ impl VisibilityFilter {
             let key = &entry.guest.key;
             let node_id = entry.node.to_string();
             let resource = Resource::Guest { node: &node_id, engine: engine.as_str(), key };
-            if seen.contains(&(entry.node, engine, key))
+            if added.contains(&(entry.node, engine, key))
                 || !self.policy.roster.is_current(&entry.node)
                 || !self.is_allowed(AUDIT.on(resource))
             {
@@ -124,7 +124,7 @@ impl VisibilityFilter {
                 conflict: false,
             });
             let hosts = access.pve_hosts().hosts_of(&entry.node, engine, key);
-            seen.extend(hosts.into_iter().map(|host| (host, engine, key)));
+            added.extend(hosts.into_iter().map(|host| (host, engine, key)));
         }
         members
     }

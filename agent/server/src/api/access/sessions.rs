@@ -198,23 +198,20 @@ impl Serve<EndSession> for Agent {
         let (owner, mut sessions) =
             self.list_user_sessions(caller, request.user.as_deref()).await?;
         sessions.retain(|session| request.id.len() >= 8 && session.id.starts_with(&request.id));
-        let session = match (sessions.pop(), sessions.pop()) {
-            (Some(session), None) => session,
-            (one, _) => {
-                let many = one.map_or("no", |_| "more than one");
-                let message = format!("{many} session matches {:?}", request.id);
-                return Err(ApiError::new(ErrorCode::NotFound, message).hint(
-                    "`peerage user sessions --json` lists the sessions with their full IDs",
-                ));
-            }
-        };
+        if sessions.len() != 1 {
+            let many = if sessions.is_empty() { "no" } else { "more than one" };
+            let message = format!("{many} session matches {:?}", request.id);
+            let hint = "`peerage user sessions --json` lists the sessions with their full IDs";
+            return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint));
+        }
+        let session = sessions.remove(0);
         let id = session.id.parse().map_err(|_| {
             ApiError::new(ErrorCode::Internal, format!("{} is not a valid session ID", session.id))
         })?;
         if let SessionOwner::User(user) = owner {
             // Refer to the user by ID from here on, in case the name is reassigned.
-            let named = request.user.map(|_| user.to_string());
-            let request = EndSession { user: named, ..request };
+            let user_id = request.user.map(|_| user.to_string());
+            let request = EndSession { user: user_id, ..request };
             commit_access_edits(self, caller, request, move |tx, _| {
                 Ok(((), vec![end_session_edit(tx, user, id)]))
             })

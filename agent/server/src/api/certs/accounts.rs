@@ -36,12 +36,8 @@ impl Serve<ListAccounts> for Agent {
 }
 
 impl Serve<GetAccount> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        GetAccount { name }: GetAccount,
-    ) -> ApiResult<AcmeAccount> {
-        self.account_to_api(caller, &name).await
+    async fn serve(&self, caller: &Caller, request: GetAccount) -> ApiResult<AcmeAccount> {
+        self.account_to_api(caller, &request.name).await
     }
 }
 
@@ -140,19 +136,15 @@ fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> ApiR
         .map_or(name_or_url, |(_, url)| url);
     if !url.starts_with("https://") {
         let known = Vec::from_iter(open_directories()).join(", ");
-        return Err(bad_request(format!(
-            "unknown CA {url:.80}: use one of {known}, or an https:// URL"
-        ))
-        .at("directory"));
+        let message = format!("unknown CA {url:.80}: use one of {known}, or an https:// URL");
+        return Err(bad_request(message).at("directory"));
     }
     check_ca_is_open(url).map_err(bad_request).at_field("directory")?;
     if before.is_some_and(|account| account.directory != url || account.deactivated) {
-        return Err(refused_error(format!(
-            "the account {} is deactivated, or belongs to another CA",
-            request.name
-        ))
-        .hint("choose another name, or remove that account first")
-        .at("name"));
+        let name = &request.name;
+        let message = format!("the account {} is deactivated, or belongs to another CA", name);
+        let hint = "choose another name, or remove that account first";
+        return Err(refused_error(message).hint(hint).at("name"));
     }
     Ok(url.to_owned())
 }

@@ -47,11 +47,8 @@ impl Serve<GetCa> for Agent {
 }
 
 impl Serve<InitCa> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        InitCa { permit, unconstrained }: InitCa,
-    ) -> ApiResult<Ca> {
+    async fn serve(&self, caller: &Caller, request: InitCa) -> ApiResult<Ca> {
+        let InitCa { permit, unconstrained } = request;
         let fleet = self.cert_context()?.fleet();
         if fleet.catalog.ca.is_some() {
             return Err(refused_error("the cluster already has an internal CA")
@@ -165,7 +162,7 @@ impl Agent {
         Ok(json!({
             "certificate": authority.next_certificate,
             "key": key.map_err(failed_error)?,
-            "permitted": Some(&authority.next_permitted).filter(|all| !all.is_empty()),
+            "permitted": Some(&authority.next_permitted).filter(|names| !names.is_empty()),
             "next-certificate": null,
             "next-key": null,
             "next-permitted": null,
@@ -228,11 +225,8 @@ fn generate_root_ca(fleet: &Fleet, permitted: Option<&[String]>) -> ApiResult<Ro
 /// Returns the names of the nodes that have not yet deployed all their certificates from the newest
 /// root.
 fn lagging_nodes(fleet: &Fleet) -> Vec<String> {
-    let specs = fleet
-        .catalog
-        .specs
-        .iter()
-        .filter_map(|(name, spec)| Some((name, spec.value.as_ref().ok()?)));
+    let specs = fleet.catalog.specs.iter();
+    let specs = specs.filter_map(|(name, spec)| Some((name, spec.value.as_ref().ok()?)));
     let slots = specs.flat_map(|(name, spec)| Catalog::slots(name, spec, &fleet.roster));
     let mut behind = BTreeSet::new();
     for case in slots.filter_map(|slot| fleet.case(&slot)).filter(|case| !case.spec.disable) {

@@ -35,12 +35,12 @@ impl Agent {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
         read_replica(&membership, move |replica| {
-            let shown = replica.documents(&prefix).filter_map(|(path, document)| {
+            let documents = replica.documents(&prefix).filter_map(|(path, document)| {
                 let mut fields = snapshot_to_fields(&snapshot_document(document), &roster);
                 fields.retain(|_, value| !is_sealed(value));
                 Some((Section::of(path.as_str())?.id_in(path.as_str())?.to_owned(), fields))
             });
-            shown.collect()
+            documents.collect()
         })
         .await
     }

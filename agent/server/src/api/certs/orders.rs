@@ -52,11 +52,8 @@ impl Serve<GetCert> for Agent {
 }
 
 impl Serve<SetCert> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        SetCert { name, fields, unset }: SetCert,
-    ) -> ApiResult<Cert> {
+    async fn serve(&self, caller: &Caller, request: SetCert) -> ApiResult<Cert> {
+        let SetCert { name, fields, unset } = request;
         let fleet = self.cert_context()?.fleet();
         let cert = name.clone();
         let policy = self.sign_in.rights().policy();
@@ -72,16 +69,11 @@ impl Serve<SetCert> for Agent {
 }
 
 impl Serve<PlanCert> for Agent {
-    async fn serve(
-        &self,
-        _: &Caller,
-        PlanCert { name, fields, count }: PlanCert,
-    ) -> ApiResult<Plan> {
+    async fn serve(&self, _: &Caller, request: PlanCert) -> ApiResult<Plan> {
+        let PlanCert { name, fields, count } = request;
         if count.is_some_and(|count| count > PLAN_NODES_MAX) {
-            return Err(bad_request(format!(
-                "a certificate plan can cover at most {PLAN_NODES_MAX} nodes"
-            ))
-            .at("count"));
+            let message = format!("a certificate plan can cover at most {PLAN_NODES_MAX} nodes");
+            return Err(bad_request(message).at("count"));
         }
         let fleet = self.cert_context()?.fleet();
         let membership = require_membership(&self.node)?;
@@ -100,11 +92,8 @@ impl Serve<PlanCert> for Agent {
 }
 
 impl Serve<OrderCert> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        OrderCert { name, renew, on }: OrderCert,
-    ) -> ApiResult<Cert> {
+    async fn serve(&self, caller: &Caller, request: OrderCert) -> ApiResult<Cert> {
+        let OrderCert { name, renew, on } = request;
         let context = self.cert_context()?;
         let fleet = context.fleet();
         let (spec, slots) = find_spec_and_slots(&fleet, &name, on.as_deref())?;
@@ -128,19 +117,16 @@ impl Serve<OrderCert> for Agent {
         let edit = slot.edit([if renew { Entry::Renew(at_ms) } else { Entry::Retry(at_ms) }]);
         self.commit_cert_edits(caller, |_, _| Ok(vec![edit])).await?;
         if renew {
-            context
-                .emit_event(&name, &format!("is renewed at the request of {}", caller.actor().who));
+            let event = format!("is renewed at the request of {}", caller.actor().who);
+            context.emit_event(&name, &event);
         }
         self.cert_to_api(&name).await
     }
 }
 
 impl Serve<RevokeCert> for Agent {
-    async fn serve(
-        &self,
-        caller: &Caller,
-        RevokeCert { name, reason, on }: RevokeCert,
-    ) -> ApiResult<Cert> {
+    async fn serve(&self, caller: &Caller, request: RevokeCert) -> ApiResult<Cert> {
+        let RevokeCert { name, reason, on } = request;
         let context = self.cert_context()?;
         let fleet = context.fleet();
         let (spec, slots) = find_spec_and_slots(&fleet, &name, on.as_deref())?;
@@ -171,10 +157,8 @@ impl Serve<RevokeCert> for Agent {
             .map(|(slot, revocation)| slot.edit([Entry::Revocation(revocation.clone())]))
             .collect();
         self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
-        context.emit_event(
-            &name,
-            &format!("is to be revoked at the request of {}", caller.actor().who),
-        );
+        let event = format!("is to be revoked at the request of {}", caller.actor().who);
+        context.emit_event(&name, &event);
 
         let answered = context.wait_for_state(|fleet| {
             !revocation_outcomes(fleet, &revocations).contains(&Outcome::Asked)

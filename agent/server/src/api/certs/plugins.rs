@@ -39,18 +39,14 @@ impl Serve<SetPlugin> for Agent {
             Ok(vec![(path.clone(), build_edit(replica, &path, fields, &unset)?)])
         });
         stored.await?;
-        let shown =
-            self.list_acme_plugins(caller).await?.into_iter().find(|plugin| plugin.name == name);
-        shown.ok_or_else(|| not_found_error(PLUGINS, &name))
+        let mut plugins = self.list_acme_plugins(caller).await?.into_iter();
+        plugins.find(|plugin| plugin.name == name).ok_or_else(|| not_found_error(PLUGINS, &name))
     }
 }
 
 impl Serve<TestPlugin> for Agent {
-    async fn serve(
-        &self,
-        _: &Caller,
-        TestPlugin { name, domain }: TestPlugin,
-    ) -> ApiResult<PluginTest> {
+    async fn serve(&self, _: &Caller, request: TestPlugin) -> ApiResult<PluginTest> {
+        let TestPlugin { name, domain } = request;
         let context = self.cert_context()?;
         let domain = domain.trim_end_matches('.').to_ascii_lowercase();
         let catalog = context.fleet().catalog;
@@ -63,9 +59,8 @@ impl Serve<TestPlugin> for Agent {
         }
 
         let seconds_max = if plugin.is_dns() { DNS_SECONDS_MAX } else { HTTP_SECONDS_MAX };
-        let check_timeout = Duration::from_secs(
-            seconds_max.min(plugin.validation_delay + plugin.self_check_timeout),
-        );
+        let seconds = seconds_max.min(plugin.validation_delay + plugin.self_check_timeout);
+        let check_timeout = Duration::from_secs(seconds);
         let challenges = [Challenge { name: domain.clone(), token: random_token() }];
         let claim = Claim {
             plugin: name,
@@ -83,10 +78,8 @@ impl Serve<TestPlugin> for Agent {
             proof.withdraw(&challenges).await;
             proof.close().await;
             let findings = findings?;
-            Ok(PluginTest {
-                passed: findings.iter().all(|finding| finding.fault.is_none()),
-                findings,
-            })
+            let passed = findings.iter().all(|finding| finding.fault.is_none());
+            Ok(PluginTest { passed, findings })
         })
         .await
     }
@@ -107,7 +100,7 @@ impl Agent {
         let documents = self.documents_without_secrets(PLUGINS.to_owned()).await?;
         let catalog = self.cert_context()?.fleet().catalog;
         let visibility = self.visibility_filter(caller);
-        let shown = documents.into_iter().map(|(name, fields)| {
+        let plugins = documents.into_iter().map(|(name, fields)| {
             let certs = catalog.specs.keys().map(ToString::to_string).filter(|cert| {
                 let issuer = catalog.spec(cert).map(|spec| &spec.issuer);
                 matches!(issuer, Ok(Issuer::Acme { plugin, .. }) if *plugin == name)
@@ -117,6 +110,6 @@ impl Agent {
             let challenge = catalog.plugin(&name).map_or("", Plugin::challenge_type).to_owned();
             AcmePlugin { name, challenge, fields, certs }
         });
-        Ok(shown.collect())
+        Ok(plugins.collect())
     }
 }

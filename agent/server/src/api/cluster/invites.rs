@@ -127,7 +127,7 @@ fn select_seed_nodes(
     let observed = roster.member(&members.me).map(|me| me.seen.as_slice()).unwrap_or_default();
     let observed = observed.iter().copied().map(Address::Ip);
     addresses.extend(Vec::from_iter(observed.filter(|address| !addresses.contains(address))));
-    let own = Seed { node: members.me, addresses: best_of(&addresses, SEED_ADDRESSES_MAX) };
+    let own_seed = Seed { node: members.me, addresses: best_of(&addresses, SEED_ADDRESSES_MAX) };
 
     let others = members.alive().into_iter().filter_map(|id| {
         let connected = node.mesh().peer(id).and_then(|peer| peer.path.address());
@@ -137,7 +137,7 @@ fn select_seed_nodes(
         Some(Seed { node: id, addresses })
     });
     let count = if strict { 0 } else { SEEDS_MAX - 1 };
-    std::iter::once(own).chain(others.take(count)).collect()
+    std::iter::once(own_seed).chain(others.take(count)).collect()
 }
 
 /// Removes seed nodes from the end of an invitation's terms until they fit the size limit. The
@@ -181,8 +181,9 @@ fn seed_reachability_warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
             at.join(", ")
         )];
     }
-    let own = seeds.first().map(|seed| seed.addresses.as_slice()).unwrap_or_default();
-    let omitted: Vec<_> = links.addresses().into_iter().filter(|at| !own.contains(at)).collect();
+    let included = seeds.first().map(|seed| seed.addresses.as_slice()).unwrap_or_default();
+    let omitted: Vec<_> =
+        links.addresses().into_iter().filter(|at| !included.contains(at)).collect();
     if omitted.is_empty() {
         return Vec::new();
     }

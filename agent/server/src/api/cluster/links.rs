@@ -163,9 +163,9 @@ impl Serve<ListReach> for Agent {
         let limit = limit.min(ListReach::MEMBERS_MAX);
         let after = request.after.clone().unwrap_or_default();
         let mut members = member_page(&self.node, &after, limit);
-        let own = self.node.id().to_string();
-        let has_row =
-            matches!(caller, Caller::Forwarded(_)) || members.iter().any(|member| member.id == own);
+        let own_id = self.node.id().to_string();
+        let has_row = matches!(caller, Caller::Forwarded(_))
+            || members.iter().any(|member| member.id == own_id);
         if has_row && request.measure {
             let alive = members
                 .iter()
@@ -192,7 +192,7 @@ impl Serve<ListReach> for Agent {
                 path: member.path.clone(),
                 rtt_ms: member.rtt_ms,
             });
-            rows.push(Reach { name: self.node.name(), id: own, to: to.collect() });
+            rows.push(Reach { name: self.node.name(), id: own_id, to: to.collect() });
         }
 
         // Forward the same pagination parameters. The other nodes have the same member list, or

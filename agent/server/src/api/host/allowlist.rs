@@ -34,11 +34,11 @@ impl Serve<CheckAllowlist> for Agent {
             commands: commands.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
         };
         let helper = self.guests.helper();
-        let (own, others) = tokio::join!(
+        let (local, others) = tokio::join!(
             timeout(HELPER_TIMEOUT, helper.check_allowlist(capability, &check)),
             self.list_from_members(caller, &request, |_| true)
         );
-        let own = own.ok().map(|result| AllowlistVerdict {
+        let local = local.ok().map(|result| AllowlistVerdict {
             node: self.node.name(),
             id: self.node.id().to_string(),
             refusal: result.err().map(|error| error.to_string()),
@@ -48,7 +48,7 @@ impl Serve<CheckAllowlist> for Agent {
             .into_iter()
             .filter(|(from, verdict)| verdict.id == *from)
             .map(|(_, verdict)| verdict);
-        let mut verdicts = Vec::from_iter(own.into_iter().chain(others));
+        let mut verdicts = Vec::from_iter(local.into_iter().chain(others));
         verdicts.sort_by(|a, b| a.node.cmp(&b.node));
         Ok(List::from_vec(verdicts))
     }

@@ -40,17 +40,17 @@ pub(super) fn parse_trial_duration(span: Span) -> ApiResult<Duration> {
 
 /// Parses the field names and converts them to their canonical form.
 pub(super) fn parse_fields(fields: Fields) -> ApiResult<BTreeMap<Field, Value>> {
-    let mut named = BTreeMap::new();
+    let mut parsed = BTreeMap::new();
     for (name, value) in fields {
         let field = parse_field(&name)?;
-        if named.insert(field, value).is_some() {
+        if parsed.insert(field, value).is_some() {
             // Two different strings can normalize to one name, such as a combining accent and the
             // precomposed letter.
             let message = format!("the field {name:?} is set twice, with different spellings");
             return Err(bad_request(message));
         }
     }
-    Ok(named)
+    Ok(parsed)
 }
 
 /// Converts a change to its API representation.

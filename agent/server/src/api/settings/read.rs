@@ -114,6 +114,7 @@ pub(super) fn document_to_api(
     let snapshot = snapshot_document(document);
     let full = request.full;
     let bytes = json_size_estimate(&snapshot) + if full { meta_bytes(&snapshot) } else { 0 };
+
     let mut opened = Fields::new();
     let mut unopened = BTreeMap::new();
     if request.reveal {

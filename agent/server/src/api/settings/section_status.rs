@@ -180,18 +180,19 @@ fn inherit_scope(
     }
 }
 
-/// Returns the nodes that a document names, before any has reported. `asked` maps names to IDs.
-fn unreported_nodes(fields: &Fields, asked: &BTreeMap<&str, String>) -> Vec<DocumentOnNode> {
+/// Returns a row for each of the nodes in `ids` (by name) to which a document applies, as it is
+/// before the node has reported.
+fn unreported_nodes(fields: &Fields, ids: &BTreeMap<&str, String>) -> Vec<DocumentOnNode> {
     let (state, reason) = match fields.get("disable").is_some_and(|value| value == true) {
         true => (DocumentState::Disabled, None),
         false => (DocumentState::Unknown, Some("the node does not answer")),
     };
     let listed = fields.get("nodes").and_then(Value::as_array);
     let listed = listed.map(|nodes| BTreeSet::from_iter(nodes.iter().filter_map(Value::as_str)));
-    let named = asked.iter().filter(|(name, id)| {
+    let nodes = ids.iter().filter(|(name, id)| {
         listed.as_ref().is_none_or(|nodes| nodes.contains(**name) || nodes.contains(id.as_str()))
     });
-    named
+    nodes
         .map(|(name, _)| DocumentOnNode {
             node: (*name).to_owned(),
             state,

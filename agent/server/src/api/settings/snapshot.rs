@@ -66,11 +66,11 @@ pub(in crate::api) struct DocumentFragment {
 impl DocumentFragment {
     /// Returns the document's fields that come from this change, with their values.
     fn fields(&self) -> impl Iterator<Item = (&Field, &Value)> {
-        let all = match self.change.trial.as_ref().filter(|_| self.is_expired_trial) {
+        let values = match self.change.trial.as_ref().filter(|_| self.is_expired_trial) {
             Some(trial) => &trial.before,
             None => &self.change.set,
         };
-        all.iter().filter(move |(field, _)| {
+        values.iter().filter(move |(field, _)| {
             self.field_subset.as_ref().is_none_or(|only| only.binary_search(field).is_ok())
         })
     }

@@ -20,8 +20,8 @@ impl Serve<FollowTask> for Agent {
         let id = &request.id;
         let member = self.node_of_task(&request.id)?;
         let task = if member.is_self {
-            let seen = request.line.map_or(0, |line| line.get() - 1);
-            self.jobs().wait_for_output(id, seen.into(), FollowTask::WAIT_MAX).await
+            let lines_read = request.line.map_or(0, |line| line.get() - 1);
+            self.jobs().wait_for_output(id, lines_read.into(), FollowTask::WAIT_MAX).await
         } else {
             self.follow_remote(caller, &member, &request).await?
         };
@@ -53,9 +53,9 @@ impl Agent {
         match (&response, member.id.parse()) {
             (Some(Err(error)), _) if error.code == ErrorCode::Forbidden => return Ok(None),
             // The caller's next list of guests must show what the job has done.
-            (Some(Ok(details)), Ok(node)) if details.record.status != TaskStatus::Running => {
+            (Some(Ok(task)), Ok(node)) if task.record.status != TaskStatus::Running => {
                 self.guests.refresh(node);
-                if let Some(target) = details.job.as_ref().and_then(migration_target) {
+                if let Some(target) = task.job.as_ref().and_then(migration_target) {
                     self.guests.refresh(target);
                 }
             }

@@ -132,6 +132,7 @@ pub(crate) fn encrypt_secrets(
             move_proxy_password(edit, document)?;
         }
         for (field, value) in &mut edit.set {
+            // A value that is encrypted already stays as it is, if it belongs to this field.
             if is_sealed(value) {
                 if !is_in_history(document, field, value) {
                     let opened = replica.open(path, field, value);
@@ -169,6 +170,7 @@ pub(crate) fn encrypt_secrets(
         }
     }
 
+    // Approve the destinations of the secrets that the caller may read, or has supplied.
     let author = Author {
         name: &visibility.caller.actor().who,
         can_read_secrets: &|path| visibility.can_read_secrets(path),

@@ -97,6 +97,7 @@ impl Agent {
             return problems;
         }
 
+        // The last sync counts only if it used the realm's current options.
         let test = format!("run `peerage realm test {name}`");
         let revision = realm.revision();
         let is_late = is_sync_overdue(realm, &status, policy.now_ms);
@@ -130,6 +131,7 @@ impl Agent {
             ));
         }
 
+        // Changes of the options can cut existing users off.
         if let Some(former) = status.former_client_id {
             problems.push(Finding::warning(
                 "users",
